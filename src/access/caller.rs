@@ -25,8 +25,8 @@ pub enum AuthenticationError {
     InvalidSignature,
     /// The request is signed for a host that `aws_kms.hosts` doesn't list.
     OtherHost,
-    /// The request is signed as the admin, but the signature can't be trusted. All AWS secrets are derived from one
-    /// key, and a non-admin client created that key.
+    /// The request is signed as the admin, but the signature can't be trusted. All AWS secrets are
+    /// derived from one key, and a non-admin client created that key.
     UntrustedSecret,
 }
 

@@ -1,4 +1,5 @@
-//! Runs requests that change state. A change continues if the client disconnects, and always gets an audit record.
+//! Runs requests that change state. A change continues if the client disconnects, and always gets
+//! an audit record.
 
 use std::future::Future;
 use std::time::Instant;
@@ -16,19 +17,21 @@ use crate::audit::{
 use crate::guard::Guard;
 use crate::request::{Failure, Request, outcome_of};
 
-/// The pending audit record for a state-changing request. Dropping it submits the record, even if the client has
-/// disconnected.
+/// The pending audit record for a state-changing request. Dropping it submits the record, even if
+/// the client has disconnected.
 struct PendingAuditRecord {
     trail: AuditLog,
     record: Option<RequestRecord<'static>>,
-    /// Whether the client is unknown, meaning that it has no policy and is not the admin. Audit records for its failed
-    /// requests are rate-limited. Successful changes, such as submitting a key share, are always recorded.
+    /// Whether the client is unknown, meaning that it has no policy and is not the admin. Audit
+    /// records for its failed requests are rate-limited. Successful changes, such as submitting a
+    /// key share, are always recorded.
     is_unknown_client: bool,
     received: Instant,
 }
 
 impl PendingAuditRecord {
-    /// Marks the change as failed. The audit record is submitted on drop, unless it is reattached to the request first.
+    /// Marks the change as failed. The audit record is submitted on drop, unless it is reattached
+    /// to the request first.
     fn failed(&mut self, failure: &impl Failure) {
         self.finish_record(|record| {
             record.status = failure.status();
@@ -40,7 +43,8 @@ impl PendingAuditRecord {
     ///
     /// # Errors
     ///
-    /// [`AuditLogUnwritable`] if the record is mandatory and can't be written. The client must not get a success response then.
+    /// [`AuditLogUnwritable`] if the record is mandatory and can't be written. The client must not
+    /// get a success response then.
     async fn succeeded(mut self, is_client_there: bool) -> Result<(), AuditLogUnwritable> {
         self.finish_record(|record| {
             record.status = 200;
@@ -77,8 +81,8 @@ impl Drop for PendingAuditRecord {
 }
 
 impl Request<'_> {
-    /// Detaches the audit record from the request, so that a longer-lived task can write it. Returns `None` if no
-    /// record is needed.
+    /// Detaches the audit record from the request, so that a longer-lived task can write it.
+    /// Returns `None` if no record is needed.
     fn detach_record(&self) -> Option<PendingAuditRecord> {
         let trail = self.take_audit_obligation()?.clone();
         // If the task panics, the audit log gets this placeholder outcome.
@@ -99,13 +103,13 @@ impl Request<'_> {
 }
 
 impl Guard {
-    /// Runs `work` in a task that continues if the client disconnects, and writes the request's audit record. On
-    /// success, also emits an audit event with the text that `message` returns.
+    /// Runs `work` in a task that continues if the client disconnects, and writes the request's
+    /// audit record. On success, also emits an audit event with the text that `message` returns.
     ///
     /// # Errors
     ///
-    /// The errors of `work`. [`Overloaded`] if the queue of audit events is full, in which case `work` doesn't run.
-    /// [`AuditLogUnwritable`] if the record is mandatory and can't be written.
+    /// The errors of `work`. [`Overloaded`] if the queue of audit events is full, in which case
+    /// `work` doesn't run. [`AuditLogUnwritable`] if the record is mandatory and can't be written.
     pub async fn run_audited<T, E>(
         &self,
         request: &Request<'_>,
@@ -135,12 +139,13 @@ impl Guard {
             })
         };
 
-        // Box the future: changes are rare, and it would otherwise enlarge the future of every request.
+        // Box the future: changes are rare, and it would otherwise enlarge the future of every
+        // request.
         self.run_change(event, request, Box::pin(work)).await
     }
 
-    /// Runs `work` in a task that continues if the client disconnects, and writes the request's audit record. Emits no
-    /// audit event.
+    /// Runs `work` in a task that continues if the client disconnects, and writes the request's
+    /// audit record. Emits no audit event.
     ///
     /// # Errors
     ///
@@ -157,10 +162,12 @@ impl Guard {
         self.run_change(|_| None, request, work).await
     }
 
-    /// Runs `work`, writes the audit record, and emits the audit event that `event` returns, if any.
+    /// Runs `work`, writes the audit record, and emits the audit event that `event` returns, if
+    /// any.
     ///
-    /// A slot in the event queue is reserved first and released last, even if there is no event. Shutdown waits for all
-    /// reserved slots before it closes the logs, so no change loses its record.
+    /// A slot in the event queue is reserved first and released last, even if there is no event.
+    /// Shutdown waits for all reserved slots before it closes the logs, so no change loses its
+    /// record.
     async fn run_change<T, E>(
         &self,
         event: impl FnOnce(&T) -> Option<AuditEvent> + Send + 'static,
@@ -175,7 +182,8 @@ impl Guard {
         let record = request.detach_record();
         let (answer, answered) = oneshot::channel();
 
-        // Spawn on the shared runtime, because the current thread exits at shutdown as soon as its connections close.
+        // Spawn on the shared runtime, because the current thread exits at shutdown as soon as its
+        // connections close.
         let task = async move {
             let done = work.await;
             let event = done.as_ref().ok().and_then(event);
@@ -189,8 +197,8 @@ impl Guard {
                 None => Some(room),
             };
 
-            // Ignore the error: the request was cancelled. If the change has failed, dropping the result submits its
-            // audit record.
+            // Ignore the error: the request was cancelled. If the change has failed, dropping the
+            // result submits its audit record.
             let _ = answer.send(told);
             drop(unused);
         };
@@ -206,14 +214,15 @@ impl Guard {
                 }
                 done
             }
-            // The task was aborted because the process is exiting. The outcome of the work is unknown.
+            // The task was aborted because the process is exiting. The outcome of the work is
+            // unknown.
             Err(_) => Err(Overloaded.into()),
         }
     }
 }
 
-/// Writes the audit record if the change succeeded. If it failed, returns the record unwritten, because the response
-/// status may still change.
+/// Writes the audit record if the change succeeded. If it failed, returns the record unwritten,
+/// because the response status may still change.
 async fn record_change_result<T, E: Failure + From<AuditLogUnwritable>>(
     done: Result<T, E>,
     record: Option<PendingAuditRecord>,

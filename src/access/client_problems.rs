@@ -1,7 +1,8 @@
-//! Tracks the problems of clients, such as denied requests, for the error log, the metrics and a diagnosis.
+//! Tracks the problems of clients, such as denied requests, for the error log, the metrics and a
+//! diagnosis.
 //!
-//! Clients without rights are tracked separately, because new identities cost them nothing. They can't displace the
-//! clients that have rights. Successful requests never get here.
+//! Clients without rights are tracked separately, because new identities cost them nothing. They
+//! can't displace the clients that have rights. Successful requests never get here.
 
 mod log_limit;
 mod recent;
@@ -35,7 +36,8 @@ pub struct ClientProblem<'a> {
     pub has_rights: bool,
     /// IP address of the client, if known.
     pub ip: Option<IpAddr>,
-    /// Text that is the same for repetitions of the problem, such as the path. Each topic is logged once an hour.
+    /// Text that is the same for repetitions of the problem, such as the path. Each topic is logged
+    /// once an hour.
     pub topic: &'a str,
     /// Name of the affected key, if any.
     pub key: Option<&'a str>,
@@ -60,7 +62,8 @@ struct Tables {
 }
 
 impl ClientProblems {
-    /// Records a problem, and returns whether the caller should log it. Logs when a client exceeds its limit of lines.
+    /// Records a problem, and returns whether the caller should log it. Logs when a client exceeds
+    /// its limit of lines.
     pub fn record(&self, problem: &ClientProblem<'_>, now: Instant) -> bool {
         let mut tables = self.tables(problem.has_rights);
         let count = self.totals.get(problem.kind as usize).map_or(1, |total| {
@@ -81,7 +84,8 @@ impl ClientProblems {
         decision == LogDecision::Log
     }
 
-    /// Returns the most frequent problems of the last hour, and the number of entries that are left out.
+    /// Returns the most frequent problems of the last hour, and the number of entries that are left
+    /// out.
     pub fn summaries(&self, now: Instant) -> (Vec<ClientProblemSummary>, usize) {
         let [(known, more_known), (unknown, more_unknown)] =
             [true, false].map(|has_rights| self.tables(has_rights).recent.summaries(now));
@@ -106,8 +110,8 @@ impl ClientProblems {
     }
 }
 
-/// Returns the entry of `table` for `key`, with the time of its last use. A missing entry is created, and replaces the
-/// least recently used one if the table is full.
+/// Returns the entry of `table` for `key`, with the time of its last use. A missing entry is
+/// created, and replaces the least recently used one if the table is full.
 fn entry_of<K: Clone + Eq + Hash, V: Default>(
     table: &mut HashMap<K, (Instant, V)>,
     key: K,

@@ -1,6 +1,7 @@
 //! Decides whether a request may proceed.
 //!
-//! Hot path: the policy check in `authz`, plus three reads to check the audit log's health, if there is an audit log.
+//! Hot path: the policy check in `authz`, plus three reads to check the audit log's health, if
+//! there is an audit log.
 
 use std::fmt;
 use std::sync::Arc;
@@ -40,8 +41,8 @@ pub enum Refusal {
     NotAuthenticated(AuthenticationError),
     /// The client lacks the permission.
     NotAllowed,
-    /// This node's copy of the cluster's policies may be outdated. The node must catch up with the leader before it can
-    /// decide.
+    /// This node's copy of the cluster's policies may be outdated. The node must catch up with the
+    /// leader before it can decide.
     Undecided,
     /// The audit log is mandatory and can't be written.
     Unrecorded,
@@ -125,8 +126,8 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Creates a guard that applies the policies of `authorizer`, sends records to `audit`, and runs changes on
-    /// `runtime`.
+    /// Creates a guard that applies the policies of `authorizer`, sends records to `audit`, and
+    /// runs changes on `runtime`.
     pub fn new(authorizer: Authorizer, audit: AuditSink, runtime: Handle) -> Self {
         Self {
             authorizer,
@@ -138,8 +139,8 @@ impl Guard {
         }
     }
 
-    /// Makes `deny` rules ignore the case of key names whenever `ignores_case` returns true. The function is called for
-    /// each request.
+    /// Makes `deny` rules ignore the case of key names whenever `ignores_case` returns true. The
+    /// function is called for each request.
     pub fn with_ignore_case_check(
         self,
         ignores_case: impl Fn() -> bool + Send + Sync + 'static,
@@ -150,7 +151,8 @@ impl Guard {
         }
     }
 
-    /// Restricts keys to the admin if `is_reserved` returns true for their name. No policy can grant access to them.
+    /// Restricts keys to the admin if `is_reserved` returns true for their name. No policy can
+    /// grant access to them.
     pub fn with_reserved_key_check(
         self,
         is_reserved: impl Fn(&str) -> bool + Send + Sync + 'static,
@@ -176,20 +178,21 @@ impl Guard {
         Request::new(info, self.audit.audit_log())
     }
 
-    /// Decides whether the request may proceed. After this call, every request to a non-public route must get an audit
-    /// record.
+    /// Decides whether the request may proceed. After this call, every request to a non-public
+    /// route must get an audit record.
     ///
     /// # Errors
     ///
-    /// [`Refusal`] if the request is rejected. The front end must respond to the client and call [`Request::failed`].
+    /// [`Refusal`] if the request is rejected. The front end must respond to the client and call
+    /// [`Request::failed`].
     pub fn check(&self, request: &mut Request<'_>, access: Access) -> Result<(), Refusal> {
         if access == Access::Public {
             return Ok(());
         }
 
         if let Some(trail) = request.trail {
-            // Check the audit log first, so that nothing happens without a record. Status requests must work even if
-            // the audit log doesn't.
+            // Check the audit log first, so that nothing happens without a record. Status requests
+            // must work even if the audit log doesn't.
             if !request.info.is_status_only {
                 trail.check(request.info.received)?;
             }
@@ -229,14 +232,16 @@ impl Guard {
         Ok(())
     }
 
-    /// Names `identity` in the audit record of a login. The rate limit for unknown clients never drops a successful login.
+    /// Names `identity` in the audit record of a login. The rate limit for unknown clients never
+    /// drops a successful login.
     pub fn set_login_identity(&self, request: &Request<'_>, identity: &Identity) {
         request
             .login_identity
             .get_or_init(|| (identity.clone(), self.authorizer.policy_name(identity)));
     }
 
-    /// Authorizes a request again after a delay, because its permission may have been revoked in the meantime.
+    /// Authorizes a request again after a delay, because its permission may have been revoked in
+    /// the meantime.
     ///
     /// # Errors
     ///
@@ -253,8 +258,8 @@ impl Guard {
         }
     }
 
-    /// Returns whether `identity` may still call `path`. A stream asks this before each item, because it outlives the
-    /// check of its request.
+    /// Returns whether `identity` may still call `path`. A stream asks this before each item,
+    /// because it outlives the check of its request.
     pub async fn still_allows(&self, identity: &Identity, path: &str) -> bool {
         let decided = self.decide(identity, path);
         match self.authorizer.needs_read_barrier(identity, &decided) {
@@ -263,12 +268,13 @@ impl Guard {
         }
     }
 
-    /// Catches up with the leader's policies and checks the request again. Call this after [`Refusal::Undecided`].
+    /// Catches up with the leader's policies and checks the request again. Call this after
+    /// [`Refusal::Undecided`].
     ///
     /// # Errors
     ///
-    /// The same errors as [`Self::check`]. [`Refusal::Undecided`] if this node can't get the cluster's current
-    /// policies.
+    /// The same errors as [`Self::check`]. [`Refusal::Undecided`] if this node can't get the
+    /// cluster's current policies.
     pub async fn check_again(
         &self,
         request: &mut Request<'_>,
@@ -288,8 +294,8 @@ impl Guard {
         checked
     }
 
-    /// Ensures that a request gets an audit record even though it never reaches authorization. Front ends call this
-    /// when they can't identify the real client.
+    /// Ensures that a request gets an audit record even though it never reaches authorization.
+    /// Front ends call this when they can't identify the real client.
     pub fn mark_unidentified(&self, request: &mut Request<'_>) {
         request.identity = request.info.peer.identity_or_unknown();
         request.is_unknown_client = true;
@@ -377,7 +383,8 @@ impl Guard {
         Err(Refusal::NotAllowed)
     }
 
-    /// Returns whether this node must fetch the leader's latest policies before it can decide on this request.
+    /// Returns whether this node must fetch the leader's latest policies before it can decide on
+    /// this request.
     fn is_undecided(
         &self,
         request: &Request<'_>,
@@ -389,12 +396,13 @@ impl Guard {
                 .needs_read_barrier(&request.identity, decided)
     }
 
-    /// Checks that the client of `request` may also use a second key, which the request body names. `operation` is the
-    /// API path without the key name.
+    /// Checks that the client of `request` may also use a second key, which the request body names.
+    /// `operation` is the API path without the key name.
     ///
     /// # Errors
     ///
-    /// [`Refusal`] if the client may not use the key, or if this node can't get the current policies.
+    /// [`Refusal`] if the client may not use the key, or if this node can't get the current
+    /// policies.
     pub async fn check_second_key(
         &self,
         request: &Request<'_>,
@@ -426,8 +434,8 @@ impl Guard {
             .map_err(|denied| self.refuse_other_path(request, path, &denied))
     }
 
-    /// Checks that no `deny` rule of the client matches `path`, which the request doesn't name but has the effect of.
-    /// No `allow` rule is needed.
+    /// Checks that no `deny` rule of the client matches `path`, which the request doesn't name but
+    /// has the effect of. No `allow` rule is needed.
     ///
     /// # Errors
     ///
@@ -476,15 +484,16 @@ impl Guard {
         Refusal::NotAllowed
     }
 
-    /// Returns whether the client would be allowed to call another `path`. Unlike [`Self::check_second_key`], this
-    /// never waits for the leader, and returns false if the policies may be outdated.
+    /// Returns whether the client would be allowed to call another `path`. Unlike
+    /// [`Self::check_second_key`], this never waits for the leader, and returns false if the
+    /// policies may be outdated.
     pub fn allows(&self, request: &Request<'_>, path: &str) -> bool {
         let decided = self.decide(&request.identity, path);
         decided.is_ok() && !self.is_undecided(request, &decided)
     }
 
-    /// Decides whether `identity` may call `path`. `deny` rules may match case-insensitively, but `allow` rules are
-    /// always case-sensitive.
+    /// Decides whether `identity` may call `path`. `deny` rules may match case-insensitively, but
+    /// `allow` rules are always case-sensitive.
     fn decide<'p>(&self, identity: &Identity, path: &'p str) -> Result<Permit, DenialReason<'p>> {
         let decided = self.authorizer.authorize(identity, path);
         let permit = decided.map_err(|denied| DenialReason {
@@ -521,7 +530,8 @@ impl Guard {
         &self.problems
     }
 
-    /// Records and logs why an authorized client can't use the key that its request names, or that `version` of it.
+    /// Records and logs why an authorized client can't use the key that its request names, or that
+    /// `version` of it.
     pub fn log_key_problem(
         &self,
         request: &Request<'_>,
@@ -552,7 +562,8 @@ impl Guard {
         self.log_problem(request, &problem);
     }
 
-    /// Records a malformed request body, and returns whether the client's limit allows a log line about it.
+    /// Records a malformed request body, and returns whether the client's limit allows a log line
+    /// about it.
     pub fn record_invalid_body(&self, request: &Request<'_>, cause: &str) -> bool {
         let problem = request.problem(
             ClientProblemKind::InvalidBody,
@@ -576,7 +587,8 @@ impl Guard {
         );
     }
 
-    /// Logs a problem: as a warning the first time, and at debug level for repetitions and beyond the client's limit.
+    /// Logs a problem: as a warning the first time, and at debug level for repetitions and beyond
+    /// the client's limit.
     fn log_problem(&self, request: &Request<'_>, problem: &ClientProblem<'_>) {
         let is_news = self.problems.record(problem, request.info.received);
         request.log_denied(problem.message, is_news);

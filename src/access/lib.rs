@@ -1,10 +1,12 @@
-//! Request handling that all front ends share: client identity, authorization, and one audit record per request.
+//! Request handling that all front ends share: client identity, authorization, and one audit record
+//! per request.
 //!
-//! A front end passes the request to [`Guard::receive`], and [`Guard::check`] authorizes it. From then on, the request
-//! needs an audit record. The record is written when the request succeeds or fails, when a change that it started ends,
-//! or when the request is dropped.
+//! A front end passes the request to [`Guard::receive`], and [`Guard::check`] authorizes it. From
+//! then on, the request needs an audit record. The record is written when the request succeeds or
+//! fails, when a change that it started ends, or when the request is dropped.
 //!
-//! Start with [`Guard`]. [`authz`] has the policies and [`audit`] the audit log, each with its actor.
+//! Start with [`Guard`]. [`authz`] has the policies and [`audit`] the audit log, each with its
+//! actor.
 
 pub mod audit;
 pub mod authz;

@@ -1,8 +1,8 @@
 //! A request and its pending audit record.
 //!
 //! Each request that reaches authentication gets one record, whatever its outcome. The caller of
-//! [`Request::take_audit_obligation`] must write the record. A request that is dropped before completion writes the
-//! record itself.
+//! [`Request::take_audit_obligation`] must write the record. A request that is dropped before
+//! completion writes the record itself.
 //!
 //! Hot path: one comparison if the audit log is disabled, and no allocation if it is enabled.
 
@@ -28,13 +28,15 @@ use crate::audit::{
 use crate::caller::Peer;
 use crate::client_problems::ClientProblem;
 
-/// Maximum length of a path in the error log. Clients without any rights can send much longer paths.
+/// Maximum length of a path in the error log. Clients without any rights can send much longer
+/// paths.
 const LOGGED_PATH_BYTES_MAX: usize = 512;
 
 /// Maximum length of the reason for a denial in the error log. The reason may repeat the path.
 const LOGGED_REASON_BYTES_MAX: usize = 1024;
 
-/// Logs a message with the fields of a request. This is a macro because `tracing` needs the level at compile time.
+/// Logs a message with the fields of a request. This is a macro because `tracing` needs the level
+/// at compile time.
 macro_rules! log {
     ($level:ident, $request:expr, $text:expr) => {
         tracing::$level!(
@@ -69,10 +71,11 @@ pub struct RequestInfo<'a> {
     pub path: Cow<'a, str>,
     /// Byte offset of the key name in `path`, or `None` if the path names no key.
     pub key_at: Option<usize>,
-    /// Whether the request only reads the node's status. Such requests are served even if the audit log can't be
-    /// written.
+    /// Whether the request only reads the node's status. Such requests are served even if the audit
+    /// log can't be written.
     pub is_status_only: bool,
-    /// Whether a node in the phase `decrypt only` may allow the request with its own copy of the policies.
+    /// Whether a node in the phase `decrypt only` may allow the request with its own copy of the
+    /// policies.
     pub works_without_quorum: bool,
     /// The client that sent the request.
     pub peer: &'a Peer,
@@ -88,7 +91,8 @@ pub struct RequestInfo<'a> {
 pub struct Request<'a> {
     /// What the front end knew before authorization.
     pub info: RequestInfo<'a>,
-    /// Rule that the log suggests after a denial instead of the path. Set if the path has a random name.
+    /// Rule that the log suggests after a denial instead of the path. Set if the path has a random
+    /// name.
     pub rule_to_suggest: Option<&'static str>,
     pub(crate) identity: Identity,
     /// Identity that the body of a login request has proven, and the name of its policy.
@@ -99,8 +103,8 @@ pub struct Request<'a> {
     pub(crate) is_authorized: bool,
     /// Whether this node had caught up with the cluster's policies when it checked the request.
     pub(crate) has_current_policies: bool,
-    /// Whether the client is unknown to this node, meaning that it has no policy and is not the admin. Audit records
-    /// for unknown clients are rate-limited.
+    /// Whether the client is unknown to this node, meaning that it has no policy and is not the
+    /// admin. Audit records for unknown clients are rate-limited.
     pub(crate) is_unknown_client: bool,
     /// The audit log, if one is configured.
     pub(crate) trail: Option<&'a AuditLog>,
@@ -171,15 +175,16 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Adds the field `name` to the audit record, or replaces it. Call this before the request's change begins.
+    /// Adds the field `name` to the audit record, or replaces it. Call this before the request's
+    /// change begins.
     pub fn add_detail(&self, name: &'static str, detail: Detail) {
         let mut details = self.details.borrow_mut();
         details.retain(|(known, _)| *known != name);
         details.push((name, detail));
     }
 
-    /// Takes over the job of writing this request's audit record, and returns the audit log. Returns `None` if auditing
-    /// is disabled or no record is pending.
+    /// Takes over the job of writing this request's audit record, and returns the audit log.
+    /// Returns `None` if auditing is disabled or no record is pending.
     pub(crate) fn take_audit_obligation(&self) -> Option<&'a AuditLog> {
         match self.is_due.replace(false) {
             true => self.trail,
@@ -217,8 +222,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Submits the audit record of a failed request. Call this before responding. Doesn't wait for the write, because
-    /// an error response may be sent without a record.
+    /// Submits the audit record of a failed request. Call this before responding. Doesn't wait for
+    /// the write, because an error response may be sent without a record.
     pub fn failed(&self, failure: &impl Failure) {
         self.submit_failure(
             outcome_of(failure),
@@ -242,7 +247,8 @@ impl<'a> Request<'a> {
     ///
     /// # Errors
     ///
-    /// [`AuditLogUnwritable`] if the record is mandatory and can't be written. The client must not get a success response then.
+    /// [`AuditLogUnwritable`] if the record is mandatory and can't be written. The client must not
+    /// get a success response then.
     pub async fn succeeded(&self, status: u16) -> Result<(), AuditLogUnwritable> {
         match self.submit_success(status) {
             None => Ok(()),
@@ -255,7 +261,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Submits the audit record of a successful request, and waits until it and the earlier records are in the file.
+    /// Submits the audit record of a successful request, and waits until it and the earlier records
+    /// are in the file.
     ///
     /// # Errors
     ///
@@ -271,7 +278,8 @@ impl<'a> Request<'a> {
             .await
     }
 
-    /// Submits the audit record for a successful request. Returns the pending write if the response must wait for it.
+    /// Submits the audit record for a successful request. Returns the pending write if the response
+    /// must wait for it.
     fn submit_success(&self, status: u16) -> Option<PendingWrite> {
         let trail = self.take_audit_obligation()?;
         if self.is_unknown_client
@@ -305,7 +313,8 @@ impl<'a> Request<'a> {
         log!(error, self, cause);
     }
 
-    /// Logs why the request was rejected. Logs a warning if `is_news` is true, and a debug message otherwise.
+    /// Logs why the request was rejected. Logs a warning if `is_news` is true, and a debug message
+    /// otherwise.
     pub(crate) fn log_denied(&self, reason: &str, is_news: bool) {
         match is_news {
             true => log!(warn, self, truncate(reason, LOGGED_REASON_BYTES_MAX)),
@@ -314,7 +323,8 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Records a request that was cancelled because the client disconnected or the connection was closed.
+/// Records a request that was cancelled because the client disconnected or the connection was
+/// closed.
 impl Drop for Request<'_> {
     fn drop(&mut self) {
         self.submit_failure(

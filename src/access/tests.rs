@@ -183,7 +183,8 @@ fn policies_allowing(identities: &[&str]) -> ReplicatedPolicies {
     std::iter::once(policy).chain(assignments).collect()
 }
 
-/// Clients treat a denial as final, so the node first checks whether the cluster has changed their permissions.
+/// Clients treat a denial as final, so the node first checks whether the cluster has changed their
+/// permissions.
 #[tokio::test]
 async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
     const KEY: &str = "/v1/key/create/x";
@@ -235,7 +236,8 @@ async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
     assert_eq!(check("ben").await, (undecided, Ok(()), denied));
 }
 
-/// Clients without a policy can't push other clients' records out of the audit log, even without a quorum.
+/// Clients without a policy can't push other clients' records out of the audit log, even without a
+/// quorum.
 #[tokio::test]
 async fn records_of_unknown_clients_are_rate_limited_without_a_quorum() {
     const TIMES: usize = 2000;
@@ -308,7 +310,8 @@ async fn the_outcome_of_a_change_is_recorded_after_its_client_disconnects() {
     assert_eq!(recorder.requests().await, requests);
 }
 
-/// Clients without a policy can't push other clients' records out of the audit log, and each denial is logged once.
+/// Clients without a policy can't push other clients' records out of the audit log, and each denial
+/// is logged once.
 #[tokio::test]
 async fn only_records_of_unknown_clients_are_rate_limited() {
     const TIMES: usize = 2000;
@@ -367,8 +370,9 @@ async fn the_log_says_that_a_rule_ignores_case() {
     assert!(says_so.eq([false, true]), "{lines:?}");
 }
 
-/// Requests that succeed for any client must not push other records out of the audit log. Their records have a separate
-/// rate limit, so that health checks don't use up the limit for denied requests. Changes are always recorded.
+/// Requests that succeed for any client must not push other records out of the audit log. Their
+/// records have a separate rate limit, so that health checks don't use up the limit for denied
+/// requests. Changes are always recorded.
 #[tokio::test]
 async fn success_records_of_unknown_clients_are_rate_limited() {
     const TIMES: usize = 2000;
@@ -405,7 +409,8 @@ async fn success_records_of_unknown_clients_are_rate_limited() {
     assert!((1..TIMES).contains(&recorded), "{recorded}");
 }
 
-/// A partitioned node can't know whether the cluster has assigned a policy to the client in the meantime.
+/// A partitioned node can't know whether the cluster has assigned a policy to the client in the
+/// meantime.
 #[tokio::test]
 async fn records_of_unknown_clients_are_rate_limited_on_a_partitioned_node() {
     const TIMES: usize = 2000;

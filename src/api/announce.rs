@@ -13,7 +13,8 @@ impl Api {
     pub fn new(context: Context) -> Self {
         let api = Self::from_context(context);
         if let Some(cluster) = &api.cluster {
-            // Use a weak reference to avoid a cycle: the API holds the cluster, which holds this closure.
+            // Use a weak reference to avoid a cycle: the API holds the cluster, which holds this
+            // closure.
             let weak = api.downgrade();
             cluster.set_phase_provider(move || match weak.upgrade() {
                 Some(api) => phase::last_known(&api),

@@ -39,15 +39,16 @@ impl ClientCertificates {
         insert(&mut self.table(), identity, presented)
     }
 
-    /// Records a certificate that a proxy has forwarded with a request. Does nothing if that would block.
+    /// Records a certificate that a proxy has forwarded with a request. Does nothing if that would
+    /// block.
     pub(crate) fn record_forwarded(&self, identity: &Identity, presented: Presented) {
         if let Ok(mut table) = self.0.try_lock() {
             insert(&mut table, identity, presented);
         }
     }
 
-    /// Returns the certificates that are due at the Unix time `now`, most urgent first. Drops the clients that have left or
-    /// lost their rights.
+    /// Returns the certificates that are due at the Unix time `now`, most urgent first. Drops the
+    /// clients that have left or lost their rights.
     pub(crate) fn due(
         &self,
         now: i64,

@@ -1,5 +1,5 @@
-//! Identifies this cluster to other servers: to an edge server with [`CLUSTER_ID_HEADER`], and to a node that uses the
-//! cluster as its unseal service with [`REQUIRED_ROOT_KEYS_HEADER`].
+//! Identifies this cluster to other servers: to an edge server with [`CLUSTER_ID_HEADER`], and to a
+//! node that uses the cluster as its unseal service with [`REQUIRED_ROOT_KEYS_HEADER`].
 
 use keswick_crypto::at_rest::ClusterId;
 use keswick_wire::cluster::{CLUSTER_ID_HEADER, REQUIRED_ROOT_KEYS_HEADER};
@@ -39,7 +39,8 @@ pub(crate) fn report(api: &Api, head: &RequestHead<'_>, mut reply: Reply) -> Rep
     reply
 }
 
-/// Adds the IDs of the root keys that this cluster needs in order to start to `reply`, if the client has requested them.
+/// Adds the IDs of the root keys that this cluster needs in order to start to `reply`, if the
+/// client has requested them.
 ///
 /// Hot path: one header lookup, and no allocation.
 pub(crate) fn report_required_root_keys(api: &Api, head: &RequestHead<'_>, reply: &mut Reply) {

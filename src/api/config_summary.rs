@@ -43,7 +43,8 @@ impl<T: Clone> PeriodicCheck<T> {
         self.check_request.notified().await;
     }
 
-    /// Requests a check of the files, and waits for the next result. The caller must limit the time.
+    /// Requests a check of the files, and waits for the next result. The caller must limit the
+    /// time.
     pub(crate) async fn refresh(&self) {
         let mut results = self.facts.subscribe();
         self.check_request.notify_one();

@@ -71,9 +71,11 @@ pub struct Context {
     pub pulses: Vec<ThreadHeartbeat>,
     /// The parts of the configuration that a diagnosis reports.
     pub config: Published<ConfigSummary>,
-    /// State of the configuration files. `None` for a development server, and while the startup is blocked.
+    /// State of the configuration files. `None` for a development server, and while the startup is
+    /// blocked.
     pub config_health: Option<Arc<ConfigHealth>>,
-    /// State of the certificate files and folders. It is only updated if there is a `config_health`.
+    /// State of the certificate files and folders. It is only updated if there is a
+    /// `config_health`.
     pub resources: Arc<PeriodicCheck<ResourceFacts>>,
     /// The verified certificates of clients with rights.
     pub client_certificates: Arc<ClientCertificates>,
@@ -126,7 +128,8 @@ impl Api {
         }
     }
 
-    /// Returns the error to report when a request needs the cluster but this node is standalone or still sealed.
+    /// Returns the error to report when a request needs the cluster but this node is standalone or
+    /// still sealed.
     pub(crate) fn no_cluster_error(&self) -> ApiError {
         self.seal_status()
             .map_or(ApiError::NotAvailable, ApiError::Sealed)

@@ -1,4 +1,5 @@
-//! Handler of `/v1/diagnose`, which reports facts about this server and the other members of its cluster.
+//! Handler of `/v1/diagnose`, which reports facts about this server and the other members of its
+//! cluster.
 //!
 //! The handler needs no quorum, keystore or disk, because it is needed most when those fail.
 
@@ -32,7 +33,8 @@ const FACTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the other members may take to send their files of a support bundle.
 const BUNDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum size of the settings and of the metrics in a bundle, so that a report fits into one message between nodes.
+/// Maximum size of the settings and of the metrics in a bundle, so that a report fits into one
+/// message between nodes.
 const FILE_BYTES_MAX: usize = 512 << 10;
 
 /// Maximum number of problems with logins in a report.
@@ -54,7 +56,8 @@ pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Reply {
 
     let refresh_keystore_status = async {
         if has_external_keystore(api) {
-            // Ignore the result: the gateway records it, and the report has the last known status after a timeout.
+            // Ignore the result: the gateway records it, and the report has the last known status
+            // after a timeout.
             let _ = tokio::time::timeout(FACTS_TIMEOUT, api.gateway.probe_now()).await;
         }
     };

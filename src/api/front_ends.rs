@@ -1,5 +1,5 @@
-//! Selects the API that handles a request. To add an API, implement [`FrontEndOperation`](crate::request::dispatch::FrontEndOperation) and call it
-//! here.
+//! Selects the API that handles a request. To add an API, implement
+//! [`FrontEndOperation`](crate::request::dispatch::FrontEndOperation) and call it here.
 //!
 //! Hot path.
 
@@ -10,16 +10,16 @@ use crate::route_list::ListedRoute;
 use crate::{aws, kes, transit};
 
 impl Api {
-    /// Responds to a request. The body is only read if the request is authorized or the body decides whether or how
-    /// it is denied. The caller must drain an unread body.
+    /// Responds to a request. The body is only read if the request is authorized or the body
+    /// decides whether or how it is denied. The caller must drain an unread body.
     pub async fn respond(
         &self,
         head: &RequestHead<'_>,
         client: &Client<'_>,
         body: &mut impl BodyReceiver,
     ) -> Reply {
-        // Key requests are the most frequent, so they skip loading the settings of the other APIs. The futures of those
-        // APIs are boxed to keep this future small.
+        // Key requests are the most frequent, so they skip loading the settings of the other APIs.
+        // The futures of those APIs are boxed to keep this future small.
         if !head.path.starts_with("/v1/key/") && !kes::is_oversized(head) {
             if let Some(found) = transit::find(self, head) {
                 if !client.port.transit {

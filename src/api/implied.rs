@@ -1,5 +1,6 @@
-//! Finds permissions that a policy grants through a wildcard without naming them. MinIO KES has no routes that change
-//! policies, so its users write `/v1/policy/*` to grant read access. In a cluster, that rule also grants write access.
+//! Finds permissions that a policy grants through a wildcard without naming them. MinIO KES has no
+//! routes that change policies, so its users write `/v1/policy/*` to grant read access. In a
+//! cluster, that rule also grants write access.
 
 use keswick_access::Access;
 use keswick_access::authz::policy::Policy;
@@ -51,7 +52,8 @@ fn covers(pattern: &str, path: &str) -> bool {
         .is_some_and(|prefix| path.starts_with(prefix))
 }
 
-/// Returns whether `pattern` names the route explicitly, which shows that the policy's author knew about it.
+/// Returns whether `pattern` names the route explicitly, which shows that the policy's author knew
+/// about it.
 fn names_route(pattern: &str, path: &str) -> bool {
     pattern.starts_with(path.trim_end_matches('/'))
 }
@@ -86,7 +88,8 @@ mod tests {
 
     #[test]
     fn only_permissions_without_an_explicit_rule_are_implied() {
-        /// A test case: `allow` rules, `deny` rules, and the expected wildcard rules with their implied routes.
+        /// A test case: `allow` rules, `deny` rules, and the expected wildcard rules with their
+        /// implied routes.
         type Case<'a> = (&'a [&'a str], &'a [&'a str], &'a [(&'a str, &'a [&'a str])]);
         let cases: &[Case<'_>] = &[
             (

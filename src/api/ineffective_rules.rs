@@ -30,8 +30,8 @@ pub fn ineffective_rules(policy: &Policy) -> Vec<IneffectiveRule> {
     .collect()
 }
 
-/// Returns whether an allow rule grants access to any route. A wildcard match may not be enough, because some routes
-/// must be named explicitly.
+/// Returns whether an allow rule grants access to any route. A wildcard match may not be enough,
+/// because some routes must be named explicitly.
 fn grants_any(rule: &Pattern) -> bool {
     let policy = Policy::new([rule.as_str()], []);
     let start = rule.as_str().strip_suffix('*');
@@ -67,7 +67,8 @@ fn matches_any(rule: &str) -> bool {
     })
 }
 
-/// Suggests a correction for an ineffective rule. The suggestion never extends the rule to more routes.
+/// Suggests a correction for an ineffective rule. The suggestion never extends the rule to more
+/// routes.
 fn suggest_correction(rule: &str) -> Option<String> {
     let trimmed = rule.trim();
     if trimmed != rule && matches_any(trimmed) {

@@ -107,7 +107,8 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
     })
 }
 
-/// Returns whether the ports of the other APIs serve `operation` too, for load balancers and monitoring.
+/// Returns whether the ports of the other APIs serve `operation` too, for load balancers and
+/// monitoring.
 fn is_served_on_every_port(operation: Operation) -> bool {
     is_health_check(operation) || operation == Operation::Metrics
 }
@@ -125,7 +126,8 @@ pub(crate) fn is_oversized(head: &RequestHead<'_>) -> bool {
     head.path.len() > PATH_BYTES_MAX || head.method.len() > METHOD_BYTES_MAX
 }
 
-/// Returns the route's index and the path that policies see. If no route matches, returns the redirect or error response.
+/// Returns the route's index and the path that policies see. If no route matches, returns the
+/// redirect or error response.
 fn find_route<'a>(api: &Api, head: &RequestHead<'a>) -> Result<(usize, Cow<'a, str>), Reply> {
     let reply = if is_oversized(head) {
         malformed_target()

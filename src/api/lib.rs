@@ -1,7 +1,9 @@
-//! The KES HTTP API (routes, order of checks, handlers and responses), and the Vault transit and AWS KMS APIs that
-//! build on it. Only [`ingress`] has sockets: it passes requests in and sends the responses.
+//! The KES HTTP API (routes, order of checks, handlers and responses), and the Vault transit and
+//! AWS KMS APIs that build on it. Only [`ingress`] has sockets: it passes requests in and sends the
+//! responses.
 //!
-//! Start with [`Api::respond`], then read `request/dispatch.rs`. The actor of the HTTPS server is in [`ingress`].
+//! Start with [`Api::respond`], then read `request/dispatch.rs`. The actor of the HTTPS server is
+//! in [`ingress`].
 
 mod announce;
 mod aws;

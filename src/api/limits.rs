@@ -5,7 +5,8 @@ use std::time::Duration;
 /// Maximum size of a request body. It equals the "1 MB" limit of MinIO KES.
 pub(crate) const BODY_BYTES_MAX: usize = 1_000_000;
 
-/// Maximum body size of a Vault transit request that encrypts or decrypts. It equals the default of Vault.
+/// Maximum body size of a Vault transit request that encrypts or decrypts. It equals the default of
+/// Vault.
 pub(crate) const TRANSIT_BODY_BYTES_MAX: usize = 32 << 20;
 
 /// Timeout for receiving a request head.

@@ -1,4 +1,5 @@
-//! Determines the node's phase (whether it can serve requests, and if not, why) for `/v1/ready` and `/v1/status`.
+//! Determines the node's phase (whether it can serve requests, and if not, why) for `/v1/ready` and
+//! `/v1/status`.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,8 @@ use keswick_keystore::StoreError;
 
 use crate::context::Api;
 
-/// Checks whether the node can serve requests. Also returns the keystore's latency or error, if it was probed.
+/// Checks whether the node can serve requests. Also returns the keystore's latency or error, if it
+/// was probed.
 pub(crate) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreError>>) {
     if api.draining.has_begun() {
         return (Phase::Draining, None);
@@ -22,7 +24,8 @@ pub(crate) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreE
 
     if let Some(cluster) = &api.cluster {
         let asked = Instant::now();
-        // If keys are stored in the cluster, use the cluster's readiness instead of probing the keystore.
+        // If keys are stored in the cluster, use the cluster's readiness instead of probing the
+        // keystore.
         match cluster.phase().await {
             Some(Phase::Ready) => {
                 api.gateway.probe_if_offline();
@@ -38,8 +41,8 @@ pub(crate) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreE
     (phase, Some(probed))
 }
 
-/// Returns the node's last known readiness, without querying the keystore or the cluster. Used for metrics and for
-/// reports to other nodes.
+/// Returns the node's last known readiness, without querying the keystore or the cluster. Used for
+/// metrics and for reports to other nodes.
 pub(crate) fn last_known(api: &Api) -> Phase {
     if api.draining.has_begun() {
         return Phase::Draining;
@@ -51,7 +54,8 @@ pub(crate) fn last_known(api: &Api) -> Phase {
     key_availability(api)
 }
 
-/// Returns all known reasons why the node can't serve some requests. [`last_known`] returns only the first one.
+/// Returns all known reasons why the node can't serve some requests. [`last_known`] returns only
+/// the first one.
 pub(crate) fn all_obstacles(api: &Api) -> Vec<Phase> {
     let mut phases = vec![last_known(api), key_availability(api)];
     if api.cluster.as_ref().is_some_and(ClusterAdmin::is_disk_full) {

@@ -24,7 +24,8 @@ pub enum Reloader {
 }
 
 impl Reloader {
-    /// Creates the reloader of a server with a configuration file, and the receiver of its requests.
+    /// Creates the reloader of a server with a configuration file, and the receiver of its
+    /// requests.
     pub fn channel() -> (Self, ReloadRequests) {
         let (sender, requests) = mpsc::channel(WAITING_REQUESTS_MAX);
         (Self::Running(sender), requests)
@@ -34,7 +35,8 @@ impl Reloader {
     ///
     /// # Errors
     ///
-    /// [`ApiError::Overloaded`] if too many requests are waiting. [`ApiError::NotReady`] if the server shuts down.
+    /// [`ApiError::Overloaded`] if too many requests are waiting. [`ApiError::NotReady`] if the
+    /// server shuts down.
     pub(crate) async fn reload(&self) -> Result<ReloadReport, ApiError> {
         let sender = match self {
             Self::Starting => {

@@ -10,7 +10,8 @@ use keswick_wire::diagnosis::{CertificateFacts, FolderFacts};
 /// The certificate files and folders of a configuration.
 #[derive(Clone, Default)]
 pub struct Resources {
-    /// Paths of certificate files, each after the name of its setting, which ends in `ca` or `cert`.
+    /// Paths of certificate files, each after the name of its setting, which ends in `ca` or
+    /// `cert`.
     pub certificates: Vec<(String, PathBuf)>,
     /// The folders that the server writes to, other than its data directory.
     pub folders: Vec<Folder>,

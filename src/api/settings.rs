@@ -3,7 +3,8 @@
 /// Settings of the Vault transit API.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TransitSettings {
-    /// Mount paths below `/v1/`, without leading or trailing slashes. All have the same keys, and none is below another.
+    /// Mount paths below `/v1/`, without leading or trailing slashes. All have the same keys, and
+    /// none is below another.
     pub mounts: Vec<String>,
     /// Whether a token counts only on a connection with a client certificate.
     pub requires_certificate: bool,
@@ -18,7 +19,8 @@ pub struct AwsSettings {
     pub clients_key: String,
     /// Whether a signature counts only on a connection with a client certificate.
     pub requires_certificate: bool,
-    /// Hosts for which requests may be signed, each with or without a port. If empty, any host is accepted.
+    /// Hosts for which requests may be signed, each with or without a port. If empty, any host is
+    /// accepted.
     pub hosts: Vec<String>,
     /// Region in the ARNs of responses to requests without an ARN, or `None` for the default.
     pub region: Option<String>,
@@ -54,7 +56,8 @@ impl AwsSettings {
     }
 }
 
-/// The APIs that a port serves, if they are enabled. Every port serves the health checks and metrics of the KES API.
+/// The APIs that a port serves, if they are enabled. Every port serves the health checks and
+/// metrics of the KES API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PortApis {
     /// Whether the port serves the KES API.

@@ -17,7 +17,8 @@ use crate::context::Api;
 use crate::phase;
 use crate::resources::ResourceFacts;
 
-/// Returns the status of the keystore. An open circuit breaker takes precedence over the failure that opened it.
+/// Returns the status of the keystore. An open circuit breaker takes precedence over the failure
+/// that opened it.
 pub(crate) fn keystore_status(view: &KeystoreStatusSnapshot) -> KeystoreStatus {
     let circuit = view.circuit.as_ref();
     let open_for = view.circuit_open_for();
@@ -114,7 +115,8 @@ pub(crate) fn metric_values(api: &Api) -> NodeStats {
     }
 }
 
-/// Returns the state of the certificate files and folders, and the 20 most urgent client certificates that are due.
+/// Returns the state of the certificate files and folders, and the 20 most urgent client
+/// certificates that are due.
 pub(crate) fn resource_facts(api: &Api) -> ResourceFacts {
     let mut facts = api.resources.facts();
     if api.config.load().resources.verifies_clients {
@@ -187,8 +189,8 @@ fn timestamp_of(moment: Instant) -> String {
     }
 }
 
-/// Returns the RFC 3339 timestamp `seconds` from now. It has whole seconds only, because clock adjustments would make
-/// more precision misleading.
+/// Returns the RFC 3339 timestamp `seconds` from now. It has whole seconds only, because clock
+/// adjustments would make more precision misleading.
 fn timestamp_from_now(seconds: i64) -> String {
     let time = Timestamp {
         seconds: Timestamp::now().seconds.saturating_add(seconds),

@@ -50,7 +50,8 @@ struct TestApi {
 }
 
 impl TestApi {
-    /// Creates an API on `store` with the admin `admin`. The policy of `client` has the rules `allow` and `deny`.
+    /// Creates an API on `store` with the admin `admin`. The policy of `client` has the rules
+    /// `allow` and `deny`.
     fn new(
         store: Arc<dyn KeyStore>,
         aws: AwsSettings,
@@ -133,8 +134,8 @@ impl TestApi {
             .0
     }
 
-    /// Derives the AWS secret of `client` from the key named `clients`, sending the request as `by`. Returns the HTTP
-    /// status if the request fails.
+    /// Derives the AWS secret of `client` from the key named `clients`, sending the request as
+    /// `by`. Returns the HTTP status if the request fails.
     async fn aws_secret(&self, by: &Identity, clients: &str, client: &str) -> Result<String, u16> {
         let message = base64::encode(message_for(client).as_bytes());
         let path = format!("/v1/key/hmac/{clients}");

@@ -1,4 +1,5 @@
-//! Wall-clock timestamps in the API's formats, and monotonic clocks, including one that tests can advance.
+//! Wall-clock timestamps in the API's formats, and monotonic clocks, including one that tests can
+//! advance.
 
 use std::fmt;
 use std::sync::Arc;
@@ -53,7 +54,8 @@ impl Timestamp {
         time.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()
     }
 
-    /// Formats the time as RFC 3339 in UTC, with up to nine fractional digits and no trailing zeros.
+    /// Formats the time as RFC 3339 in UTC, with up to nine fractional digits and no trailing
+    /// zeros.
     pub fn to_rfc3339(self) -> String {
         self.to_rfc3339_in(&TimeZone::UTC)
     }
@@ -161,7 +163,8 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that measures the time since boot. Unlike [`SystemClock`], it keeps running while the machine is suspended.
+/// A clock that measures the time since boot. Unlike [`SystemClock`], it keeps running while the
+/// machine is suspended.
 #[derive(Clone, Copy, Default)]
 pub struct BootClock;
 

@@ -1,5 +1,5 @@
-//! Errors returned by cluster operations. They mean that the cluster is unavailable or can't be trusted, never that a
-//! record doesn't exist.
+//! Errors returned by cluster operations. They mean that the cluster is unavailable or can't be
+//! trusted, never that a record doesn't exist.
 
 use std::error::Error;
 use std::fmt;
@@ -36,10 +36,12 @@ pub enum ClusterError {
     /// The leader cannot reach a quorum.
     #[error("cannot reach a quorum of the cluster")]
     NoQuorum,
-    /// This node has been unable to reach a majority of the voters for longer than an election takes.
+    /// This node has been unable to reach a majority of the voters for longer than an election
+    /// takes.
     #[error("no quorum: {0}")]
     LostQuorum(RespondingVoterCount),
-    /// This node is not, or no longer, the leader. The request should be sent to the current leader.
+    /// This node is not, or no longer, the leader. The request should be sent to the current
+    /// leader.
     #[error("this node is not the leader")]
     NotLeader,
     /// The leader can't be reached.
@@ -66,7 +68,8 @@ pub enum ClusterError {
          now"
     )]
     DirectoryLost(String),
-    /// This node's log conflicts with the leader's, because one of the two runs on an old copy of its data directory.
+    /// This node's log conflicts with the leader's, because one of the two runs on an old copy of
+    /// its data directory.
     #[error("{0}")]
     Contradicted(String),
     /// The cluster has committed an entry that this node's release doesn't understand.

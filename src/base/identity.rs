@@ -12,14 +12,16 @@ use crate::text::user_input;
 /// Number of hexadecimal digits in an identity that is derived from a public key.
 const DIGITS: usize = 64;
 
-/// Start of the identity of a client that has logged in with a JWT. No identity in a policy has a colon.
+/// Start of the identity of a client that has logged in with a JWT. No identity in a policy has a
+/// colon.
 const LOGIN_PREFIX: &str = "login:";
 
 /// The identity of a client.
 ///
-/// For a certificate, it is the lowercase hex SHA-256 of the DER-encoded SubjectPublicKeyInfo (RFC 5280, 4.1), exactly
-/// as it appears in the certificate. Elsewhere it is an opaque string: a configuration may contain identities that no
-/// key can have, such as `disabled`. The empty string is the unknown identity, which needs no allocation.
+/// For a certificate, it is the lowercase hex SHA-256 of the DER-encoded SubjectPublicKeyInfo (RFC
+/// 5280, 4.1), exactly as it appears in the certificate. Elsewhere it is an opaque string: a
+/// configuration may contain identities that no key can have, such as `disabled`. The empty string
+/// is the unknown identity, which needs no allocation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Identity(Option<Arc<str>>);
 
@@ -34,19 +36,21 @@ impl Identity {
         Self(Some(hex::encode(Sha256::digest(spki_der)).into()))
     }
 
-    /// Returns the identity `login:MOUNT:ROLE:SUBJECT` of a client that has logged in. Only `subject` may have colons.
+    /// Returns the identity `login:MOUNT:ROLE:SUBJECT` of a client that has logged in. Only
+    /// `subject` may have colons.
     pub fn of_login(mount: &str, role: &str, subject: &str) -> Self {
         Self::from(format!("{LOGIN_PREFIX}{mount}:{role}:{subject}"))
     }
 
-    /// Returns the mount and the role with which the client has logged in, or `None` for other kinds of identities.
+    /// Returns the mount and the role with which the client has logged in, or `None` for other
+    /// kinds of identities.
     pub fn login_role(&self) -> Option<(&str, &str)> {
         let (mount, rest) = self.as_str().strip_prefix(LOGIN_PREFIX)?.split_once(':')?;
         Some((mount, rest.split_once(':')?.0))
     }
 
-    /// Parses an identity that a user typed. A key hash may be in uppercase or in quotes, and is normalized. Any other
-    /// text is used unchanged.
+    /// Parses an identity that a user typed. A key hash may be in uppercase or in quotes, and is
+    /// normalized. Any other text is used unchanged.
     pub fn from_user_input(text: &str) -> Self {
         let meant = user_input::trim_input(text);
         match meant.len() == DIGITS && meant.bytes().all(|byte| byte.is_ascii_hexdigit()) {

@@ -1,7 +1,7 @@
 //! Basic types and helpers that all other crates use. Nothing here uses the network.
 //!
-//! The main types are [`name::KeyName`], [`identity::Identity`], the wrappers in [`secret`], and [`tasks::published::Published`],
-//! through which actors share their state. Start with [`name`].
+//! The main types are [`name::KeyName`], [`identity::Identity`], the wrappers in [`secret`], and
+//! [`tasks::published::Published`], through which actors share their state. Start with [`name`].
 
 pub mod clock;
 pub mod cluster_error;

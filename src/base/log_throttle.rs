@@ -10,7 +10,8 @@ use tokio::time::Instant;
 pub struct LogThrottle(Mutex<Option<Instant>>);
 
 impl LogThrottle {
-    /// Returns whether to log the message now: the first time, and then at most once per `interval`.
+    /// Returns whether to log the message now: the first time, and then at most once per
+    /// `interval`.
     pub fn allow(&self, interval: Duration) -> bool {
         let mut logged_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_due = logged_at.is_none_or(|at| at.elapsed() >= interval);

@@ -1,6 +1,7 @@
 //! Names of keys, policies and identities, and the patterns of list requests.
 //!
-//! A name is validated once, when it enters the program. After that, its type guarantees that it is valid.
+//! A name is validated once, when it enters the program. After that, its type guarantees that it is
+//! valid.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,13 +12,14 @@ const NAME_BYTES_MAX: usize = 80;
 
 /// Returns whether `name` is a valid name for a key, a policy or an identity.
 ///
-/// A valid name has 1 to 80 bytes of `0-9 A-Z a-z - _`, doesn't start or end with `-`, and is not just `_`.
+/// A valid name has 1 to 80 bytes of `0-9 A-Z a-z - _`, doesn't start or end with `-`, and is not
+/// just `_`.
 pub fn is_valid_name(name: &str) -> bool {
     is_valid_key_name(name) && !has_dots(name)
 }
 
-/// Returns whether a key can have this name: a [valid name](is_valid_name) that may also have dots, except at its start
-/// and end.
+/// Returns whether a key can have this name: a [valid name](is_valid_name) that may also have dots,
+/// except at its start and end.
 pub fn is_valid_key_name(name: &str) -> bool {
     let bytes = name.as_bytes();
     !bytes.is_empty()
@@ -28,7 +30,8 @@ pub fn is_valid_key_name(name: &str) -> bool {
         && !matches!(bytes.last(), Some(b'-' | b'.'))
 }
 
-/// Returns whether `name` contains a dot. Vault allows such key names, but MinIO KES and most keystores don't.
+/// Returns whether `name` contains a dot. Vault allows such key names, but MinIO KES and most
+/// keystores don't.
 pub fn has_dots(name: &str) -> bool {
     name.contains('.')
 }
@@ -38,13 +41,15 @@ fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.')
 }
 
-/// Returns whether `name` belongs to a metadata entry, which this program stores in a keystore next to the keys.
-/// Clients can't access these entries: key names never end in `-`, and listings omit them.
+/// Returns whether `name` belongs to a metadata entry, which this program stores in a keystore next
+/// to the keys. Clients can't access these entries: key names never end in `-`, and listings omit
+/// them.
 pub fn is_metadata_entry(name: &str) -> bool {
     name.starts_with("kes-") && name.ends_with('-') && dotted_name_of_entry(name).is_none()
 }
 
-/// A borrowed, validated key name. It can also name an internal [metadata entry](is_metadata_entry) in the keystore.
+/// A borrowed, validated key name. It can also name an internal [metadata entry](is_metadata_entry)
+/// in the keystore.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct KeyName<'a>(&'a str);
 
@@ -98,8 +103,8 @@ const DOTS_SEPARATOR: &str = "--dots";
 
 /// Returns the name under which an external keystore stores the key `name`.
 ///
-/// Dots become hyphens, and a hexadecimal bit mask of their positions is appended: `orders.eu` is stored as
-/// `orders-eu--dots40-`. No key name ends in a hyphen, so two keys never share an entry.
+/// Dots become hyphens, and a hexadecimal bit mask of their positions is appended: `orders.eu` is
+/// stored as `orders-eu--dots40-`. No key name ends in a hyphen, so two keys never share an entry.
 pub fn entry_name(name: &str) -> Cow<'_, str> {
     if !has_dots(name) || !is_valid_key_name(name) {
         return Cow::Borrowed(name);
@@ -129,27 +134,28 @@ pub fn dotted_name_of_entry(entry: &str) -> Option<String> {
     (entry_name(&name) == entry).then_some(name)
 }
 
-/// Name prefix for the temporary keystore entries that nodes create to verify that they share a keystore.
+/// Name prefix for the temporary keystore entries that nodes create to verify that they share a
+/// keystore.
 const PROOF_PREFIX: &str = "kes-proof-";
 
 impl<'a> KeyName<'a> {
-    /// Parses the name of a temporary entry that nodes use to verify that they share a keystore. Returns `None` for any
-    /// other name.
+    /// Parses the name of a temporary entry that nodes use to verify that they share a keystore.
+    /// Returns `None` for any other name.
     pub fn parse_proof(name: &'a str) -> Option<Self> {
         let id = name.strip_prefix(PROOF_PREFIX)?.strip_suffix('-')?;
         is_valid_name(id).then_some(Self(name))
     }
 
-    /// Builds the name of a temporary entry that nodes use to verify that they share a keystore. `parse_proof` accepts
-    /// this name.
+    /// Builds the name of a temporary entry that nodes use to verify that they share a keystore.
+    /// `parse_proof` accepts this name.
     pub fn proof_text(id: u128) -> String {
         format!("{PROOF_PREFIX}{id:032x}-")
     }
 }
 
 impl KeyName<'static> {
-    /// Name of the entry that marks a keystore as incomplete, because its keys are still being migrated from another
-    /// keystore.
+    /// Name of the entry that marks a keystore as incomplete, because its keys are still being
+    /// migrated from another keystore.
     pub const INCOMPLETE: Self = Self("kes-keys-are-incomplete-");
 
     /// Name of the entry that marks a keystore whose keys were migrated to another keystore.
@@ -161,9 +167,10 @@ const TOKEN_SEPARATOR: &str = "*~";
 
 /// The argument of a list request: a prefix, and optionally the name at which to continue.
 ///
-/// The API encodes both in one string. `my*` and `my` mean the prefix `my`. `my*~-key-7` is a continuation token for
-/// all names with the prefix `my` that sort at or after `my-key-7`. A prefix can't contain `*~`. The token starts with
-/// the original prefix, so that a policy rule for `/v1/key/list/my*` also covers the follow-up request.
+/// The API encodes both in one string. `my*` and `my` mean the prefix `my`. `my*~-key-7` is a
+/// continuation token for all names with the prefix `my` that sort at or after `my-key-7`. A prefix
+/// can't contain `*~`. The token starts with the original prefix, so that a policy rule for
+/// `/v1/key/list/my*` also covers the follow-up request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ListPattern<'a> {
     /// Prefix of all listed names.
@@ -197,12 +204,14 @@ impl<'a> ListPattern<'a> {
         }
     }
 
-    /// Returns the name at which the listing continues, or `None` if this is not a continuation token.
+    /// Returns the name at which the listing continues, or `None` if this is not a continuation
+    /// token.
     pub fn start(&self) -> Option<String> {
         self.rest.map(|rest| format!("{}{rest}", self.prefix))
     }
 
-    /// Builds a continuation token that resumes this listing at the name `next`, which must start with the prefix.
+    /// Builds a continuation token that resumes this listing at the name `next`, which must start
+    /// with the prefix.
     pub fn token(&self, next: &str) -> String {
         let rest = next.strip_prefix(self.prefix).unwrap_or(next);
         format!("{}{TOKEN_SEPARATOR}{rest}", self.prefix)
@@ -214,7 +223,8 @@ impl<'a> ListPattern<'a> {
     }
 }
 
-/// Returns whether `prefix` is a valid list prefix. It may end in `-` only if a `*` followed it (`starred`).
+/// Returns whether `prefix` is a valid list prefix. It may end in `-` only if a `*` followed it
+/// (`starred`).
 fn is_valid_prefix(prefix: &str, starred: bool) -> bool {
     let total = prefix.len() + usize::from(starred);
     total <= NAME_BYTES_MAX
@@ -267,8 +277,8 @@ mod tests {
         }
     }
 
-    /// Metadata entry names must work in every keystore. Azure allows only letters, digits and `-`, and most commands
-    /// would parse a leading `-` as an option.
+    /// Metadata entry names must work in every keystore. Azure allows only letters, digits and `-`,
+    /// and most commands would parse a leading `-` as an option.
     #[test]
     fn metadata_entry_names_are_not_key_names_and_suit_every_keystore() {
         for note in [KeyName::INCOMPLETE, KeyName::MOVED] {

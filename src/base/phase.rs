@@ -1,4 +1,5 @@
-//! A node's readiness to serve requests. It appears in status responses and metrics, and is shared with other nodes.
+//! A node's readiness to serve requests. It appears in status responses and metrics, and is shared
+//! with other nodes.
 
 /// Whether a node can currently serve requests, and if not, why.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -24,7 +25,8 @@ pub enum Phase {
     NoQuorum,
     /// The node has been without a quorum for too long and no longer serves cached keys.
     Stale,
-    /// The node has been without a quorum for too long, and only decrypts (`cluster.without_quorum`).
+    /// The node has been without a quorum for too long, and only decrypts
+    /// (`cluster.without_quorum`).
     DecryptOnly,
     /// The disk has no space for changes.
     DiskFull,

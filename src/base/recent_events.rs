@@ -1,4 +1,5 @@
-//! Remembers when rare events occurred, such as leader changes, so that a diagnosis can report the recent ones.
+//! Remembers when rare events occurred, such as leader changes, so that a diagnosis can report the
+//! recent ones.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -105,7 +105,8 @@ impl PartialEq for Key256 {
 
 impl Eq for Key256 {}
 
-/// Appends `bytes` to `buffer`. If the buffer has to grow, the old allocation is wiped before it is freed.
+/// Appends `bytes` to `buffer`. If the buffer has to grow, the old allocation is wiped before it is
+/// freed.
 pub fn append(buffer: &mut Zeroizing<Vec<u8>>, bytes: &[u8]) {
     let needed = buffer.len() + bytes.len();
     if needed > buffer.capacity() {

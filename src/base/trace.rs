@@ -2,8 +2,8 @@
 //!
 //! The header format is W3C Trace Context, level 1: <https://www.w3.org/TR/trace-context/>.
 //!
-//! The IDs are not secret and need not be unpredictable, so they come from a fast thread-local generator that makes no
-//! system calls.
+//! The IDs are not secret and need not be unpredictable, so they come from a fast thread-local
+//! generator that makes no system calls.
 
 use std::fmt;
 use std::num::{NonZeroU64, NonZeroU128};
@@ -102,7 +102,8 @@ pub struct TraceContext {
 }
 
 impl TraceContext {
-    /// Parses a `traceparent` header. Returns `None` if it is malformed, in which case it must be ignored.
+    /// Parses a `traceparent` header. Returns `None` if it is malformed, in which case it must be
+    /// ignored.
     pub fn parse(header: &str) -> Option<Self> {
         let bytes = header.as_bytes();
         let fields = bytes.get(..TRACEPARENT_BYTES)?;
@@ -162,7 +163,8 @@ pub struct RequestTrace {
 }
 
 impl RequestTrace {
-    /// Creates the IDs for a new request from its optional `traceparent` header. A malformed header is ignored.
+    /// Creates the IDs for a new request from its optional `traceparent` header. A malformed header
+    /// is ignored.
     pub fn begin(traceparent: Option<&str>) -> Self {
         let parent = traceparent.and_then(TraceContext::parse);
         Self {

@@ -29,7 +29,8 @@ pub(crate) const MINIO_VARIABLES: [&str; 3] = [
     "MINIO_KMS_KES_API_KEY",
 ];
 
-/// Content of an environment file. In bash and zsh, it finds the credentials beside itself, so its directory can move.
+/// Content of an environment file. In bash and zsh, it finds the credentials beside itself, so its
+/// directory can move.
 pub(crate) struct EnvironmentFile<'a> {
     /// Text of the first line. It is an argument of `:`, because zsh has no comments at its prompt.
     pub(crate) purpose: &'a str,
@@ -39,7 +40,8 @@ pub(crate) struct EnvironmentFile<'a> {
     pub(crate) servers: &'a [String],
     /// Name of the API key file in the directory.
     pub(crate) api_key_file: &'a str,
-    /// Trusted certificates: a name in the directory, or an absolute path. With `None`, those of the system are trusted.
+    /// Trusted certificates: a name in the directory, or an absolute path. With `None`, those of
+    /// the system are trusted.
     pub(crate) ca_file: Option<&'a str>,
 }
 
@@ -61,7 +63,8 @@ impl EnvironmentFile<'_> {
         )
     }
 
-    /// Returns commands that unset the `overridden` variables, which would conflict, and set the other three.
+    /// Returns commands that unset the `overridden` variables, which would conflict, and set the
+    /// other three.
     fn text(&self, overridden: &str, [server, ca, api_key]: [&str; 3]) -> String {
         let Self {
             purpose,
@@ -132,7 +135,8 @@ impl WrittenEnvironment {
             .collect()
     }
 
-    /// Returns the path of the trusted certificates as it is written, or `None` if those of the system are trusted.
+    /// Returns the path of the trusted certificates as it is written, or `None` if those of the
+    /// system are trusted.
     pub(crate) fn ca_file(&self) -> Option<&str> {
         self.value("MINIO_KMS_KES_CAPATH")
             .or_else(|| self.value("KES_CA_FILE"))
@@ -148,7 +152,8 @@ impl WrittenEnvironment {
         is_valid_key_name(name).then_some(name)
     }
 
-    /// Returns the lines after those of [`EnvironmentFile`]: the default key, and what the user has appended.
+    /// Returns the lines after those of [`EnvironmentFile`]: the default key, and what the user has
+    /// appended.
     pub(crate) fn last_lines(&self) -> impl Iterator<Item = &str> {
         self.0
             .expose()
@@ -158,7 +163,8 @@ impl WrittenEnvironment {
     }
 }
 
-/// Returns the environment file `text` with `url` among its servers, or `None` if the file has no plain list of servers.
+/// Returns the environment file `text` with `url` among its servers, or `None` if the file has no
+/// plain list of servers.
 pub(crate) fn with_server(text: &str, url: &str) -> Option<String> {
     let line = text.lines().rfind(|line| line.starts_with(SERVER_LINE))?;
     let servers = line[SERVER_LINE.len()..]

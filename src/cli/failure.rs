@@ -63,11 +63,12 @@ pub(crate) enum Failure {
     /// The user pressed Ctrl-C.
     #[error("{}context canceled", context.as_deref().unwrap_or_default())]
     Interrupted {
-        /// Message prefix that names the interrupted operation and ends with `": "`. With `None`, no message is
-        /// printed.
+        /// Message prefix that names the interrupted operation and ends with `": "`. With `None`,
+        /// no message is printed.
         context: Option<String>,
     },
-    /// A server is not ready or needs attention. The command has already printed why, so no error message follows.
+    /// A server is not ready or needs attention. The command has already printed why, so no error
+    /// message follows.
     #[error("not all servers are ready")]
     NotReady,
     /// Standard output cannot be written.

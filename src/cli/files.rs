@@ -125,7 +125,8 @@ fn read_bounded(source: impl Read) -> io::Result<SecretBytes> {
 
 /// Writes a file that only its owner can read.
 ///
-/// With `replace`, an existing regular file is replaced, and its permissions are not kept. A symbolic link is followed.
+/// With `replace`, an existing regular file is replaced, and its permissions are not kept. A
+/// symbolic link is followed.
 ///
 /// # Errors
 ///
@@ -138,7 +139,8 @@ pub(crate) fn write_private(path: &Path, content: &[u8], replace: bool) -> Resul
 ///
 /// # Errors
 ///
-/// [`FileError`] as for [`write_private`]. Replaced files are put back, if the file system supports hard links.
+/// [`FileError`] as for [`write_private`]. Replaced files are put back, if the file system supports
+/// hard links.
 pub(crate) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), FileError> {
     let if_exists = match replace {
         true => IfExists::Replace,
@@ -273,7 +275,8 @@ fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileEr
     completed
 }
 
-/// Syncs the directory that contains `path`. Until then, a power failure can remove a new file or directory.
+/// Syncs the directory that contains `path`. Until then, a power failure can remove a new file or
+/// directory.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! Shell patterns for key names: `*`, `?`, `[abc]`, `[a-z]`, `[^a-z]`, and `\` as the escape character.
+//! Shell patterns for key names: `*`, `?`, `[abc]`, `[a-z]`, `[^a-z]`, and `\` as the escape
+//! character.
 
 /// A parsed pattern.
 pub(crate) struct Glob(Vec<Token>);
@@ -89,7 +90,8 @@ impl Glob {
         }
     }
 
-    /// Returns the literal prefix of all matching names, so that a keystore can list only names with this prefix.
+    /// Returns the literal prefix of all matching names, so that a keystore can list only names
+    /// with this prefix.
     pub(crate) fn prefix(&self) -> String {
         let literal = self.0.iter().map_while(|token| match token {
             Token::Char(c) => Some(*c),

@@ -2,7 +2,8 @@
 //!
 //! * `args` lists the commands, and parses them by the rules of MinIO KES.
 //! * `connect` builds a client from the environment.
-//! * `terminal` writes to terminals and pipes, and `failure` defines the ways a command can end early.
+//! * `terminal` writes to terminals and pipes, and `failure` defines the ways a command can end
+//!   early.
 //!
 //! Output that scripts parse must stay compatible. Help texts and notices may change.
 
@@ -48,8 +49,8 @@ use args::{Cli, Command};
 use failure::Failure;
 use terminal::output::Output;
 
-/// Runs the command given in the process arguments and returns the exit code: 0 for success, 1 for an error, 2 for
-/// an incomplete command, 3 for a migration that left out keys.
+/// Runs the command given in the process arguments and returns the exit code: 0 for success, 1 for
+/// an error, 2 for an incomplete command, 3 for a migration that left out keys.
 pub fn run() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     // Ignore the error: it only occurs if a default provider is already installed.
@@ -85,7 +86,8 @@ pub fn run() -> ExitCode {
 
 /// Runs any command other than `kes server` and `kes sidecar`.
 fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
-    // Harden the process: most commands handle API keys, root keys or plaintexts, and some handle every key.
+    // Harden the process: most commands handle API keys, root keys or plaintexts, and some handle
+    // every key.
     harden(true);
     match &cli.command {
         _ if cli.version => version::run(false),
@@ -123,7 +125,8 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
     }
 }
 
-/// Runs the checks of `kes server` that need no configuration, and warns about flags that have no effect.
+/// Runs the checks of `kes server` that need no configuration, and warns about flags that have no
+/// effect.
 fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
     if !args.rest.is_empty() {
         return Err(Failure::usage("kes server", "too many arguments"));
@@ -156,7 +159,8 @@ fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Runs a command on the current thread. Ctrl-C ends it silently, unless the command handles the signal itself.
+/// Runs a command on the current thread. Ctrl-C ends it silently, unless the command handles the
+/// signal itself.
 fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     block_on_without_ctrl_c_handler(async {
         tokio::select! {

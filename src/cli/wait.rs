@@ -40,12 +40,13 @@ impl From<ClientError> for NotYet {
     }
 }
 
-/// Repeats `check` until it succeeds, and returns its result. Prints `activity` and the pending state on
-/// standard error whenever that state has changed.
+/// Repeats `check` until it succeeds, and returns its result. Prints `activity` and the pending
+/// state on standard error whenever that state has changed.
 ///
 /// # Errors
 ///
-/// Fails with a final error of `check`, or with the last pending state when the time `limit` is reached.
+/// Fails with a final error of `check`, or with the last pending state when the time `limit` is
+/// reached.
 pub(crate) async fn wait_until<T>(
     activity: &str,
     limit: Duration,
@@ -100,8 +101,8 @@ async fn report_changes(activity: &str, state: &RefCell<String>) -> Infallible {
     }
 }
 
-/// Fails with the reason if the start of the server of `node` is blocked, for example until key shares are entered. Succeeds
-/// if the server doesn't report that.
+/// Fails with the reason if the start of the server of `node` is blocked, for example until key
+/// shares are entered. Succeeds if the server doesn't report that.
 pub(crate) async fn check_not_blocked(node: &Client) -> Result<(), NotYet> {
     let surveys = node.survey_all(false).await;
     let reports = surveys.into_iter().flatten().map(|survey| survey.server);

@@ -1,7 +1,8 @@
 //! Selects the server for the next request.
 //!
-//! A server on this host is preferred. Otherwise each request starts at a random server. A server that failed is
-//! skipped for 30 seconds, and then gets one probe request at a time until one succeeds.
+//! A server on this host is preferred. Otherwise each request starts at a random server. A server
+//! that failed is skipped for 30 seconds, and then gets one probe request at a time until one
+//! succeeds.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -29,7 +30,8 @@ enum State {
     Probed,
 }
 
-/// Permit to send one request to a server. Dropping it without `finish` records neither success nor failure.
+/// Permit to send one request to a server. Dropping it without `finish` records neither success nor
+/// failure.
 pub(crate) struct ServerPermit<'a> {
     balancer: &'a Balancer,
     pub(crate) index: usize,
@@ -63,7 +65,8 @@ impl Balancer {
             .collect()
     }
 
-    /// Returns a permit for server `index`, or `None` if the server failed recently or is being probed.
+    /// Returns a permit for server `index`, or `None` if the server failed recently or is being
+    /// probed.
     pub(crate) fn try_acquire(&self, index: usize) -> Option<ServerPermit<'_>> {
         let now = self.clock.elapsed();
         let mut states = self.lock();

@@ -1,4 +1,5 @@
-//! Client calls that manage cluster membership and the root key. All except `unseal` require the admin identity.
+//! Client calls that manage cluster membership and the root key. All except `unseal` require the
+//! admin identity.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ impl Client {
             .await
     }
 
-    /// `POST /v1/cluster/bootstrap`: founds an empty cluster on nodes that wait because of `cluster.id`.
+    /// `POST /v1/cluster/bootstrap`: founds an empty cluster on nodes that wait because of
+    /// `cluster.id`.
     pub async fn bootstrap_cluster(&self) -> Result<(), ClientError> {
         self.send_expecting_success(membership_call("/v1/cluster/bootstrap"))
             .await
@@ -43,7 +45,8 @@ impl Client {
         self.send_expecting_success(call).await
     }
 
-    /// `POST /v1/cluster/promote/`: promotes a learner to voter. With `force`, the learner may be unreachable.
+    /// `POST /v1/cluster/promote/`: promotes a learner to voter. With `force`, the learner may be
+    /// unreachable.
     pub async fn promote_member(&self, name: &str, force: bool) -> Result<(), ClientError> {
         let path = path("/v1/cluster/promote/", NameKind::Member, name)?;
         self.send_expecting_success(membership_call_with_force(&path, force))
@@ -68,35 +71,38 @@ impl Client {
             .await
     }
 
-    /// `POST /v1/cluster/essential-key/add/`: lets nodes without a quorum generate data keys and HMACs with a key.
+    /// `POST /v1/cluster/essential-key/add/`: lets nodes without a quorum generate data keys and
+    /// HMACs with a key.
     pub async fn add_essential_key(&self, name: &str) -> Result<(), ClientError> {
         let path = path("/v1/cluster/essential-key/add/", NameKind::Key, name)?;
         self.send_expecting_success(membership_call(&path)).await
     }
 
-    /// `POST /v1/cluster/essential-key/remove/`: makes an essential key an ordinary one. With `force`, members need not confirm that.
+    /// `POST /v1/cluster/essential-key/remove/`: makes an essential key an ordinary one. With
+    /// `force`, members need not confirm that.
     pub async fn remove_essential_key(&self, name: &str, force: bool) -> Result<(), ClientError> {
         let path = path("/v1/cluster/essential-key/remove/", NameKind::Key, name)?;
         self.send_expecting_success(membership_call_with_force(&path, force))
             .await
     }
 
-    /// `POST /v1/cluster/remove/`: removes a member, whether or not it is running. `force` allows the removal even if
-    /// it leaves the cluster unable to commit changes.
+    /// `POST /v1/cluster/remove/`: removes a member, whether or not it is running. `force` allows
+    /// the removal even if it leaves the cluster unable to commit changes.
     pub async fn remove_member(&self, name: &str, force: bool) -> Result<(), ClientError> {
         let path = path("/v1/cluster/remove/", NameKind::Member, name)?;
         self.send_expecting_success(membership_call_with_force(&path, force))
             .await
     }
 
-    /// `POST /v1/cluster/leave`: removes the configured server from its cluster. `force` allows this even if it leaves
-    /// the cluster unable to commit changes.
+    /// `POST /v1/cluster/leave`: removes the configured server from its cluster. `force` allows
+    /// this even if it leaves the cluster unable to commit changes.
     ///
     /// The request is not retried, because a retry could reach a node that is no longer a member.
     ///
     /// # Errors
     ///
-    /// [`ClientError::SeveralServers`] if several servers are configured, because it is unclear which one should leave.
+    /// [`ClientError::SeveralServers`] if several servers are configured, because it is unclear
+    /// which one should leave.
     pub async fn leave_cluster(&self, force: bool) -> Result<(), ClientError> {
         let [endpoint] = self.endpoints.as_slice() else {
             let count = self.endpoints.len();
@@ -110,8 +116,8 @@ impl Client {
 
     /// `POST /v1/cluster/root-key/rotate`: re-encrypts all stored data with the new root key.
     ///
-    /// The request is not retried, because a retry would start another rotation. `allow_former` permits rotating back
-    /// to a previously used root key.
+    /// The request is not retried, because a retry would start another rotation. `allow_former`
+    /// permits rotating back to a previously used root key.
     pub async fn rotate_root_key(
         &self,
         allow_former: bool,
@@ -127,15 +133,16 @@ impl Client {
         read(answer, RESPONSE_BYTES_MAX, cluster::parse_rotation_summary).await
     }
 
-    /// `POST /v1/cluster/upgrade`: raises the feature level to the highest one that all members support.
+    /// `POST /v1/cluster/upgrade`: raises the feature level to the highest one that all members
+    /// support.
     pub async fn upgrade(&self) -> Result<UpgradeSummary, ClientError> {
         let call = Call::new(Method::POST, "/v1/cluster/upgrade").with_timeout(MEMBERSHIP_TIMEOUT);
         let answer = self.send(&call).await?.into_success().await?;
         read(answer, RESPONSE_BYTES_MAX, cluster::parse_upgrade_summary).await
     }
 
-    /// `POST /v1/cluster/unseal`: submits a share of the root key to all servers concurrently, without retries. Needs
-    /// no permission.
+    /// `POST /v1/cluster/unseal`: submits a share of the root key to all servers concurrently,
+    /// without retries. Needs no permission.
     ///
     /// Returns one result per server, in the configured order.
     pub async fn unseal(&self, share: &SecretString) -> Vec<Result<KeyShareStatus, ClientError>> {
@@ -163,8 +170,8 @@ impl Client {
         answer.into_success().await.map(drop)
     }
 
-    /// Picks a responsive server for a request that must not be retried. Servers are tested with a cluster status
-    /// request.
+    /// Picks a responsive server for a request that must not be retried. Servers are tested with a
+    /// cluster status request.
     async fn responsive_endpoint(&self) -> Result<Endpoint, ClientError> {
         if let [endpoint] = self.endpoints.as_slice() {
             return Ok(endpoint.clone());
@@ -174,8 +181,8 @@ impl Client {
     }
 }
 
-/// Builds a membership change request. The body is sent only if `force` is set, because older servers reject requests
-/// with a body.
+/// Builds a membership change request. The body is sent only if `force` is set, because older
+/// servers reject requests with a body.
 fn membership_call_with_force(path: &str, force: bool) -> Call {
     let call = membership_call(path);
     match force {

@@ -30,7 +30,8 @@ struct Failures {
 }
 
 impl Failures {
-    /// Records a failure. A later connection error doesn't replace an error response, which is more informative.
+    /// Records a failure. A later connection error doesn't replace an error response, which is more
+    /// informative.
     fn record(&mut self, server: usize, result: Result<ServerResponse, ClientError>) {
         match &result {
             Err(error) if error.is_connect_timeout() => self.slow.push(server),
@@ -110,7 +111,8 @@ impl Client {
 
         let force = |index| balancer.force_acquire(index);
         if response.is_none() && failures.most_informative.is_none() {
-            // All servers have failed recently. Try each once, without the extra entry for the preferred server.
+            // All servers have failed recently. Try each once, without the extra entry for the
+            // preferred server.
             let each = round[round.len() - self.endpoints.len()..].iter().copied();
             response = self
                 .first_response(each.map(force), call, &mut failures)
@@ -142,8 +144,8 @@ impl Client {
         failures.doubts.qualify(call, result).await
     }
 
-    /// Sends a change that must not take effect twice. Retries only while no connection can be established. If the result is
-    /// unknown, the error says so, followed by `check`.
+    /// Sends a change that must not take effect twice. Retries only while no connection can be
+    /// established. If the result is unknown, the error says so, followed by `check`.
     pub(crate) async fn send_once<T>(
         &self,
         call: &Call,
@@ -152,7 +154,8 @@ impl Client {
     ) -> Result<T, ClientError> {
         let endpoint = match self.endpoints.as_slice() {
             [endpoint] => endpoint.clone(),
-            // Skip the servers that are not ready, with a request that can be repeated. A denial also selects a server.
+            // Skip the servers that are not ready, with a request that can be repeated. A denial
+            // also selects a server.
             _ => {
                 self.send(&Call::new(Method::GET, "/v1/ready"))
                     .await?
@@ -186,7 +189,8 @@ impl Client {
         result.map_err(|error| error.with_unknown_result("the server may have made the change"))
     }
 
-    /// Sends `call` to all servers concurrently, at most once. Returns each result with its duration, in the configured order.
+    /// Sends `call` to all servers concurrently, at most once. Returns each result with its
+    /// duration, in the configured order.
     pub(crate) async fn send_to_all<T>(
         &self,
         call: &Call,
@@ -224,7 +228,8 @@ impl Client {
         self.fails_over_quickly.swap(false, Ordering::Relaxed)
     }
 
-    /// Tries `servers` in turn. Returns the first response that needs no failover, or `None` if all servers fail.
+    /// Tries `servers` in turn. Returns the first response that needs no failover, or `None` if all
+    /// servers fail.
     async fn first_response(
         &self,
         servers: impl Iterator<Item = ServerPermit<'_>>,
@@ -273,7 +278,8 @@ impl Client {
         doubts.qualify(call, result).await
     }
 
-    /// Sends `call` to `endpoint` with retries, and invokes the `waiting` callback if the response is slow.
+    /// Sends `call` to `endpoint` with retries, and invokes the `waiting` callback if the response
+    /// is slow.
     async fn send_with_notice(
         &self,
         endpoint: &Endpoint,

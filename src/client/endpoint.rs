@@ -40,7 +40,8 @@ pub(crate) enum Locality {
 impl Endpoint {
     /// Parses user-supplied addresses. Each entry may be a comma-separated list.
     ///
-    /// Adds `https://` if the scheme is missing, replaces `http://` with it, and drops a trailing slash.
+    /// Adds `https://` if the scheme is missing, replaces `http://` with it, and drops a trailing
+    /// slash.
     pub(crate) fn parse_all(configured: &[String]) -> Result<Vec<Self>, ClientError> {
         let endpoints: Vec<Self> = configured
             .iter()
@@ -86,7 +87,8 @@ impl Endpoint {
         })
     }
 
-    /// Returns the address to show in connection errors. As in Go, the host is resolved to an IP address if possible.
+    /// Returns the address to show in connection errors. As in Go, the host is resolved to an IP
+    /// address if possible.
     pub(crate) async fn resolved_address_text(&self) -> String {
         match self.first_address().await {
             Some(address) => address.to_string(),
@@ -124,8 +126,8 @@ fn invalid(endpoint: &str, reason: &str) -> ClientError {
     }
 }
 
-/// Determines each endpoint's network distance. The DNS lookups run concurrently, so this takes at most
-/// `LOOKUP_TIMEOUT`.
+/// Determines each endpoint's network distance. The DNS lookups run concurrently, so this takes at
+/// most `LOOKUP_TIMEOUT`.
 pub(crate) async fn localities(endpoints: &[Endpoint]) -> Vec<Locality> {
     let interfaces: Vec<IfAddr> = if_addrs::get_if_addrs()
         .unwrap_or_default()

@@ -1,4 +1,5 @@
-//! Client errors. Messages shared with the MinIO KES client keep its wording, because users and scripts rely on it.
+//! Client errors. Messages shared with the MinIO KES client keep its wording, because users and
+//! scripts rely on it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -129,8 +130,8 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Returns whether the server rejected the request with a 4xx status. Neither a retry nor another server would
-    /// help.
+    /// Returns whether the server rejected the request with a 4xx status. Neither a retry nor
+    /// another server would help.
     pub fn is_refusal(&self) -> bool {
         matches!(
             self,
@@ -155,7 +156,8 @@ impl ClientError {
         matches!(self, Self::Connection { .. })
     }
 
-    /// Returns whether no connection was established, so that the server hasn't received the request.
+    /// Returns whether no connection was established, so that the server hasn't received the
+    /// request.
     pub(crate) fn is_unsent(&self) -> bool {
         matches!(
             self,
@@ -189,7 +191,8 @@ impl ClientError {
         )
     }
 
-    /// Adds to the message that a change may have taken effect, if this error leaves that open. `check` says how to find out.
+    /// Adds to the message that a change may have taken effect, if this error leaves that open.
+    /// `check` says how to find out.
     pub(crate) fn with_unknown_result(self, check: &str) -> Self {
         match self {
             Self::Api {

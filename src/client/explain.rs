@@ -77,7 +77,8 @@ pub(crate) async fn to_client_error(
         None if has_message(error, "connection closed before message completed") => {
             "EOF".to_owned()
         }
-        // In TLS 1.3 a client learns only after its handshake that it was rejected, and HTTP/2 may drop that alert.
+        // In TLS 1.3 a client learns only after its handshake that it was rejected, and HTTP/2 may
+        // drop that alert.
         None if root_cause_text(error) == "connection closed" => {
             "connection closed; if the server has rejected the client's certificate, its log has \
              the reason"
@@ -93,7 +94,8 @@ pub(crate) fn go_method(method: &Method) -> String {
     format!("{first}{}", rest.to_ascii_lowercase())
 }
 
-/// Iterates over `error` and its causes, outermost first, including errors wrapped in an `io::Error`.
+/// Iterates over `error` and its causes, outermost first, including errors wrapped in an
+/// `io::Error`.
 fn chain(error: &reqwest::Error) -> impl Iterator<Item = &(dyn StdError + 'static)> {
     let outermost: &(dyn StdError + 'static) = error;
     std::iter::successors(Some(outermost), |error| cause_of(*error))
@@ -145,7 +147,8 @@ fn io_text(error: &io::Error) -> String {
     }
 }
 
-/// Extracts the TLS alert from an error message. With HTTP/2, only the message of a TLS error is available.
+/// Extracts the TLS alert from an error message. With HTTP/2, only the message of a TLS error is
+/// available.
 fn alert_of(text: &str) -> Option<AlertDescription> {
     let name = text.strip_prefix("received fatal alert: ")?;
     let mut alerts = (0..=u8::MAX).map(AlertDescription::from);
@@ -236,8 +239,8 @@ fn certificate_text(error: &CertificateError, host: &str) -> String {
     }
 }
 
-/// Describes a host name mismatch. `presented` lists the certificate's names as rustls prints them: `DnsName("a")`,
-/// `IpAddress(192.0.2.1)`.
+/// Describes a host name mismatch. `presented` lists the certificate's names as rustls prints them:
+/// `DnsName("a")`, `IpAddress(192.0.2.1)`.
 fn name_mismatch_text(presented: &[String], host: &str) -> String {
     let names = |kind: &str| -> Vec<&str> {
         presented

@@ -1,7 +1,7 @@
 //! Client of the KES API, for the command line and the provider for Kubernetes.
 //!
-//! Requests, retries and server selection follow the official client, with two differences: a request is never resent
-//! without its body, and a name can't change the route of a request.
+//! Requests, retries and server selection follow the official client, with two differences: a
+//! request is never resent without its body, and a name can't change the route of a request.
 //!
 //! Start with [`Client`].
 
@@ -94,19 +94,21 @@ pub struct ClientConfig {
     pub trust: TrustedServerCertificates,
 }
 
-/// Client of one server, or of several interchangeable servers. Must be used within a tokio runtime.
+/// Client of one server, or of several interchangeable servers. Must be used within a tokio
+/// runtime.
 ///
-/// Every call can be cancelled at any time, and can fail with any [`ClientError`] that is not a configuration error.
-/// After a network failure or a 503, a request is tried up to three times on the same server, and then on the other
-/// servers. A server that accepts no connection is retried only after the other servers have failed too. A silent
-/// server is not retried.
+/// Every call can be cancelled at any time, and can fail with any [`ClientError`] that is not a
+/// configuration error. After a network failure or a 503, a request is tried up to three times on
+/// the same server, and then on the other servers. A server that accepts no connection is retried
+/// only after the other servers have failed too. A silent server is not retried.
 pub struct Client {
     endpoints: Vec<Endpoint>,
     texts: Vec<String>,
     transport: Transport,
     /// Connections that time out sooner, so that the next server is tried.
     failover_transport: Transport,
-    /// Whether to use `failover_transport`. False with a single server, or once no server was that fast.
+    /// Whether to use `failover_transport`. False with a single server, or once no server was that
+    /// fast.
     fails_over_quickly: AtomicBool,
     balancer: OnceCell<Balancer>,
     clock: Arc<dyn Clock>,
@@ -176,8 +178,8 @@ impl Client {
         servers.collect()
     }
 
-    /// Registers a callback for slow servers. It receives the address of any server that doesn't respond within
-    /// [`SLOW_RESPONSE_NOTICE_DELAY`](crate::limits::SLOW_RESPONSE_NOTICE_DELAY).
+    /// Registers a callback for slow servers. It receives the address of any server that doesn't
+    /// respond within [`SLOW_RESPONSE_NOTICE_DELAY`](crate::limits::SLOW_RESPONSE_NOTICE_DELAY).
     pub fn on_slow_response(mut self, tell: impl Fn(&str) + Send + Sync + 'static) -> Self {
         self.waiting = Some(Box::new(tell));
         self
@@ -215,7 +217,8 @@ impl Client {
             .await
     }
 
-    /// `GET /v1/status`: returns the server's status, and the time from the request to the last byte of the response.
+    /// `GET /v1/status`: returns the server's status, and the time from the request to the last
+    /// byte of the response.
     pub async fn status(&self) -> Result<(StatusResponse, Duration), ClientError> {
         let start = Instant::now();
         let status = self
@@ -224,7 +227,8 @@ impl Client {
         Ok((status, start.elapsed()))
     }
 
-    /// Sends `GET /v1/status` to all servers concurrently, without retries and with the timeout `limit`.
+    /// Sends `GET /v1/status` to all servers concurrently, without retries and with the timeout
+    /// `limit`.
     ///
     /// Returns one result per server, in the configured order.
     pub async fn status_of_all(
@@ -258,7 +262,8 @@ impl Client {
         .await
     }
 
-    /// Imports `key` under `name`. `cipher` is `AES256` or `ChaCha20`. The name may have dots only with `allow_dots`.
+    /// Imports `key` under `name`. `cipher` is `AES256` or `ChaCha20`. The name may have dots only
+    /// with `allow_dots`.
     pub async fn import_key(
         &self,
         name: &str,
@@ -271,7 +276,8 @@ impl Client {
         self.send_expecting_success(call).await
     }
 
-    /// Returns the metadata of a key, with its versions if it was rotated. Servers without key versions omit them.
+    /// Returns the metadata of a key, with its versions if it was rotated. Servers without key
+    /// versions omit them.
     pub async fn describe_key_with_versions(
         &self,
         name: &str,
@@ -281,7 +287,8 @@ impl Client {
             .await
     }
 
-    /// Rotates a key and returns the new version number. New data is then encrypted with that version.
+    /// Rotates a key and returns the new version number. New data is then encrypted with that
+    /// version.
     ///
     /// A request that may have arrived is not repeated, because that could add another version.
     pub async fn rotate_key(&self, name: &str) -> Result<u32, ClientError> {
@@ -340,7 +347,8 @@ impl Client {
             .await
     }
 
-    /// Permanently deletes a removed key or key version. Returns the names of the nodes that may still have it on disk.
+    /// Permanently deletes a removed key or key version. Returns the names of the nodes that may
+    /// still have it on disk.
     pub async fn purge_key(
         &self,
         name: &str,
@@ -351,7 +359,8 @@ impl Client {
         Ok(purged.await?.pending)
     }
 
-    /// Deletes a key. Data that was encrypted with it can no longer be decrypted. Returns the server's warning, or an empty text.
+    /// Deletes a key. Data that was encrypted with it can no longer be decrypted. Returns the
+    /// server's warning, or an empty text.
     pub async fn delete_key(&self, name: &str) -> Result<String, ClientError> {
         let call = Call::new(
             Method::DELETE,
@@ -370,7 +379,8 @@ impl Client {
             .await
     }
 
-    /// Encrypts a small `plaintext`. As with [`Self::generate_key`], decryption requires the same `context`.
+    /// Encrypts a small `plaintext`. As with [`Self::generate_key`], decryption requires the same
+    /// `context`.
     pub async fn encrypt(
         &self,
         name: &str,
@@ -386,7 +396,8 @@ impl Client {
             .await
     }
 
-    /// Decrypts a ciphertext that [`Self::generate_key`] or [`Self::encrypt`] returned for the same `context`.
+    /// Decrypts a ciphertext that [`Self::generate_key`] or [`Self::encrypt`] returned for the same
+    /// `context`.
     pub async fn decrypt(
         &self,
         name: &str,
@@ -402,7 +413,8 @@ impl Client {
             .await
     }
 
-    /// Encrypts a ciphertext again with the latest version of the key. The plaintext stays on the server.
+    /// Encrypts a ciphertext again with the latest version of the key. The plaintext stays on the
+    /// server.
     pub async fn rewrap(
         &self,
         name: &str,
@@ -458,18 +470,20 @@ impl Client {
             .await
     }
 
-    /// Subscribes to new audit events. Waits for the response headers, which MinIO KES only sends with the first event.
+    /// Subscribes to new audit events. Waits for the response headers, which MinIO KES only sends
+    /// with the first event.
     pub async fn audit_log(&self) -> Result<LogStream<AuditEvent>, ClientError> {
         self.stream("/v1/log/audit").await.map(LogStream::new)
     }
 
-    /// Subscribes to new error log events. Waits for the response headers, which MinIO KES only sends with the first
-    /// event.
+    /// Subscribes to new error log events. Waits for the response headers, which MinIO KES only
+    /// sends with the first event.
     pub async fn error_log(&self) -> Result<LogStream<ErrorEvent>, ClientError> {
         self.stream("/v1/log/error").await.map(LogStream::new)
     }
 
-    /// `POST /v1/identity/aws-secrets`: replaces the secrets of all AWS KMS clients, or changes when the old ones end.
+    /// `POST /v1/identity/aws-secrets`: replaces the secrets of all AWS KMS clients, or changes
+    /// when the old ones end.
     pub async fn change_aws_secrets(
         &self,
         change: &AwsSecretsRequest,
@@ -489,8 +503,8 @@ impl Client {
         .await
     }
 
-    /// `PUT /v1/log/level`: changes the error log levels and returns the resulting levels. An empty `change` only reads
-    /// them.
+    /// `PUT /v1/log/level`: changes the error log levels and returns the resulting levels. An empty
+    /// `change` only reads them.
     pub async fn log_level(&self, change: &ModuleLevelOverride) -> Result<LogLevels, ClientError> {
         let call =
             Call::new(Method::PUT, "/v1/log/level").with_body(log_level::encode_change(change));
@@ -551,10 +565,11 @@ fn put(route: &str, name: &str, body: Vec<u8>) -> Result<Call, ClientError> {
     Ok(call)
 }
 
-/// Appends `name` to `route` as one percent-encoded segment. Validating the name is left to the server.
+/// Appends `name` to `route` as one percent-encoded segment. Validating the name is left to the
+/// server.
 ///
-/// `.` and `..` are rejected here, with the server's error message, because URL libraries resolve them even if they are
-/// percent-encoded.
+/// `.` and `..` are rejected here, with the server's error message, because URL libraries resolve
+/// them even if they are percent-encoded.
 fn path(route: &str, kind: NameKind, name: &str) -> Result<String, ClientError> {
     reject_secret_as_name(name)?;
     if name != "." && name != ".." {

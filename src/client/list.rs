@@ -19,21 +19,22 @@ const NDJSON_BYTES_MAX: usize = 64 << 20;
 type ParsePage = fn(&[u8]) -> Result<KeyList, serde_json::Error>;
 
 impl Client {
-    /// Lists the names of all keys that start with `prefix`. A trailing `*` in `prefix` is a wildcard.
+    /// Lists the names of all keys that start with `prefix`. A trailing `*` in `prefix` is a
+    /// wildcard.
     pub async fn list_keys(&self, prefix: &str) -> Result<Vec<String>, ClientError> {
         self.list("/v1/key/list", prefix, key::parse_key_list).await
     }
 
-    /// Returns one page of deleted keys that can still be restored. To get the next page, pass this page's
-    /// `continue_at` token as `pattern`.
+    /// Returns one page of deleted keys that can still be restored. To get the next page, pass this
+    /// page's `continue_at` token as `pattern`.
     pub async fn deleted_keys_page(&self, pattern: &str) -> Result<DeletedKeyList, ClientError> {
         let path = path("/v1/key/deleted/", NameKind::Pattern, pattern)?;
         self.get(&path, RESPONSE_BYTES_MAX, key::parse_deleted_keys)
             .await
     }
 
-    /// Lists deleted keys that can still be restored and whose names start with `prefix`. A trailing `*` in `prefix` is
-    /// a wildcard.
+    /// Lists deleted keys that can still be restored and whose names start with `prefix`. A
+    /// trailing `*` in `prefix` is a wildcard.
     pub async fn deleted_keys(
         &self,
         prefix: &str,
@@ -57,8 +58,8 @@ impl Client {
         }
     }
 
-    /// Returns the server's login roles by the name of their policy, for all names that start with `prefix`. The policies
-    /// need not exist.
+    /// Returns the server's login roles by the name of their policy, for all names that start with
+    /// `prefix`. The policies need not exist.
     pub async fn login_roles(
         &self,
         prefix: &str,
@@ -74,7 +75,8 @@ impl Client {
             .login_roles)
     }
 
-    /// Lists the names of all policies that start with `prefix`. A trailing `*` in `prefix` is a wildcard.
+    /// Lists the names of all policies that start with `prefix`. A trailing `*` in `prefix` is a
+    /// wildcard.
     pub async fn list_policies(&self, prefix: &str) -> Result<Vec<String>, ClientError> {
         let parse: ParsePage = |body| {
             let page = policy::parse_policy_list(body)?;
@@ -146,8 +148,8 @@ impl Client {
     }
 }
 
-/// Parses an NDJSON listing, as sent by servers older than 2023-10-24. The lines are unsorted, and the last one may be
-/// an error.
+/// Parses an NDJSON listing, as sent by servers older than 2023-10-24. The lines are unsorted, and
+/// the last one may be an error.
 fn parse_ndjson_listing(body: &[u8]) -> Result<KeyList, ClientError> {
     #[derive(Deserialize)]
     struct Line {

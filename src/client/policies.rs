@@ -1,5 +1,5 @@
-//! Client calls that change policies and their assignments. Only cluster nodes and servers older than 2023-10 have
-//! these routes.
+//! Client calls that change policies and their assignments. Only cluster nodes and servers older
+//! than 2023-10 have these routes.
 
 use keswick_wire::policy_request::{self, WritePolicyRequest};
 use reqwest::Method;
@@ -20,7 +20,8 @@ impl Client {
             .await
     }
 
-    /// `POST /v1/policy/assign/`: assigns a policy to an identity, replacing any previous assignment.
+    /// `POST /v1/policy/assign/`: assigns a policy to an identity, replacing any previous
+    /// assignment.
     pub async fn assign_policy(&self, name: &str, identity: &str) -> Result<(), ClientError> {
         reject_secret_as_name(identity)?;
         let path = path("/v1/policy/assign/", NameKind::Policy, name)?;
@@ -35,7 +36,8 @@ impl Client {
             .await
     }
 
-    /// Deletes a policy unless it is assigned to an identity, in which case the server responds with 409.
+    /// Deletes a policy unless it is assigned to an identity, in which case the server responds
+    /// with 409.
     pub async fn delete_unused_policy(&self, name: &str) -> Result<(), ClientError> {
         let path = path("/v1/policy/delete/", NameKind::Policy, name)?;
         let path = format!("{path}?{}", policy_request::ONLY_UNUSED);

@@ -1,6 +1,7 @@
 //! Uploads a snapshot file to a cluster in chunks, to restore it or to merge missing keys from it.
 //!
-//! All chunks go to the server that started the upload, because no other server knows about the upload.
+//! All chunks go to the server that started the upload, because no other server knows about the
+//! upload.
 
 use std::io;
 use std::path::Path;
@@ -25,9 +26,9 @@ const MERGE_BYTES_MAX: usize = 4 << 20;
 impl Client {
     /// Restores the snapshot file at `path` and returns a summary of the restored data.
     ///
-    /// Nothing changes until the whole file has arrived. After an error the restore can be started again, which
-    /// replaces an unfinished upload. The final request is not retried: if its response is lost, only the cluster
-    /// status shows the outcome.
+    /// Nothing changes until the whole file has arrived. After an error the restore can be started
+    /// again, which replaces an unfinished upload. The final request is not retried: if its
+    /// response is lost, only the cluster status shows the outcome.
     ///
     /// # Errors
     ///
@@ -38,7 +39,8 @@ impl Client {
             .await
     }
 
-    /// Restores a snapshot like [`Self::restore_snapshot`]. `next_part` returns its parts, and an empty one at the end.
+    /// Restores a snapshot like [`Self::restore_snapshot`]. `next_part` returns its parts, and an
+    /// empty one at the end.
     ///
     /// # Errors
     ///
@@ -53,8 +55,8 @@ impl Client {
         read(answer, RESPONSE_BYTES_MAX, cluster::parse_restore_summary).await
     }
 
-    /// Adds missing keys to the cluster from the snapshot file at `path`. With `is_trial`, only reports the keys that
-    /// would be added.
+    /// Adds missing keys to the cluster from the snapshot file at `path`. With `is_trial`, only
+    /// reports the keys that would be added.
     ///
     /// A failed merge can be retried.
     ///
@@ -71,7 +73,8 @@ impl Client {
             .await
     }
 
-    /// Merges a snapshot like [`Self::merge_snapshot`]. `next_part` returns its parts, and an empty one at the end.
+    /// Merges a snapshot like [`Self::merge_snapshot`]. `next_part` returns its parts, and an empty
+    /// one at the end.
     ///
     /// # Errors
     ///
@@ -91,7 +94,8 @@ impl Client {
         read(answer, MERGE_BYTES_MAX, cluster::parse_merge_summary).await
     }
 
-    /// Uploads a snapshot file. `begin` and `end` are the API routes that start and complete the upload.
+    /// Uploads a snapshot file. `begin` and `end` are the API routes that start and complete the
+    /// upload.
     async fn upload(
         &self,
         next_part: impl AsyncFnMut() -> Result<Vec<u8>, ClientError>,
@@ -134,7 +138,8 @@ impl Client {
     }
 }
 
-/// Opens a snapshot file or standard input. Fails if a file is not a regular file, is empty or is too large.
+/// Opens a snapshot file or standard input. Fails if a file is not a regular file, is empty or is
+/// too large.
 async fn open(path: &Path) -> Result<File, ClientError> {
     let failed = |operation: &'static str| move |source| ClientError::file(operation, path, source);
     let file = File::from_std(input_file::open(path).map_err(failed("open"))?);
@@ -152,7 +157,8 @@ async fn open(path: &Path) -> Result<File, ClientError> {
     Err(failed("read")(io::Error::other(problem)))
 }
 
-/// Reads the next chunk of up to `RESTORE_CHUNK_BYTES_MAX` bytes. The chunk is empty at the end of the file.
+/// Reads the next chunk of up to `RESTORE_CHUNK_BYTES_MAX` bytes. The chunk is empty at the end of
+/// the file.
 async fn next_chunk(file: &mut File, path: &Path) -> Result<Vec<u8>, ClientError> {
     let mut chunk = Vec::with_capacity(RESTORE_CHUNK_BYTES_MAX);
     let limit = RESTORE_CHUNK_BYTES_MAX as u64;

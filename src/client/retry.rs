@@ -22,7 +22,8 @@ pub(crate) fn sleep() -> RetrySleep {
     Arc::new(|time| Box::pin(tokio::time::sleep(time)))
 }
 
-/// Returns whether to retry on the same server: the network failed, or the server responded with 503.
+/// Returns whether to retry on the same server: the network failed, or the server responded
+/// with 503.
 pub(crate) fn is_retryable(result: &Result<ServerResponse, ClientError>) -> bool {
     match result {
         Ok(answer) => answer.status() == 503,

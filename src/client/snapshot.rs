@@ -34,7 +34,8 @@ pub struct SavedSnapshot {
     pub bytes: u64,
     /// Summary of the contents, or `None` if the server could not provide one.
     pub summary: Option<SnapshotSummary>,
-    /// Set if the snapshot came from a single server's local data, and may therefore lack recent changes.
+    /// Set if the snapshot came from a single server's local data, and may therefore lack recent
+    /// changes.
     pub old: Option<StaleSnapshot>,
     /// Set if the earlier snapshot at the same path was renamed instead of replaced.
     pub kept: Option<KeptSnapshot>,
@@ -95,17 +96,19 @@ async fn download(
 }
 
 impl Client {
-    /// `GET /v1/cluster/snapshot`: writes a snapshot file to `path`, or to its target if it is a symbolic link.
+    /// `GET /v1/cluster/snapshot`: writes a snapshot file to `path`, or to its target if it is a
+    /// symbolic link.
     ///
-    /// The file appears only when it is complete, and only its owner can read it. If the cluster cannot make a
-    /// snapshot, a single server makes one from its local data.
+    /// The file appears only when it is complete, and only its owner can read it. If the cluster
+    /// cannot make a snapshot, a single server makes one from its local data.
     ///
-    /// With `force`, any existing regular file is replaced. Otherwise [`crate::snapshot_target`] decides.
+    /// With `force`, any existing regular file is replaced. Otherwise [`crate::snapshot_target`]
+    /// decides.
     ///
     /// # Errors
     ///
-    /// [`ClientError::File`], [`ClientError::NoSnapshot`] or [`ClientError::NotReplaced`], in addition to the errors of
-    /// any call.
+    /// [`ClientError::File`], [`ClientError::NoSnapshot`] or [`ClientError::NotReplaced`], in
+    /// addition to the errors of any call.
     pub async fn save_snapshot(
         &self,
         path: &Path,
@@ -141,11 +144,13 @@ impl Client {
         })
     }
 
-    /// Writes a snapshot to standard output, like [`Self::save_snapshot`] to a file. Blocks while the reader is slow.
+    /// Writes a snapshot to standard output, like [`Self::save_snapshot`] to a file. Blocks while
+    /// the reader is slow.
     ///
     /// # Errors
     ///
-    /// [`ClientError::File`], in addition to the errors of any call. A part of the snapshot may have been written.
+    /// [`ClientError::File`], in addition to the errors of any call. A part of the snapshot may
+    /// have been written.
     pub async fn print_snapshot(&self) -> Result<SavedSnapshot, ClientError> {
         let write = async |chunk: &[u8]| {
             let mut stdout = std::io::stdout().lock();
@@ -160,7 +165,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// The first error of `write`, in addition to the errors of any call. A part of the snapshot may have been passed.
+    /// The first error of `write`, in addition to the errors of any call. A part of the snapshot
+    /// may have been passed.
     pub async fn stream_snapshot(
         &self,
         write: impl AsyncFnMut(&[u8]) -> Result<(), ClientError>,
@@ -197,7 +203,8 @@ impl Client {
                 };
                 Ok((answer, Some(old)))
             }
-            // Report the first error, which is more informative. An old server may not even support the fallback.
+            // Report the first error, which is more informative. An old server may not even support
+            // the fallback.
             Err(_) => Err(ClientError::Api {
                 status: 503,
                 message: reason,
@@ -205,8 +212,8 @@ impl Client {
         }
     }
 
-    /// Parses the snapshot file header in `head`, and asks the server to summarize the snapshot. Returns `None` if the
-    /// header is invalid.
+    /// Parses the snapshot file header in `head`, and asks the server to summarize the snapshot.
+    /// Returns `None` if the header is invalid.
     pub(crate) async fn inspect(&self, head: Vec<u8>) -> Option<SnapshotInfo> {
         let header = SnapshotHeader::read(&mut head.as_slice()).ok()?;
 
@@ -240,8 +247,8 @@ impl Client {
 
         let answer = answer?.into_success().await?;
         match answer.content_type() {
-            // Check the content type, so that a proxy's HTML page isn't saved as a snapshot and noticed only during a
-            // restore.
+            // Check the content type, so that a proxy's HTML page isn't saved as a snapshot and
+            // noticed only during a restore.
             SNAPSHOT_CONTENT_TYPE => Ok(answer),
             other => Err(ClientError::InvalidResponse(format!(
                 "kes: invalid server response: expected a snapshot, not '{other}'"

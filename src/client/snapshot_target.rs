@@ -1,5 +1,5 @@
-//! Decides what happens to an existing file when a snapshot is saved at its path. A file is replaced only if it is known
-//! to hold nothing that would be lost.
+//! Decides what happens to an existing file when a snapshot is saved at its path. A file is
+//! replaced only if it is known to hold nothing that would be lost.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,8 @@ pub(crate) struct NewSnapshot<'a> {
     pub(crate) stale: Option<&'a StaleSnapshot>,
 }
 
-/// Returns the start of the snapshot file at `path`, which is empty if the file is missing or empty.
+/// Returns the start of the snapshot file at `path`, which is empty if the file is missing or
+/// empty.
 ///
 /// # Errors
 ///
@@ -66,12 +67,13 @@ pub(crate) fn existing_snapshot_head(path: &Path) -> Result<Vec<u8>, ClientError
 }
 
 impl Client {
-    /// Gives `file` its name without destroying an earlier snapshot that may be needed. Returns that snapshot if it had to
-    /// be renamed.
+    /// Gives `file` its name without destroying an earlier snapshot that may be needed. Returns
+    /// that snapshot if it had to be renamed.
     ///
     /// # Errors
     ///
-    /// [`ClientError::NotReplaced`] if the existing file stays. `file` is then saved under another name.
+    /// [`ClientError::NotReplaced`] if the existing file stays. `file` is then saved under another
+    /// name.
     pub(crate) async fn place_snapshot(
         &self,
         mut file: OutputFile,
@@ -141,7 +143,8 @@ impl Client {
         let path = Path::new(".").join(path);
         let mut compared = self.merge_snapshot(&path, true).await;
         for _ in 1..COMPARISON_ATTEMPTS_MAX {
-            // A server compares one file at a time. It responds with 404 or 409 if another job has interfered.
+            // A server compares one file at a time. It responds with 404 or 409 if another job has
+            // interfered.
             let status = compared.as_ref().err().and_then(ClientError::status);
             if summary.is_none() || !matches!(status, Some(404 | 409)) {
                 break;
@@ -176,8 +179,8 @@ impl Client {
     }
 }
 
-/// Returns whether a compared snapshot file may hold the only copy of a key. Older servers don't report that, so any key
-/// that is missing or differs counts.
+/// Returns whether a compared snapshot file may hold the only copy of a key. Older servers don't
+/// report that, so any key that is missing or differs counts.
 fn may_be_needed(compared: &MergeSummary) -> bool {
     let differences = compared.missing.count + compared.conflicts.count;
     compared.needed.unwrap_or(differences > 0)
@@ -226,9 +229,11 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Returns why the existing snapshot file should not be overwritten, or `None` if overwriting is safe.
+/// Returns why the existing snapshot file should not be overwritten, or `None` if overwriting is
+/// safe.
 ///
-/// A regular backup job is blocked only if many keys were lost, or if the new snapshot may be stale (`old_data`).
+/// A regular backup job is blocked only if many keys were lost, or if the new snapshot may be stale
+/// (`old_data`).
 fn reason_not_to_replace(
     old: &SnapshotInfo,
     new: &SnapshotInfo,
@@ -270,8 +275,8 @@ mod tests {
 
     use super::*;
 
-    /// Builds test snapshot metadata with the given cluster ID and key count. If `keys` is `None`, the summary is
-    /// omitted.
+    /// Builds test snapshot metadata with the given cluster ID and key count. If `keys` is `None`,
+    /// the summary is omitted.
     fn backup(cluster: u8, keys: Option<u64>) -> SnapshotInfo {
         let key = RootKey::generate().expect("a root key");
         let sealer = Sealer::new(&key, ClusterId([cluster; 16]), 1);

@@ -10,7 +10,8 @@ use crate::transport::ServerResponse;
 /// Maximum size of an event, in bytes.
 const EVENT_BYTES_MAX: usize = 1 << 20;
 
-/// A live stream of a server's log events. Ends when the server closes it, or after the first error.
+/// A live stream of a server's log events. Ends when the server closes it, or after the first
+/// error.
 pub struct LogStream<T> {
     /// The response being read, or `None` once the stream has ended.
     answer: Option<ServerResponse>,

@@ -1,4 +1,5 @@
-//! Requests that each server must handle itself: the facts for a diagnosis, a reload, and a search of its audit log.
+//! Requests that each server must handle itself: the facts for a diagnosis, a reload, and a search
+//! of its audit log.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ use crate::{Client, read};
 /// Timeout for a server's response.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Timeout that applies if another server has responded. A server itself waits one second for the other members.
+/// Timeout that applies if another server has responded. A server itself waits one second for the
+/// other members.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(1600);
 
 /// Size limit of a response, which may have the log lines and metrics of all members.
@@ -30,8 +32,8 @@ const SURVEY_BYTES_MAX: usize = 64 << 20;
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl Client {
-    /// Sends `POST /v1/reload` to all servers concurrently, without retries: after a reload, the client may no longer be the
-    /// admin. Returns one result per server, in the configured order.
+    /// Sends `POST /v1/reload` to all servers concurrently, without retries: after a reload, the
+    /// client may no longer be the admin. Returns one result per server, in the configured order.
     pub async fn reload_all(&self) -> Vec<Result<ReloadReport, ClientError>> {
         let call = Call::new(Method::POST, RELOAD_PATH).with_timeout(RELOAD_TIMEOUT);
         let requests = self.endpoints.iter().map(|endpoint| async {
@@ -46,8 +48,8 @@ impl Client {
         join_all(requests).await
     }
 
-    /// Sends `GET /v1/diagnose` to all servers concurrently, without retries. With `with_files`, also requests the files
-    /// of a support bundle, which requires the admin identity.
+    /// Sends `GET /v1/diagnose` to all servers concurrently, without retries. With `with_files`,
+    /// also requests the files of a support bundle, which requires the admin identity.
     ///
     /// Returns one result per server, in the configured order.
     pub async fn survey_all(&self, with_files: bool) -> Vec<Result<Survey, ClientError>> {
@@ -82,7 +84,8 @@ impl Client {
             .await
     }
 
-    /// Starts a search of the audit log of the configured server with this `index`. The caller must limit the time.
+    /// Starts a search of the audit log of the configured server with this `index`. The caller must
+    /// limit the time.
     pub async fn search_audit_log(
         &self,
         index: usize,

@@ -40,7 +40,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server that responds to each request with the result of `answers` and then closes the connection.
+    /// Starts a server that responds to each request with the result of `answers` and then closes
+    /// the connection.
     pub async fn start(
         answers: impl Fn(usize, &Request) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
@@ -188,7 +189,8 @@ fn tls_config() -> (CertificateDer<'static>, rustls::ServerConfig) {
     (certificate, config)
 }
 
-/// Client verifier that requests a certificate from a CA that no client uses, but accepts any certificate.
+/// Client verifier that requests a certificate from a CA that no client uses, but accepts any
+/// certificate.
 #[derive(Debug)]
 struct AcceptAnyClient {
     hints: Vec<DistinguishedName>,

@@ -341,7 +341,8 @@ async fn an_error_response_is_preferred_to_a_connection_error() {
 #[tokio::test]
 async fn a_refused_connection_is_retried_only_if_all_servers_fail() {
     let server = Server::start(|_, _| json(200, "{}")).await;
-    // A bound socket that doesn't listen refuses connections, and keeps other tests from using its port.
+    // A bound socket that doesn't listen refuses connections, and keeps other tests from using its
+    // port.
     let sockets = [(); 2].map(|()| {
         let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
         socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
@@ -401,7 +402,8 @@ async fn a_rotation_skips_servers_that_are_not_ready_and_is_sent_once() {
 #[tokio::test]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_a_frozen_server_is_skipped_while_connecting() {
-    // The kernel accepts connections for this socket, but no handshake follows. `localhost` makes it the preferred server.
+    // The kernel accepts connections for this socket, but no handshake follows. `localhost` makes
+    // it the preferred server.
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let server = Server::start(|_, _| json(200, "{\"version\":2}")).await;
     let endpoints = vec![

@@ -19,8 +19,8 @@ use crate::endpoint::Endpoint;
 use crate::error::ClientError;
 use crate::explain::{go_method, to_client_error};
 
-/// Timeout for establishing a connection, including the TLS handshake. It is below [`ATTEMPT_TIMEOUT`], so that the error shows
-/// that nothing was sent.
+/// Timeout for establishing a connection, including the TLS handshake. It is below
+/// [`ATTEMPT_TIMEOUT`], so that the error shows that nothing was sent.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(29);
 
 /// Timeout for establishing a connection while there are other servers to try.
@@ -62,13 +62,15 @@ pub(crate) struct Call {
     pub(crate) method: Method,
     /// Percent-encoded path.
     pub(crate) path: String,
-    /// Request body, which is sent in full with every attempt. Zeroized when the last clone is dropped.
+    /// Request body, which is sent in full with every attempt. Zeroized when the last clone is
+    /// dropped.
     pub(crate) body: Option<Bytes>,
     /// Whether to send `Content-Type: application/json`.
     pub(crate) announces_json: bool,
     /// Whether the server may accept a new key name with dots.
     pub(crate) allows_dotted_name: bool,
-    /// Timeout for one attempt, from connecting to the last byte of the response. `None` disables it.
+    /// Timeout for one attempt, from connecting to the last byte of the response. `None` disables
+    /// it.
     pub(crate) timeout: Option<Duration>,
 }
 
@@ -115,7 +117,8 @@ pub(crate) struct ServerResponse {
     method: Method,
     /// Server that responded.
     pub(crate) endpoint: Endpoint,
-    /// Whether the server was chosen from several. A denial then names the server, whose configuration may differ.
+    /// Whether the server was chosen from several. A denial then names the server, whose
+    /// configuration may differ.
     pub(crate) is_one_of_several: bool,
     path: String,
 }
@@ -128,8 +131,8 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
-    /// Creates the connection pools. Proxies from the environment apply to all servers except those at a loopback
-    /// address.
+    /// Creates the connection pools. Proxies from the environment apply to all servers except those
+    /// at a loopback address.
     pub(crate) fn new(tls: &TlsConfigs, connect_timeout: Duration) -> Result<Self, ClientError> {
         let build = |tls: rustls::ClientConfig, may_use_proxy: bool| {
             let builder = reqwest::Client::builder()
@@ -217,9 +220,9 @@ impl Transport {
 
 /// Returns the redirect target, or `None` if there is no redirect to follow.
 ///
-/// A cross-origin redirect is an error, because following it would present the client certificate to an arbitrary
-/// server. Non-GET requests follow only 307 and 308. These statuses preserve the method, and mean that the request was
-/// not executed.
+/// A cross-origin redirect is an error, because following it would present the client certificate
+/// to an arbitrary server. Non-GET requests follow only 307 and 308. These statuses preserve the
+/// method, and mean that the request was not executed.
 fn redirect_target(
     response: &Response,
     from: &Url,

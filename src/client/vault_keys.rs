@@ -27,7 +27,8 @@ impl Client {
         .await
     }
 
-    /// Returns whether the key `name` exists. Fails if it differs from the backup, or if the server can't import it.
+    /// Returns whether the key `name` exists. Fails if it differs from the backup, or if the server
+    /// can't import it.
     pub async fn compare_backup(
         &self,
         name: &str,

@@ -59,9 +59,11 @@ pub struct ClusterAdmin {
 pub enum Health {
     /// A quorum is reachable, and no member lags far behind.
     Healthy,
-    /// A quorum is reachable, but some member is unreachable, lags far behind, can't serve keys or reports an error.
+    /// A quorum is reachable, but some member is unreachable, lags far behind, can't serve keys or
+    /// reports an error.
     Degraded,
-    /// A member's disk is nearly full. If that member is the leader, the cluster can't accept writes.
+    /// A member's disk is nearly full. If that member is the leader, the cluster can't accept
+    /// writes.
     DiskFull,
     /// Too few members are reachable to form a quorum.
     NoQuorum,
@@ -84,7 +86,8 @@ pub struct ClusterStatusView {
     pub view: Arc<ClusterView>,
     /// Number of stored keys, policies and other records.
     pub counts: RecordCounts,
-    /// Where the keys are stored: in the cluster, in an external keystore, or in both during a migration.
+    /// Where the keys are stored: in the cluster, in an external keystore, or in both during a
+    /// migration.
     pub place: KeyLocation,
     /// Key copying progress, if this node is copying keys for a migration.
     pub copying: Option<CopyState>,
@@ -92,7 +95,8 @@ pub struct ClusterStatusView {
     pub root: Option<(Epoch, RootKeyId, bool)>,
     /// Error message if a root key has been lost, which would prevent this node from restarting.
     pub root_problem: Option<String>,
-    /// Names of the members whose disks may still hold purged keys, or records encrypted with an older root key.
+    /// Names of the members whose disks may still hold purged keys, or records encrypted with an
+    /// older root key.
     pub old_records: Vec<String>,
     /// The other members that responded.
     pub reachable: Vec<ReportedMemberStatus>,
@@ -100,14 +104,15 @@ pub struct ClusterStatusView {
     pub unreachable: Vec<(NodeId, String)>,
     /// Whether the disk of this node is nearly full.
     pub is_disk_full: bool,
-    /// Whether this node rejects the leader, because it has committed log entries that the leader lacks.
+    /// Whether this node rejects the leader, because it has committed log entries that the leader
+    /// lacks.
     pub rejects_leader: bool,
     /// This node's phase, which indicates whether it can serve keys. `None` if not yet known.
     pub phase: Option<Phase>,
     /// The cluster's feature level, which determines the data formats it may write.
     pub level: FeatureLevelStatus,
-    /// Error message if key creation is blocked until an operator intervenes (see [`ClusterAdmin::problem`]), or if the
-    /// settings of the members differ.
+    /// Error message if key creation is blocked until an operator intervenes (see
+    /// [`ClusterAdmin::problem`]), or if the settings of the members differ.
     pub problem: Option<String>,
     /// Names of the essential keys, each with whether its mark has ended.
     pub essential_keys: Vec<(String, bool)>,
@@ -124,15 +129,17 @@ impl ClusterAdmin {
     ///
     /// # Errors
     ///
-    /// [`StoreError::Unsupported`] with advice, if the level is lower. Other errors if this node can't catch up.
+    /// [`StoreError::Unsupported`] with advice, if the level is lower. Other errors if this node
+    /// can't catch up.
     pub async fn require_level(&self, level: Level) -> Result<(), StoreError> {
         catch_up_to_level(&self.raft, level).await
     }
 
     /// Creates an admin handle for the cluster. Long-running operations are spawned on `runtime`.
     ///
-    /// `migration` tracks the key copying task, and `kept` tracks whether the root keys are still available. `external`
-    /// is the external keystore, which either holds the keys or is a possible migration target.
+    /// `migration` tracks the key copying task, and `kept` tracks whether the root keys are still
+    /// available. `external` is the external keystore, which either holds the keys or is a possible
+    /// migration target.
     pub fn new(
         raft: RaftHandle,
         seals: Arc<RecordSealer>,
@@ -162,8 +169,8 @@ impl ClusterAdmin {
         }
     }
 
-    /// Makes the results of the [`SnapshotScheduler`](crate::SnapshotScheduler) and of `coverage` part of the metrics
-    /// and reports.
+    /// Makes the results of the [`SnapshotScheduler`](crate::SnapshotScheduler) and of `coverage`
+    /// part of the metrics and reports.
     pub fn with_scheduled_snapshots(
         mut self,
         scheduled: Published<Option<ScheduledSnapshots>>,
@@ -228,8 +235,8 @@ impl ClusterAdmin {
         (&self.raft.local().settings().name, self.raft.local().view())
     }
 
-    /// Returns the ID of the cluster, or `None` if the cluster is not bootstrapped or its keys are in an external keystore,
-    /// which other clusters may use too.
+    /// Returns the ID of the cluster, or `None` if the cluster is not bootstrapped or its keys are
+    /// in an external keystore, which other clusters may use too.
     ///
     /// Hot path.
     pub fn id_as_key_holder(&self) -> Option<ClusterId> {
@@ -238,16 +245,16 @@ impl ClusterAdmin {
             .with_state(|state| state.cluster_id().filter(|_| !state.keys_elsewhere()))
     }
 
-    /// Returns the IDs of the root keys that this node needs in order to start: its own, and those that its unseal
-    /// services need.
+    /// Returns the IDs of the root keys that this node needs in order to start: its own, and those
+    /// that its unseal services need.
     pub fn required_root_keys(&self) -> Vec<RootKeyId> {
         let keyring = self.seals.keyring();
         let own = keyring.keys().iter().map(RootKey::id);
         own.chain(self.kept.required_by_services()).collect()
     }
 
-    /// Returns an error message if key creation is blocked until an operator intervenes. This happens when a second
-    /// cluster with the same ID is detected, and after a takeover.
+    /// Returns an error message if key creation is blocked until an operator intervenes. This
+    /// happens when a second cluster with the same ID is detected, and after a takeover.
     pub fn problem(&self) -> Option<String> {
         self.raft
             .recovery()
@@ -271,7 +278,8 @@ impl ClusterAdmin {
         &self.restores
     }
 
-    /// Returns the status of the cluster as this node sees it. Contacts the other members to check for a quorum.
+    /// Returns the status of the cluster as this node sees it. Contacts the other members to check
+    /// for a quorum.
     pub async fn overview(&self) -> ClusterStatusView {
         let (quorum, (reachable, unreachable), level) = futures_util::future::join3(
             self.raft.reads().read_barrier(),
@@ -312,8 +320,8 @@ impl ClusterAdmin {
         let health = match quorum {
             Err(ClusterError::NotMember) => Health::NotAMember,
             _ if !view.is_member() => Health::NotAMember,
-            // A node with a full disk accepts no entries, so it can't catch up with the leader even though there is a
-            // quorum.
+            // A node with a full disk accepts no entries, so it can't catch up with the leader even
+            // though there is a quorum.
             Err(_) if is_disk_full && view.leader.is_some() => Health::DiskFull,
             Err(_) => Health::NoQuorum,
             Ok(()) if is_any_disk_full => Health::DiskFull,
@@ -348,7 +356,8 @@ impl ClusterAdmin {
             sites: state.sites().clone(),
             site_lags: self.raft.members().site_lags(),
             complete_as_of: self.complete_as_of(),
-            // Different settings don't make the cluster degraded, because they also occur during a rolling restart.
+            // Different settings don't make the cluster degraded, because they also occur during a
+            // rolling restart.
             problem: problem
                 .or_else(|| self.raft.bootstrapper().bootstrap_wait_reason())
                 .or_else(|| self.raft.reads().read_deadline_warning())
@@ -389,8 +398,8 @@ impl ClusterAdmin {
         self.raft.membership().promote(name, force).await
     }
 
-    /// Removes a member from the cluster. `force` allows the removal even if it leaves the cluster unable to commit
-    /// changes.
+    /// Removes a member from the cluster. `force` allows the removal even if it leaves the cluster
+    /// unable to commit changes.
     ///
     /// # Errors
     ///
@@ -399,7 +408,8 @@ impl ClusterAdmin {
         self.raft.membership().remove(name, force).await
     }
 
-    /// Removes this node from its cluster. `force` allows this even if it leaves the cluster unable to commit changes.
+    /// Removes this node from its cluster. `force` allows this even if it leaves the cluster unable
+    /// to commit changes.
     ///
     /// # Errors
     ///
@@ -419,7 +429,8 @@ impl ClusterAdmin {
         Ok(self.raft.local().with_state(State::level))
     }
 
-    /// Raises the feature level to the highest one that all members support, and returns that level.
+    /// Raises the feature level to the highest one that all members support, and returns that
+    /// level.
     ///
     /// # Errors
     ///
@@ -428,14 +439,15 @@ impl ClusterAdmin {
         self.raft.levels().raise_level().await
     }
 
-    /// Rotates to the root key that all members list first in their configuration. The rotation continues even if the
-    /// caller is cancelled.
+    /// Rotates to the root key that all members list first in their configuration. The rotation
+    /// continues even if the caller is cancelled.
     ///
     /// Rotating back to a previously used root key requires `allow_former`.
     ///
     /// # Errors
     ///
-    /// [`RotationError`] if the rotation cannot start or finish. An unfinished rotation can be retried.
+    /// [`RotationError`] if the rotation cannot start or finish. An unfinished rotation can be
+    /// retried.
     pub async fn rotate_root_key(
         &self,
         allow_former: bool,
@@ -469,11 +481,11 @@ impl ClusterAdmin {
     }
 }
 
-/// Returns the names of members whose disks may still hold purged keys, or data encrypted with a root key older than
-/// `epoch`.
+/// Returns the names of members whose disks may still hold purged keys, or data encrypted with a
+/// root key older than `epoch`.
 ///
-/// Each member reports the root key epoch up to which it has wiped its disk. `own` is this node's value. Members that
-/// are unreachable or report no epoch are included in the result.
+/// Each member reports the root key epoch up to which it has wiped its disk. `own` is this node's
+/// value. Members that are unreachable or report no epoch are included in the result.
 pub(crate) fn members_with_old_records(
     view: &ClusterView,
     reachable: &[ReportedMemberStatus],
@@ -496,14 +508,14 @@ pub(crate) fn members_with_old_records(
     members.map(|member| member.member.name.clone()).collect()
 }
 
-/// Returns whether a member can serve keys, judging by the phase (readiness state) it reports. An empty phase counts as
-/// ready.
+/// Returns whether a member can serve keys, judging by the phase (readiness state) it reports. An
+/// empty phase counts as ready.
 fn can_serve(phase: &str) -> bool {
     phase.is_empty() || phase == Phase::Ready.as_str()
 }
 
-/// Returns whether this node is the leader and a member is far behind. Followers don't know the progress of other
-/// members.
+/// Returns whether this node is the leader and a member is far behind. Followers don't know the
+/// progress of other members.
 fn is_any_member_lagging(view: &ClusterView) -> bool {
     let is_behind = |matched: Option<u64>| {
         matched.is_some_and(|matched| matched.saturating_add(LAG_ENTRIES_MAX) < view.last_log_index)

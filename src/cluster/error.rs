@@ -55,7 +55,8 @@ pub(crate) fn propose_error(error: ProposeError) -> StoreError {
     }
 }
 
-/// Returns the retryable error for a key that may be missing only because a takeover has left it behind.
+/// Returns the retryable error for a key that may be missing only because a takeover has left it
+/// behind.
 pub(crate) fn awaits_merge() -> StoreError {
     cluster_unavailable(Unconfirmed(Rejection::AwaitsMerge.to_string()))
 }
@@ -93,8 +94,8 @@ pub enum KeyLocationMismatch {
     Moved,
 }
 
-/// Returns whether `error` means that an operation had no effect because the keys are in another keystore or are being
-/// migrated.
+/// Returns whether `error` means that an operation had no effect because the keys are in another
+/// keystore or are being migrated.
 pub(crate) fn is_wrong_key_location(error: &StoreError) -> bool {
     match error {
         StoreError::Unavailable { source, .. } => source.is::<KeyLocationMismatch>(),

@@ -81,7 +81,8 @@ impl ClusterAdmin {
         })
     }
 
-    /// Registers the callback that provides this node's report to other members. Only the first call has an effect.
+    /// Registers the callback that provides this node's report to other members. Only the first
+    /// call has an effect.
     pub fn set_report_source(
         &self,
         source: impl Fn(ReportScope) -> Option<NodeReport> + Send + Sync + 'static,
@@ -98,12 +99,14 @@ impl ClusterAdmin {
         self.raft().members().collect_reports(scope, timeout).await
     }
 
-    /// Describes when this node will stop serving keys for lack of a quorum. Returns `None` if that is not ahead.
+    /// Describes when this node will stop serving keys for lack of a quorum. Returns `None` if that
+    /// is not ahead.
     pub fn read_deadline_warning(&self) -> Option<String> {
         self.raft().reads().read_deadline_warning()
     }
 
-    /// Returns why this node is not a member yet. Returns `None` if it is one, or has only just started to wait.
+    /// Returns why this node is not a member yet. Returns `None` if it is one, or has only just
+    /// started to wait.
     pub fn bootstrap_wait_reason(&self) -> Option<String> {
         self.raft().bootstrapper().bootstrap_wait_reason()
     }
@@ -129,8 +132,8 @@ impl ClusterAdmin {
                 .with_state(|state| state.settings(name).is_disabled)
     }
 
-    /// Returns when the key `name` was last removed, and for how many more hours it can be restored. Returns `None` if no
-    /// key with this name can be restored.
+    /// Returns when the key `name` was last removed, and for how many more hours it can be
+    /// restored. Returns `None` if no key with this name can be restored.
     pub fn latest_removal(&self, name: &str) -> Option<(Timestamp, u64)> {
         let removed = self
             .raft()
@@ -149,7 +152,8 @@ impl ClusterAdmin {
         }
     }
 
-    /// Returns the stage of a version of the key `name`, or `None` if the cluster has no record of that version.
+    /// Returns the stage of a version of the key `name`, or `None` if the cluster has no record of
+    /// that version.
     pub fn version_stage(&self, name: &str, number: u32) -> Option<VersionStage> {
         self.raft()
             .local()
@@ -160,7 +164,8 @@ impl ClusterAdmin {
 /// Returns the first ten keys whose schedule reaches the limit of versions within 30 days.
 pub(crate) fn keys_near_version_limit(state: &State) -> Vec<String> {
     let near = state.all_settings().filter_map(|(name, settings)| {
-        // Skip the usual, longer schedules. They need decades, and a lookup for every key would take too long.
+        // Skip the usual, longer schedules. They need decades, and a lookup for every key would
+        // take too long.
         let every = settings
             .schedule
             .filter(|schedule| schedule.every < 7 * 24)?

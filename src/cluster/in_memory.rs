@@ -73,7 +73,8 @@ impl InMemoryKeyStore {
 }
 
 impl InMemoryKeyStore {
-    /// Returns a future that advances the cluster clock and runs scheduled key changes. See [`run_key_maintenance`].
+    /// Returns a future that advances the cluster clock and runs scheduled key changes. See
+    /// [`run_key_maintenance`].
     pub fn run_key_maintenance<F: Fn(&str) + Send + Sync + 'static>(
         &self,
         uses: Arc<UnreportedKeyUses>,

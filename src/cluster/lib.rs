@@ -1,7 +1,9 @@
-//! The cluster as a keystore. It either stores the keys itself, or coordinates the changes to an external keystore.
+//! The cluster as a keystore. It either stores the keys itself, or coordinates the changes to an
+//! external keystore.
 //!
-//! [`RaftKeyStore`] stores keys, [`CoordinatedKeyStore`] is in front of an external keystore, and [`ClusterAdmin`] offers
-//! snapshots, root key rotation and the other commands of the admin. Start with [`RaftKeyStore`].
+//! [`RaftKeyStore`] stores keys, [`CoordinatedKeyStore`] is in front of an external keystore, and
+//! [`ClusterAdmin`] offers snapshots, root key rotation and the other commands of the admin. Start
+//! with [`RaftKeyStore`].
 
 mod admin;
 mod error;

@@ -9,8 +9,8 @@ use crate::admin::ClusterAdmin;
 impl ClusterAdmin {
     /// Returns this node's phase (whether it can serve keys), checking for a quorum if necessary.
     ///
-    /// Returns `None` if the keys are in an external keystore or are being migrated. Readiness then depends on the
-    /// keystore's status rather than on a quorum.
+    /// Returns `None` if the keys are in an external keystore or are being migrated. Readiness then
+    /// depends on the keystore's status rather than on a quorum.
     pub async fn phase(&self) -> Option<Phase> {
         let raft = self.raft();
         if let Some(phase) = self.phase_without_quorum_check() {
@@ -20,7 +20,8 @@ impl ClusterAdmin {
             return None;
         }
 
-        // A node that has fallen behind with a full disk can't catch up, so a barrier would only time out.
+        // A node that has fallen behind with a full disk can't catch up, so a barrier would only
+        // time out.
         if self.local_phase() == Some(Phase::DiskFull) {
             return Some(Phase::DiskFull);
         }
@@ -31,8 +32,8 @@ impl ClusterAdmin {
         }
     }
 
-    /// Returns this node's phase (whether it can serve keys) without contacting other nodes. Assumes a quorum if the
-    /// node heard from one within the election timeout.
+    /// Returns this node's phase (whether it can serve keys) without contacting other nodes.
+    /// Assumes a quorum if the node heard from one within the election timeout.
     pub fn local_phase(&self) -> Option<Phase> {
         let raft = self.raft();
         if let Some(phase) = self.phase_without_quorum_check() {
@@ -54,8 +55,8 @@ impl ClusterAdmin {
         !self.uses_external_keystore() && !self.raft().reads().is_stale()
     }
 
-    /// Registers the callback that tells other nodes whether this node can serve keys. Only the first call has an
-    /// effect.
+    /// Registers the callback that tells other nodes whether this node can serve keys. Only the
+    /// first call has an effect.
     pub fn set_phase_provider(&self, phase: impl Fn() -> Phase + Send + Sync + 'static) {
         self.raft().set_phase_source(phase);
     }
@@ -67,7 +68,8 @@ impl ClusterAdmin {
             .with_state(|state| state.key_location() != KeyLocation::InCluster)
     }
 
-    /// Returns this node's phase (whether it can serve keys), or `None` if that depends on a quorum check.
+    /// Returns this node's phase (whether it can serve keys), or `None` if that depends on a quorum
+    /// check.
     fn phase_without_quorum_check(&self) -> Option<Phase> {
         let raft = self.raft();
         let (is_bootstrapped, is_restoring, is_open) = raft.local().with_state(|state| {

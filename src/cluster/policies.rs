@@ -28,8 +28,8 @@ const POLICIES_IN_FORCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of identities listed in a message about a policy's assignees.
 const ASSIGNEES_SHOWN: usize = 10;
 
-/// An error while changing a policy or an assignment. Nothing was changed, unless the Raft proposal's outcome is
-/// unknown.
+/// An error while changing a policy or an assignment. Nothing was changed, unless the Raft
+/// proposal's outcome is unknown.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PolicyChangeError {
     /// There is no such policy.
@@ -92,7 +92,8 @@ impl From<ProposeError> for PolicyChangeError {
     }
 }
 
-/// The identities that a policy is assigned to. Displayed as a count, followed by the first few identities.
+/// The identities that a policy is assigned to. Displayed as a count, followed by the first few
+/// identities.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AssignedIdentities(Vec<String>);
 
@@ -101,7 +102,8 @@ impl AssignedIdentities {
         Self(state.assignees(policy).map(str::to_owned).collect())
     }
 
-    /// Describes what the deletion of the policy means for these identities, as the end of a sentence.
+    /// Describes what the deletion of the policy means for these identities, as the end of a
+    /// sentence.
     pub fn effect_of_deletion(&self) -> String {
         let is_role =
             |identity: &String| Identity::from_user_input(identity).login_role().is_some();
@@ -144,7 +146,8 @@ pub struct EnforcedRevisionTracker {
 }
 
 impl EnforcedRevisionTracker {
-    /// Creates the tracker. The `revision` channel must report each [`replicated_update`] once it has taken effect.
+    /// Creates the tracker. The `revision` channel must report each [`replicated_update`] once it
+    /// has taken effect.
     pub fn new(raft: RaftHandle, revision: watch::Receiver<u64>) -> Self {
         Self { raft, revision }
     }
@@ -194,7 +197,8 @@ impl ClusterPolicySource for EnforcedRevisionTracker {
 
 /// Changes the policies and assignments of the cluster. Clones share their state.
 ///
-/// A change is in force on this node when the call returns, and on other nodes as soon as they apply it.
+/// A change is in force on this node when the call returns, and on other nodes as soon as they
+/// apply it.
 #[derive(Clone)]
 pub struct PolicyAdmin {
     raft: RaftHandle,
@@ -203,7 +207,8 @@ pub struct PolicyAdmin {
 }
 
 impl PolicyAdmin {
-    /// Creates a policy admin handle. `authorizer` holds the policies that this node currently enforces.
+    /// Creates a policy admin handle. `authorizer` holds the policies that this node currently
+    /// enforces.
     pub fn new(authorizer: Authorizer, in_force: EnforcedRevisionTracker) -> Self {
         Self {
             raft: in_force.raft.clone(),
@@ -216,8 +221,8 @@ impl PolicyAdmin {
     ///
     /// # Errors
     ///
-    /// [`PolicyChangeError`] if the configuration file defines the policy, a limit is exceeded, or the change is not
-    /// committed.
+    /// [`PolicyChangeError`] if the configuration file defines the policy, a limit is exceeded, or
+    /// the change is not committed.
     pub async fn write(
         &self,
         name: &str,
@@ -243,8 +248,8 @@ impl PolicyAdmin {
     ///
     /// # Errors
     ///
-    /// [`PolicyChangeError`] if the policy doesn't exist, is defined in the configuration file, or is still assigned
-    /// while `only_unused` is set, or if the change is not committed.
+    /// [`PolicyChangeError`] if the policy doesn't exist, is defined in the configuration file, or
+    /// is still assigned while `only_unused` is set, or if the change is not committed.
     pub async fn delete(
         &self,
         name: &str,
@@ -282,8 +287,8 @@ impl PolicyAdmin {
     ///
     /// # Errors
     ///
-    /// [`PolicyChangeError`] if the policy doesn't exist, the assignment is not allowed, or the change is not
-    /// committed.
+    /// [`PolicyChangeError`] if the policy doesn't exist, the assignment is not allowed, or the
+    /// change is not committed.
     pub async fn assign(
         &self,
         policy: &str,
@@ -320,11 +325,12 @@ impl PolicyAdmin {
     ///
     /// # Errors
     ///
-    /// [`PolicyChangeError`] if the identity has no assignment, is defined in the configuration file, or the change is
-    /// not committed.
+    /// [`PolicyChangeError`] if the identity has no assignment, is defined in the configuration
+    /// file, or the change is not committed.
     pub async fn delete_identity(&self, identity: &Identity) -> Result<(), PolicyChangeError> {
         let meant = Identity::from_user_input(identity.as_str());
-        // Try the exact spelling first, because older releases stored identities as they were typed.
+        // Try the exact spelling first, because older releases stored identities as they were
+        // typed.
         match self.delete_exactly(identity).await {
             Err(PolicyChangeError::IdentityNotFound) if meant != *identity => {
                 self.delete_exactly(&meant).await
@@ -344,8 +350,8 @@ impl PolicyAdmin {
         deleted.map_err(|error| replace_not_found(error, PolicyChangeError::IdentityNotFound))
     }
 
-    /// Waits until all committed policy changes have taken effect on this node. Afterwards, a "not found" result can be
-    /// trusted.
+    /// Waits until all committed policy changes have taken effect on this node. Afterwards, a "not
+    /// found" result can be trusted.
     ///
     /// # Errors
     ///
@@ -355,7 +361,8 @@ impl PolicyAdmin {
         Ok(caught_up.map_err(ProposeError::from)?)
     }
 
-    /// Returns whether this node has been out of contact with a quorum for too long. See [`keswick_raft::Reads::is_stale`].
+    /// Returns whether this node has been out of contact with a quorum for too long. See
+    /// [`keswick_raft::Reads::is_stale`].
     pub fn is_stale(&self) -> bool {
         self.raft.reads().is_stale()
     }
@@ -380,7 +387,8 @@ impl PolicyAdmin {
         }
     }
 
-    /// Commits a change and waits until it is in force on this node, so that the client's next request sees it.
+    /// Commits a change and waits until it is in force on this node, so that the client's next
+    /// request sees it.
     async fn change(&self, op: Op) -> Result<(), PolicyChangeError> {
         self.raft.writes().propose(op).await?;
         let in_force = self.in_force.until_applied().await;
@@ -396,8 +404,8 @@ fn replace_not_found(error: PolicyChangeError, not_found: PolicyChangeError) -> 
     }
 }
 
-/// Returns the policy changes applied since revision `known`, along with the new revision. Returns all policies if
-/// `known` is `None`.
+/// Returns the policy changes applied since revision `known`, along with the new revision. Returns
+/// all policies if `known` is `None`.
 pub fn replicated_update(raft: &RaftHandle, known: Option<u64>) -> (ReplicatedUpdate, u64) {
     let (state, changes) = raft.local().state_of_policies();
     (update_since(known, &state, &changes), changes.revision())
@@ -417,7 +425,8 @@ fn update_since(known: Option<u64>, state: &State, changes: &PolicyChanges) -> R
 
 /// Returns all policies and assignments in `state`.
 pub fn replicated_policies(state: &State) -> ReplicatedPolicies {
-    // Return no policies during a restore, because a partial set may grant access that the full set denies.
+    // Return no policies during a restore, because a partial set may grant access that the full set
+    // denies.
     if state.restore_in_progress().is_some() {
         return ReplicatedPolicies::default();
     }
@@ -429,7 +438,8 @@ pub fn replicated_policies(state: &State) -> ReplicatedPolicies {
     policies.chain(identities).collect()
 }
 
-/// Converts a stored policy or assignment into an update for the authorizer. Returns `None` for other record types.
+/// Converts a stored policy or assignment into an update for the authorizer. Returns `None` for
+/// other record types.
 fn change_of(state: &State, id: &RecordId) -> Option<ReplicatedChange> {
     let name = id.name.as_str();
     match id.kind {

@@ -1,5 +1,5 @@
-//! Abstracts over Raft for the cluster's keystores, so that tests and the in-memory keystore can substitute their own
-//! implementation.
+//! Abstracts over Raft for the cluster's keystores, so that tests and the in-memory keystore can
+//! substitute their own implementation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +14,19 @@ use tokio::time::Instant;
 
 use crate::admin::members_with_old_records;
 
-/// How long a purge request waits until the key is wiped from the disks of all nodes. This plus `PROPAGATION_TIMEOUT` and
-/// `DESCRIBE_TIMEOUT` must stay below `REMOTE_REQUEST_TIMEOUT`, the timeout of an edge server.
+/// How long a purge request waits until the key is wiped from the disks of all nodes. This plus
+/// `PROPAGATION_TIMEOUT` and `DESCRIBE_TIMEOUT` must stay below `REMOTE_REQUEST_TIMEOUT`, the
+/// timeout of an edge server.
 const WIPE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Interval between checks of whether a purged key is wiped from all disks.
 const WIPE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// One node's copy of the replicated state. Implemented by [`RaftHandle`] and by in-memory substitutes.
+/// One node's copy of the replicated state. Implemented by [`RaftHandle`] and by in-memory
+/// substitutes.
 pub trait Replica: Send + Sync + 'static {
-    /// Proposes `op` under `request_id` and returns its outcome. See [`keswick_raft::Writes::propose_with_id`].
+    /// Proposes `op` under `request_id` and returns its outcome. See
+    /// [`keswick_raft::Writes::propose_with_id`].
     fn propose(
         &self,
         request_id: RequestId,
@@ -33,7 +36,8 @@ pub trait Replica: Send + Sync + 'static {
     /// Calls `read` with this node's current state. See [`keswick_raft::LocalNode::with_state`].
     fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T;
 
-    /// Returns the index of the last log entry that this node has applied. See [`keswick_raft::LocalNode::applied_index`].
+    /// Returns the index of the last log entry that this node has applied. See
+    /// [`keswick_raft::LocalNode::applied_index`].
     fn applied_index(&self) -> u64;
 
     /// Waits until this node has applied the entry `index`. Returns `false` if it never will. See
@@ -43,27 +47,32 @@ pub trait Replica: Send + Sync + 'static {
     /// Returns whether this node is the leader.
     fn is_leader(&self) -> bool;
 
-    /// Waits until this node has applied everything that the leader has committed. See [`keswick_raft::Reads::read_barrier`].
+    /// Waits until this node has applied everything that the leader has committed. See
+    /// [`keswick_raft::Reads::read_barrier`].
     fn read_barrier(&self) -> impl Future<Output = Result<(), ClusterError>> + Send;
 
-    /// Waits until a cluster that has just been bootstrapped has its feature level. See [`keswick_raft::FeatureLevels::until_first_level`].
+    /// Waits until a cluster that has just been bootstrapped has its feature level. See
+    /// [`keswick_raft::FeatureLevels::until_first_level`].
     fn until_first_level(&self) -> impl Future<Output = Result<(), ClusterError>> + Send {
         std::future::ready(Ok(()))
     }
 
-    /// Returns whether this node has been out of contact with a quorum for too long. See [`keswick_raft::Reads::is_stale`].
+    /// Returns whether this node has been out of contact with a quorum for too long. See
+    /// [`keswick_raft::Reads::is_stale`].
     fn is_stale(&self) -> bool;
 
-    /// Returns the state to decrypt with, or `None` unless this node is in the phase `decrypt only`. See
-    /// [`keswick_raft::ReadsWithoutQuorum::state`].
+    /// Returns the state to decrypt with, or `None` unless this node is in the phase
+    /// `decrypt only`. See [`keswick_raft::ReadsWithoutQuorum::state`].
     fn state_without_quorum(&self) -> Option<Arc<UnconfirmedState>> {
         None
     }
 
-    /// Fails if this node refuses to follow the current leader. See [`keswick_raft::Recovery::check_leader`].
+    /// Fails if this node refuses to follow the current leader. See
+    /// [`keswick_raft::Recovery::check_leader`].
     fn check_leader(&self) -> Result<(), ClusterError>;
 
-    /// Returns whether this node knows that it was removed from the cluster. See [`keswick_raft::Recovery::is_removed`].
+    /// Returns whether this node knows that it was removed from the cluster. See
+    /// [`keswick_raft::Recovery::is_removed`].
     fn is_removed(&self) -> bool {
         false
     }
@@ -73,18 +82,20 @@ pub trait Replica: Send + Sync + 'static {
         std::future::ready(true)
     }
 
-    /// Returns an error if a second cluster with the same ID has been detected. See [`keswick_raft::Recovery::duplicate_cluster_error`].
+    /// Returns an error if a second cluster with the same ID has been detected. See
+    /// [`keswick_raft::Recovery::duplicate_cluster_error`].
     fn duplicate_cluster_error(&self) -> Option<ClusterError> {
         None
     }
 
-    /// Waits, with a timeout, for the other members to catch up with this node. Returns whether all have. See
-    /// [`keswick_raft::Members::until_applied_by_all`].
+    /// Waits, with a timeout, for the other members to catch up with this node. Returns whether all
+    /// have. See [`keswick_raft::Members::until_applied_by_all`].
     fn until_applied_by_all(&self) -> impl Future<Output = bool> + Send {
         std::future::ready(true)
     }
 
-    /// Returns the names of members that may be lagging behind this node. See [`keswick_raft::Members::members_behind`].
+    /// Returns the names of members that may be lagging behind this node. See
+    /// [`keswick_raft::Members::members_behind`].
     fn members_behind(&self) -> impl Future<Output = Vec<String>> + Send {
         std::future::ready(Vec::new())
     }
@@ -100,29 +111,32 @@ pub trait Replica: Send + Sync + 'static {
         0
     }
 
-    /// Asks every member whether it objects to a step that can't be undone. See [`keswick_raft::Recovery::check_objections`].
+    /// Asks every member whether it objects to a step that can't be undone. See
+    /// [`keswick_raft::Recovery::check_objections`].
     fn check_objections(&self) -> impl Future<Output = Result<(), MemberObjection>> + Send {
         std::future::ready(Ok(()))
     }
 
-    /// Returns the longest time for which a member keeps serving cached keys after losing contact with a quorum.
-    /// Returns [`Duration::MAX`] if that is unknown.
+    /// Returns the longest time for which a member keeps serving cached keys after losing contact
+    /// with a quorum. Returns [`Duration::MAX`] if that is unknown.
     fn stale_reads_max(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// Waits, with a timeout, for all members to wipe purged keys from their disks. Returns the names of members that
-    /// may still have them.
+    /// Waits, with a timeout, for all members to wipe purged keys from their disks. Returns the
+    /// names of members that may still have them.
     fn until_wiped(&self) -> impl Future<Output = Vec<String>> + Send {
         std::future::ready(Vec::new())
     }
 
-    /// Returns the time by the clocks of the members, or `None` if this replica is not part of a cluster.
+    /// Returns the time by the clocks of the members, or `None` if this replica is not part of a
+    /// cluster.
     fn time_of_members(&self) -> impl Future<Output = Option<MembersTime>> + Send {
         std::future::ready(None)
     }
 
-    /// Proposes several operations and returns the outcome of each. See [`keswick_raft::Writes::propose_batch_with_ids`].
+    /// Proposes several operations and returns the outcome of each. See
+    /// [`keswick_raft::Writes::propose_batch_with_ids`].
     fn propose_batch_with_ids(
         &self,
         proposals: Vec<Proposal>,
@@ -148,8 +162,8 @@ pub trait Replica: Send + Sync + 'static {
     }
 }
 
-/// Checks that the feature level allows a key called `name`. Call this before proposing to store the name, because an
-/// older member can't read the log entry.
+/// Checks that the feature level allows a key called `name`. Call this before proposing to store
+/// the name, because an older member can't read the log entry.
 pub(crate) async fn check_name_level(
     replica: &impl Replica,
     name: &str,
@@ -256,7 +270,8 @@ impl Replica for RaftHandle {
         let deadline = Instant::now() + WIPE_TIMEOUT;
         loop {
             let mut reachable = self.members().reachable_members().await;
-            // Ignore members that haven't applied the purge yet. They don't know that they have keys to wipe.
+            // Ignore members that haven't applied the purge yet. They don't know that they have
+            // keys to wipe.
             reachable.retain(|member| member.applied.is_some_and(|index| index >= purged_at));
 
             let (epoch, purges) = self.local().with_state(|state| {

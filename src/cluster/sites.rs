@@ -27,7 +27,8 @@ impl ClusterAdmin {
         self.raft().membership().transfer_leadership(name).await
     }
 
-    /// Ends a takeover, so that unknown keys count as absent and keys can be created again. Does nothing if there is no takeover.
+    /// Ends a takeover, so that unknown keys count as absent and keys can be created again. Does
+    /// nothing if there is no takeover.
     ///
     /// # Errors
     ///
@@ -54,8 +55,8 @@ impl ClusterAdmin {
         awaits_merge.then(|| Rejection::AwaitsMerge.to_string())
     }
 
-    /// Returns the time up to which this node has all changes. Returns `None` unless it has a site, and has lost the quorum since its
-    /// start.
+    /// Returns the time up to which this node has all changes. Returns `None` unless it has a site,
+    /// and has lost the quorum since its start.
     pub(crate) fn complete_as_of(&self) -> Option<Timestamp> {
         let local = self.raft().local();
         let age = local.contact_age()?;

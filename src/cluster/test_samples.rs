@@ -21,7 +21,8 @@ pub(crate) fn root_key(byte: u8) -> RootKey {
     RootKey::from_bytes(Key256::new([byte; 32]))
 }
 
-/// Returns a `RecordSealer` with one root key for each byte in `bytes`. The first key is the preferred one.
+/// Returns a `RecordSealer` with one root key for each byte in `bytes`. The first key is the
+/// preferred one.
 pub(crate) fn seals(bytes: &[u8]) -> RecordSealer {
     let keys = bytes.iter().map(|byte| root_key(*byte)).collect();
     RecordSealer::new(Keyring::new(keys).expect("a keyring"))
@@ -48,7 +49,8 @@ pub(crate) fn bootstrapped(seals: &RecordSealer) -> State {
     state
 }
 
-/// Returns the state of a cluster with one policy, one identity, and `keys` keys of `bytes` bytes each.
+/// Returns the state of a cluster with one policy, one identity, and `keys` keys of `bytes` bytes
+/// each.
 pub(crate) fn cluster(seals: &RecordSealer, keys: u32, bytes: usize) -> State {
     let mut state = bootstrapped(seals);
     for number in 0..keys {

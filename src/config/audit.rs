@@ -1,4 +1,5 @@
-//! The `audit` section, which configures the signed audit log file. Without this section, no audit log is written.
+//! The `audit` section, which configures the signed audit log file. Without this section, no audit
+//! log is written.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,7 +17,8 @@ const ROTATE_AGE_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 const KEEP_BYTES_DEFAULT: u64 = 10 << 30;
 const SYNC_DEFAULT: Duration = Duration::from_secs(1);
 
-/// Upper limit for the sync interval, because a power failure loses up to one interval of audit records.
+/// Upper limit for the sync interval, because a power failure loses up to one interval of audit
+/// records.
 const SYNC_MAX: Duration = Duration::from_secs(60);
 
 /// Settings of the `audit` section.

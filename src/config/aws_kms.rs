@@ -12,8 +12,8 @@ const CLIENTS_KEY_DEFAULT: &str = "aws-kms-clients";
 pub struct AwsKmsConfig {
     /// Whether the AWS KMS API is served.
     pub is_enabled: bool,
-    /// Name of the key used to derive clients' secret access keys. All servers that share the keystore derive the same
-    /// ones.
+    /// Name of the key used to derive clients' secret access keys. All servers that share the
+    /// keystore derive the same ones.
     pub clients_key: String,
     /// Separate listen address, or `None` to use the address of the KES API.
     pub address: Option<String>,

@@ -8,8 +8,8 @@ use crate::error::ConfigError;
 use crate::reader::Reader;
 use crate::section::Section;
 
-/// Default for `cache.expiry.any`, as documented by MinIO KES. Due to a bug, MinIO KES actually uses 30 s for `any` and
-/// no expiry for `unused`.
+/// Default for `cache.expiry.any`, as documented by MinIO KES. Due to a bug, MinIO KES actually
+/// uses 30 s for `any` and no expiry for `unused`.
 const EXPIRY_ANY_DEFAULT: Duration = Duration::from_secs(5 * 60);
 const EXPIRY_UNUSED_DEFAULT: Duration = Duration::from_secs(30);
 
@@ -19,7 +19,8 @@ pub struct CacheConfig {
     pub any: Duration,
     /// Time after which an unused entry is dropped. Never zero.
     pub unused: Duration,
-    /// How long entries are kept while the keystore is offline. With zero, the normal expiry applies.
+    /// How long entries are kept while the keystore is offline. With zero, the normal expiry
+    /// applies.
     pub offline: Duration,
 }
 

@@ -1,4 +1,5 @@
-//! Reads and changes single settings in the text of a configuration file. Comments and all other lines stay as they are.
+//! Reads and changes single settings in the text of a configuration file. Comments and all other
+//! lines stay as they are.
 
 use std::rc::Rc;
 
@@ -23,7 +24,8 @@ pub enum EditError {
     SharedLines(String),
 }
 
-/// Returns the names and values of all scalar settings in `section`, as they are written. A missing section has none.
+/// Returns the names and values of all scalar settings in `section`, as they are written. A missing
+/// section has none.
 ///
 /// # Errors
 ///
@@ -51,7 +53,8 @@ pub fn keys(text: &str, section: &[&str]) -> Result<Vec<String>, EditError> {
         .collect())
 }
 
-/// Returns `text` with the setting `key` of `section` set to the string `value`. `key` must need no quotes in YAML.
+/// Returns `text` with the setting `key` of `section` set to the string `value`. `key` must need no
+/// quotes in YAML.
 ///
 /// # Errors
 ///
@@ -112,8 +115,8 @@ pub fn set(
     }
 }
 
-/// Returns `text` with `marker`, which starts a comment, before each line of the setting `key` of `section`. A missing setting
-/// changes nothing.
+/// Returns `text` with `marker`, which starts a comment, before each line of the setting `key` of
+/// `section`. A missing setting changes nothing.
 ///
 /// # Errors
 ///
@@ -156,7 +159,8 @@ pub fn comment_out(
     }
 }
 
-/// Returns the comment at the end of `line` with the spaces before it, or an empty string if none is recognized.
+/// Returns the comment at the end of `line` with the spaces before it, or an empty string if none
+/// is recognized.
 fn comment(line: &str) -> &str {
     let line = line.trim_end();
     let start = line

@@ -1,5 +1,5 @@
-//! References to environment variables in the configuration. A reference is a scalar that consists entirely of
-//! `${NAME}`.
+//! References to environment variables in the configuration. A reference is a scalar that consists
+//! entirely of `${NAME}`.
 //!
 //! No other part of the configuration reads the environment.
 
@@ -13,7 +13,8 @@ pub fn process_variable(name: &str) -> Option<String> {
 
 /// Returns the variable name if `text` is a `${NAME}` reference, otherwise `None`.
 ///
-/// White space around the reference and around the name is ignored. There is no partial substitution and no nesting.
+/// White space around the reference and around the name is ignored. There is no partial
+/// substitution and no nesting.
 pub fn reference(text: &str) -> Option<&str> {
     let inner = text.trim().strip_prefix("${")?.strip_suffix('}')?;
     Some(inner.trim())

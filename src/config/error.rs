@@ -1,4 +1,5 @@
-//! Configuration errors. Messages that exist in MinIO KES keep its wording, because users and scripts know them.
+//! Configuration errors. Messages that exist in MinIO KES keep its wording, because users and
+//! scripts know them.
 
 use std::path::PathBuf;
 
@@ -224,7 +225,8 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// Returns the message up to the first quoted text that may be a secret, such as a password in the wrong place.
+    /// Returns the message up to the first quoted text that may be a secret, such as a password in
+    /// the wrong place.
     pub fn without_values(&self) -> String {
         let text = Vec::from_iter(self.to_string().split_whitespace()).join(" ");
         let quotes_only_names = matches!(

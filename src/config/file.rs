@@ -1,5 +1,5 @@
-//! Reads the configuration file into raw values, checking only their types. An absent or null setting becomes empty,
-//! zero or `false`.
+//! Reads the configuration file into raw values, checking only their types. An absent or null
+//! setting becomes empty, zero or `false`.
 
 use std::rc::Rc;
 
@@ -98,8 +98,8 @@ impl File {
     ///
     /// # Errors
     ///
-    /// In order of precedence: a syntax error, an invalid version, a missing environment variable, or all type errors
-    /// together.
+    /// In order of precedence: a syntax error, an invalid version, a missing environment variable,
+    /// or all type errors together.
     pub(crate) fn parse(text: &str, env: Lookup<'_>) -> Result<Self, ConfigError> {
         let Document { root, ignored_from } = parse_document(text)?;
         let mut reader = Reader::new(env);
@@ -168,7 +168,8 @@ impl File {
     }
 }
 
-/// Checks the `version` setting. It is checked before all other settings, and can't refer to an environment variable.
+/// Checks the `version` setting. It is checked before all other settings, and can't refer to an
+/// environment variable.
 fn check_version(root: &mut Section) -> Result<(), ConfigError> {
     match root.take("version") {
         Some(node) => check_version_node(&node),
@@ -176,7 +177,8 @@ fn check_version(root: &mut Section) -> Result<(), ConfigError> {
     }
 }
 
-/// Checks `version` in a document whose root can't be read as a section, for example because of duplicate keys.
+/// Checks `version` in a document whose root can't be read as a section, for example because of
+/// duplicate keys.
 fn check_version_of_invalid(root: &Node) -> Result<(), ConfigError> {
     match root.first_value_of("version") {
         Some(node) => check_version_node(node),
@@ -355,7 +357,8 @@ fn read_keys(reader: &mut Reader<'_>, root: &mut Section) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// A deceptive pattern only causes a warning, so that existing configuration files keep working.
+    /// A deceptive pattern only causes a warning, so that existing configuration files keep
+    /// working.
     #[test]
     fn misleading_patterns_cause_a_warning() {
         let text = "policy:\n  p:\n    deny: [ \"/v1/a\\ec\" ]\n";

@@ -12,7 +12,8 @@ use crate::reader::WARNINGS_MAX;
 /// Values of `admin.identity` that deliberately disable the admin.
 const NO_ADMIN: [&str; 2] = ["disabled", "_"];
 
-/// Minimum number of hex digits for a value to be treated as a mistyped identity. Shorter values are treated as names.
+/// Minimum number of hex digits for a value to be treated as a mistyped identity. Shorter values
+/// are treated as names.
 const DIGITS_MIN: usize = 32;
 
 const IDENTITY_FORMAT_HINT: &str = "write the 64 hexadecimal digits that 'kes identity of' prints";
@@ -39,8 +40,8 @@ impl IdentityReader {
         }
     }
 
-    /// Returns the admin identity. A value that can't match any client key disables the admin, and existing
-    /// configurations rely on this.
+    /// Returns the admin identity. A value that can't match any client key disables the admin, and
+    /// existing configurations rely on this.
     pub(crate) fn admin(&mut self, text: &str) -> Identity {
         let admin = self.normalize_unless_duplicate(text);
         if !admin.is_key_hash() && !NO_ADMIN.contains(&user_input::trim_input(text)) {
@@ -77,8 +78,8 @@ impl IdentityReader {
         identities
     }
 
-    /// Normalizes an identity, unless its canonical form also appears in the configuration. In that case only the
-    /// canonical entry takes effect.
+    /// Normalizes an identity, unless its canonical form also appears in the configuration. In that
+    /// case only the canonical entry takes effect.
     ///
     /// Older releases ignored other spellings, so existing configurations may contain both.
     fn normalize_unless_duplicate(&self, text: &str) -> Identity {
@@ -96,8 +97,8 @@ impl IdentityReader {
     }
 }
 
-/// Returns an explanation if `text` looks like a mistyped identity. The explanation doesn't quote `text`, which may be
-/// a secret.
+/// Returns an explanation if `text` looks like a mistyped identity. The explanation doesn't quote
+/// `text`, which may be a secret.
 fn describe_mistake(text: &str) -> Option<String> {
     let text = user_input::trim_input(text);
     if text.starts_with(API_KEY_PREFIX) {

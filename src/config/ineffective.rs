@@ -1,4 +1,5 @@
-//! Warns of settings that are valid, but have no effect or not the one that they suggest. No warning quotes a value.
+//! Warns of settings that are valid, but have no effect or not the one that they suggest. No
+//! warning quotes a value.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use zeroize::Zeroizing;
 use crate::node::Position;
 use crate::{Config, KeystoreConfig};
 
-/// The line and the value of each setting that is not empty, by its path. Of a list, only the last item is kept.
+/// The line and the value of each setting that is not empty, by its path. Of a list, only the last
+/// item is kept.
 #[derive(Default)]
 pub(crate) struct GivenSettings(BTreeMap<String, (usize, Zeroizing<String>)>);
 
@@ -103,7 +105,8 @@ impl GivenSettings {
         })
     }
 
-    /// Returns whether the section of the certificate setting `path` has only addresses without TLS.
+    /// Returns whether the section of the certificate setting `path` has only addresses without
+    /// TLS.
     fn is_without_tls(&self, path: &str) -> bool {
         let section = path
             .rsplit_once('.')

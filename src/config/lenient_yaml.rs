@@ -1,20 +1,21 @@
 //! Accepts non-standard YAML that MinIO KES accepts.
 //!
-//! The parser of MinIO KES doesn't require whitespace before a comment, and allows tabs as indentation inside brackets.
-//! This module rewrites such a construct to standard YAML without changing line numbers, and the text is then parsed
-//! again.
+//! The parser of MinIO KES doesn't require whitespace before a comment, and allows tabs as
+//! indentation inside brackets. This module rewrites such a construct to standard YAML without
+//! changing line numbers, and the text is then parsed again.
 //!
-//! Control characters are also accepted, as in the first releases. They appear in comments after a faulty encoding
-//! conversion.
+//! Control characters are also accepted, as in the first releases. They appear in comments after a
+//! faulty encoding conversion.
 
 use granit_parser::{ErrorKind, ScanError, Scanner, StrInput, TokenType};
 use zeroize::Zeroizing;
 
-/// First private-use code point that serves as a placeholder for a control character. The parser rejects control
-/// characters even in comments.
+/// First private-use code point that serves as a placeholder for a control character. The parser
+/// rejects control characters even in comments.
 const PLACEHOLDER_BASE: u32 = 0x10_ff00;
 
-/// Replaces the control characters in `text` with placeholders. Returns `None` if there are no control characters.
+/// Replaces the control characters in `text` with placeholders. Returns `None` if there are no
+/// control characters.
 pub(crate) fn mask_control_chars(text: &str) -> Option<Zeroizing<String>> {
     let has_any = text.chars().any(|char| mask_control_char(char) != char);
     has_any.then(|| map_chars(text, mask_control_char))
@@ -32,8 +33,8 @@ pub(crate) fn unmask_control_chars(text: &str) -> Zeroizing<String> {
 
 fn mask_control_char(char: char) -> char {
     match char {
-        // Keep whitespace and line breaks, which are significant. Keep NUL so that the parser rejects it: a power
-        // failure can leave zero bytes in a file.
+        // Keep whitespace and line breaks, which are significant. Keep NUL so that the parser
+        // rejects it: a power failure can leave zero bytes in a file.
         '\t' | '\n' | '\r' | '\u{85}' | '\0' => char,
         _ if char.is_control() => {
             char::from_u32(PLACEHOLDER_BASE + u32::from(char)).unwrap_or(char)
@@ -42,7 +43,8 @@ fn mask_control_char(char: char) -> char {
     }
 }
 
-/// Applies `map` to each character. Allocates only once, so that reallocation can't leave copies of secrets in memory.
+/// Applies `map` to each character. Allocates only once, so that reallocation can't leave copies of
+/// secrets in memory.
 fn map_chars(text: &str, map: impl Fn(char) -> char) -> Zeroizing<String> {
     let bytes = text.chars().map(|char| map(char).len_utf8()).sum();
     let mut mapped = Zeroizing::new(String::with_capacity(bytes));
@@ -52,8 +54,8 @@ fn map_chars(text: &str, map: impl Fn(char) -> char) -> Zeroizing<String> {
     mapped
 }
 
-/// Returns a copy of `text` with the syntax error fixed. Returns `None` if MinIO KES doesn't tolerate this error
-/// either.
+/// Returns a copy of `text` with the syntax error fixed. Returns `None` if MinIO KES doesn't
+/// tolerate this error either.
 pub(crate) fn fix_syntax_error(text: &str, error: &ScanError) -> Option<Zeroizing<String>> {
     let at = error.marker().byte_offset()?;
     let (before, after) = text.split_at_checked(at)?;
@@ -74,7 +76,8 @@ pub(crate) fn fix_syntax_error(text: &str, error: &ScanError) -> Option<Zeroizin
     }
 }
 
-/// Concatenates `parts`. Allocates only once, because a growing buffer would leave unwiped copies in memory.
+/// Concatenates `parts`. Allocates only once, because a growing buffer would leave unwiped copies
+/// in memory.
 fn concat_zeroizing(parts: &[&str]) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::with_capacity(
         parts.iter().map(|part| part.len()).sum(),

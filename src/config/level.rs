@@ -23,8 +23,8 @@ impl LogLevel {
     /// Disables logging. No log record has a level this high.
     pub(crate) const OFF: Self = Self(9);
 
-    /// Parses `on`, `off`, an integer, or one of `debug`, `info`, `warn` and `error` with an optional `+<n>`. Case is
-    /// ignored, and an empty string means INFO.
+    /// Parses `on`, `off`, an integer, or one of `debug`, `info`, `warn` and `error` with an
+    /// optional `+<n>`. Case is ignored, and an empty string means INFO.
     ///
     /// Booleans are accepted as well, because tools that write YAML turn `on` into `true`.
     ///
@@ -64,8 +64,8 @@ impl LogLevel {
     }
 }
 
-/// Parses an integer like Go's `strconv.Atoi`, and clamps it to 32 bits. Clamping is harmless because no log record has
-/// such an extreme level.
+/// Parses an integer like Go's `strconv.Atoi`, and clamps it to 32 bits. Clamping is harmless
+/// because no log record has such an extreme level.
 fn parse_integer(text: &str) -> Option<i32> {
     let wide: i64 = text.parse().ok()?;
     Some(i32::try_from(wide).unwrap_or(if wide < 0 { i32::MIN } else { i32::MAX }))

@@ -1,11 +1,12 @@
 //! Parses and validates the configuration file.
 //!
-//! `node` parses YAML into a tree that keeps line numbers and spelling, and `reader` provides typed access to that
-//! tree. `file` holds the settings as written, and `resolve` validates them and builds the `Config`.
+//! `node` parses YAML into a tree that keeps line numbers and spelling, and `reader` provides typed
+//! access to that tree. `file` holds the settings as written, and `resolve` validates them and
+//! builds the `Config`.
 //!
-//! This crate opens no connections. Parsing opens no other files, except to check that the token file of
-//! `keystore.vault.kubernetes` is readable. The root keys of a cluster are read later, through [`KeySource::read`],
-//! when the node starts.
+//! This crate opens no connections. Parsing opens no other files, except to check that the token
+//! file of `keystore.vault.kubernetes` is readable. The root keys of a cluster are read later,
+//! through [`KeySource::read`], when the node starts.
 
 pub mod audit;
 mod aws_kms;
@@ -59,13 +60,15 @@ pub const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// The validated configuration. Doesn't implement `Debug` because it contains secrets.
 pub struct Config {
-    /// Listen address as `IP:PORT`. Validated only at server startup, because the command line can override it.
+    /// Listen address as `IP:PORT`. Validated only at server startup, because the command line can
+    /// override it.
     pub address: Option<String>,
     /// Identity of the admin, who is allowed to do everything.
     pub admin: Identity,
     /// Server certificate and client authentication settings.
     pub tls: TlsConfig,
-    /// Policies in file order. [`keswick_access::authz::policy_set::PolicySet::new`] validates their names and identities.
+    /// Policies in file order. [`keswick_access::authz::policy_set::PolicySet::new`] validates
+    /// their names and identities.
     pub policies: Vec<PolicyConfig>,
     /// Expiry settings of the key cache.
     pub cache: CacheConfig,
@@ -79,8 +82,8 @@ pub struct Config {
     pub log: LogConfig,
     /// Keys to create at startup, in this order. The names are valid and unique.
     pub keys: Vec<String>,
-    /// Where keys are stored. With a cluster and an external keystore, the cluster decides which node may create each
-    /// key.
+    /// Where keys are stored. With a cluster and an external keystore, the cluster decides which
+    /// node may create each key.
     pub keystore: KeystoreConfig,
     /// Fingerprint of the `keystore` section, or `None` if the section is missing or too large.
     pub keystore_fingerprint: Option<YamlSubtreeFingerprint>,
@@ -94,7 +97,8 @@ pub struct Config {
     pub telemetry: TelemetryConfig,
     /// Settings of the audit log file, or `None` if it is disabled.
     pub audit: Option<AuditConfig>,
-    /// One-line warnings about ineffective settings, such as unknown YAML keys or patterns that look like globs.
+    /// One-line warnings about ineffective settings, such as unknown YAML keys or patterns that
+    /// look like globs.
     pub warnings: Vec<String>,
     /// The configured settings without secrets, one per line.
     pub listing: String,
@@ -118,12 +122,13 @@ pub struct TlsConfig {
     pub cert: PathBuf,
     /// Password of the private key.
     pub password: Option<SecretString>,
-    /// Whether client certificates must be signed by a trusted CA. If not, any certificate is accepted.
+    /// Whether client certificates must be signed by a trusted CA. If not, any certificate is
+    /// accepted.
     pub verify_clients: bool,
     /// File or directory with CA certificates to trust in addition to the system roots.
     pub ca: Option<PathBuf>,
-    /// Identities of proxies that may forward requests on behalf of clients. A proxy is never the admin and has no
-    /// policy.
+    /// Identities of proxies that may forward requests on behalf of clients. A proxy is never the
+    /// admin and has no policy.
     pub proxy_identities: Vec<Identity>,
     /// Header in which a proxy forwards its client's certificate.
     pub proxy_cert_header: Option<String>,
@@ -147,7 +152,8 @@ pub struct PolicyConfig {
 pub struct RouteConfig {
     /// Path of the route. Ends with a slash if the route takes an argument.
     pub path: String,
-    /// Whether the route is accessible without authentication. Ignored for routes that could reveal a key.
+    /// Whether the route is accessible without authentication. Ignored for routes that could reveal
+    /// a key.
     pub skip_auth: bool,
     /// Request timeout, or `None` for the route's default.
     pub timeout: Option<Duration>,
@@ -203,8 +209,9 @@ pub fn load(path: &Path) -> Result<Config, ConfigError> {
 ///
 /// # Errors
 ///
-/// Returns the first error in this order: YAML syntax, `version`, a missing variable, type errors (reported together),
-/// and invalid sections. Sections are checked in the same order as in MinIO KES.
+/// Returns the first error in this order: YAML syntax, `version`, a missing variable, type errors
+/// (reported together), and invalid sections. Sections are checked in the same order as in MinIO
+/// KES.
 pub fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigError> {
     if yaml.len() > FILE_BYTES_MAX {
         return Err(ConfigError::TooLarge {

@@ -1,7 +1,7 @@
 //! Lists the settings of a configuration file without secrets, for support bundles.
 //!
-//! A text is shown only if its setting is known to be harmless, so a new setting is hidden until it is added here.
-//! Comments and unknown keys are never listed.
+//! A text is shown only if its setting is known to be harmless, so a new setting is hidden until it
+//! is added here. Comments and unknown keys are never listed.
 
 use std::fmt::Display;
 

@@ -1,6 +1,7 @@
 //! The section `transit.login`, whose mounts let clients log in with a JWT.
 //!
-//! Unknown keys and empty conditions are errors here, because an ignored condition would admit more clients.
+//! Unknown keys and empty conditions are errors here, because an ignored condition would admit more
+//! clients.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -45,7 +46,8 @@ pub(crate) fn read(
             token_file: optional(reader, mount, "token_file").map(PathBuf::from),
         };
 
-        // If the method is invalid, read the settings of both methods, so that they are not also reported as unknown.
+        // If the method is invalid, read the settings of both methods, so that they are not also
+        // reported as unknown.
         let kubernetes = (method != "jwt").then(|| read_kubernetes(reader, mount, access.clone()));
         let jwt = (method != "kubernetes").then(|| read_jwt(reader, mount, access));
         let roles = read_entries(reader, mount, "roles", |reader, _, role| {
@@ -62,7 +64,8 @@ pub(crate) fn read(
     })
 }
 
-/// Reads each entry of the mapping `key` with `read_entry`, which gets the name and the settings of the entry.
+/// Reads each entry of the mapping `key` with `read_entry`, which gets the name and the settings of
+/// the entry.
 fn read_entries<T>(
     reader: &mut Reader<'_>,
     parent: &mut Section,
@@ -273,7 +276,8 @@ fn read_claims(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, S
     }
 }
 
-/// Returns why the value `text` of the condition `key` is unlikely to match any JWT, or `None` if it may match.
+/// Returns why the value `text` of the condition `key` is unlikely to match any JWT, or `None` if
+/// it may match.
 fn pattern_problem(key: &str, text: &str, is_in_list: bool) -> Option<&'static str> {
     let is_account = matches!(key, "namespaces" | "service_accounts");
     let is_name_char = |char| matches!(char, 'a'..='z' | '0'..='9' | '-' | '.' | '*');

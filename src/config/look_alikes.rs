@@ -1,14 +1,15 @@
-//! Detects characters that are invisible or resemble YAML syntax. Text copied from web pages and chats often contains
-//! them.
+//! Detects characters that are invisible or resemble YAML syntax. Text copied from web pages and
+//! chats often contains them.
 
 use keswick_base::text::printable::is_deceptive;
 use keswick_base::text::user_input;
 
-/// Maximum number of hints about look-alike characters. Further hints would only repeat the same cause.
+/// Maximum number of hints about look-alike characters. Further hints would only repeat the same
+/// cause.
 const HINTS_MAX: usize = 3;
 
-/// Returns hints for the first few lines that contain a look-alike character, ignoring comments. Such characters may
-/// explain why `text` is invalid.
+/// Returns hints for the first few lines that contain a look-alike character, ignoring comments.
+/// Such characters may explain why `text` is invalid.
 pub(crate) fn look_alike_hints(text: &str) -> Vec<String> {
     let found = text.lines().zip(1..).filter_map(|(line, number)| {
         let content = line.split('#').next()?;

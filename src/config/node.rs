@@ -1,8 +1,9 @@
-//! The YAML document as a tree of sequences, mappings and scalars. Scalars keep their source text and line.
+//! The YAML document as a tree of sequences, mappings and scalars. Scalars keep their source text
+//! and line.
 //!
-//! serde isn't used because it loses the line of a value and its spelling (`0123`, `1.0`, `true`), and the
-//! configuration format depends on both. An alias shares the node of its anchor, so a small file always yields a small
-//! tree.
+//! serde isn't used because it loses the line of a value and its spelling (`0123`, `1.0`, `true`),
+//! and the configuration format depends on both. An alias shares the node of its anchor, so a small
+//! file always yields a small tree.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -22,8 +23,8 @@ const DEPTH_MAX: usize = 64;
 /// Maximum number of YAML nodes that a fingerprint can cover.
 const FINGERPRINT_NODES_MAX: usize = 10_000;
 
-/// Maximum number of bytes to parse for one document, summed over all passes. Each fix for non-standard YAML causes
-/// another pass.
+/// Maximum number of bytes to parse for one document, summed over all passes. Each fix for
+/// non-standard YAML causes another pass.
 const PARSED_BYTES_MAX: usize = 64 << 20;
 
 /// Fingerprint of a YAML subtree. Allows comparing subtrees without keeping their content.
@@ -145,7 +146,8 @@ impl Node {
         matches!(&self.kind, Kind::Scalar(scalar) if scalar.tag == Tag::Null)
     }
 
-    /// Returns the first value for `key`, or `None` if the key is missing or the node is not a mapping.
+    /// Returns the first value for `key`, or `None` if the key is missing or the node is not a
+    /// mapping.
     pub(crate) fn first_value_of(&self, key: &str) -> Option<&Rc<Self>> {
         let Kind::Mapping(entries) = &self.kind else {
             return None;
@@ -156,8 +158,8 @@ impl Node {
         entry.map(|(_, value)| value)
     }
 
-    /// Returns a fingerprint of this subtree, or `None` if the subtree is too large. Formatting doesn't affect the
-    /// fingerprint.
+    /// Returns a fingerprint of this subtree, or `None` if the subtree is too large. Formatting
+    /// doesn't affect the fingerprint.
     pub(crate) fn fingerprint(&self) -> Option<YamlSubtreeFingerprint> {
         let mut hash = Sha256::new();
         let mut budget = FINGERPRINT_NODES_MAX;
@@ -166,7 +168,8 @@ impl Node {
     }
 
     fn hash_into(&self, hash: &mut Sha256, budget: &mut usize) -> Option<()> {
-        // An aliased node is hashed once per alias, so limit the total work. The depth is already limited.
+        // An aliased node is hashed once per alias, so limit the total work. The depth is already
+        // limited.
         *budget = budget.checked_sub(1)?;
 
         let mut part = |kind: u8, length: usize, text: &[u8]| {
@@ -210,8 +213,8 @@ impl Node {
 /// The first document in a YAML file.
 pub(crate) struct Document {
     pub(crate) root: Rc<Node>,
-    /// Position of any trailing text outside the document, such as lines indented less than the first line, and why
-    /// it is outside. This text is ignored, as in MinIO KES.
+    /// Position of any trailing text outside the document, such as lines indented less than the
+    /// first line, and why it is outside. This text is ignored, as in MinIO KES.
     pub(crate) ignored_from: Option<(Position, &'static str)>,
 }
 
@@ -219,8 +222,8 @@ pub(crate) struct Document {
 ///
 /// # Errors
 ///
-/// [`ConfigError::Empty`] if there is no document. [`ConfigError::Syntax`] if the document is invalid YAML, is nested
-/// too deeply, or has a recursive alias.
+/// [`ConfigError::Empty`] if there is no document. [`ConfigError::Syntax`] if the document is
+/// invalid YAML, is nested too deeply, or has a recursive alias.
 pub(crate) fn parse_document(text: &str) -> Result<Document, ConfigError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut mended = lenient_yaml::mask_control_chars(text);
@@ -241,7 +244,8 @@ pub(crate) fn parse_document(text: &str) -> Result<Document, ConfigError> {
     }
 }
 
-/// Parses the first document. The outer error comes from the YAML parser, the inner one from building the tree.
+/// Parses the first document. The outer error comes from the YAML parser, the inner one from
+/// building the tree.
 fn first_document(text: &str) -> Result<Result<Document, ConfigError>, ScanError> {
     let mut parser = Parser::new_from_str_with_options(text, libyaml_options());
     let mut builder = Builder::default();
@@ -260,7 +264,8 @@ fn first_document(text: &str) -> Result<Result<Document, ConfigError>, ScanError
     Ok(Err(ConfigError::Empty))
 }
 
-/// Returns the position of any trailing text outside the document. `rest` yields the parser events after the root node.
+/// Returns the position of any trailing text outside the document. `rest` yields the parser events
+/// after the root node.
 fn find_trailing_text<'a>(
     mut rest: impl Iterator<Item = Result<(Event<'a>, Span), ScanError>>,
 ) -> Option<(Position, &'static str)> {
@@ -284,7 +289,8 @@ fn find_trailing_text<'a>(
     })
 }
 
-/// Returns parser options that imitate libyaml, because the parser of MinIO KES is a port of libyaml.
+/// Returns parser options that imitate libyaml, because the parser of MinIO KES is a port of
+/// libyaml.
 fn libyaml_options() -> Options {
     options! {
         bom_inside_document_as_content: true,
@@ -376,7 +382,8 @@ impl Builder {
         self.add_to_parent(node)
     }
 
-    /// Adds `node` to the innermost open collection. If no collection is open, returns `node` as the root.
+    /// Adds `node` to the innermost open collection. If no collection is open, returns `node` as
+    /// the root.
     fn add_to_parent(&mut self, node: Rc<Node>) -> Option<Rc<Node>> {
         match self.open.last_mut() {
             Some(open) => {
@@ -487,7 +494,8 @@ mod tests {
         }
     }
 
-    /// Each test case has a non-standard document that MinIO KES accepts, and its equivalent in standard YAML.
+    /// Each test case has a non-standard document that MinIO KES accepts, and its equivalent in
+    /// standard YAML.
     #[test]
     fn non_standard_yaml_that_minio_kes_accepts_is_parsed() {
         let table = [

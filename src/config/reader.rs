@@ -1,5 +1,5 @@
-//! Typed access to the YAML tree. Collects type errors and duplicate keys in the format of MinIO KES, resolves
-//! environment references, and warns about unknown keys.
+//! Typed access to the YAML tree. Collects type errors and duplicate keys in the format of MinIO
+//! KES, resolves environment references, and warns about unknown keys.
 //!
 //! The amount of work is limited, because aliases can expand a small file into a huge document.
 
@@ -20,8 +20,8 @@ use crate::node::{Kind, Node, Position, Scalar, Tag};
 use crate::secret_files::hide_secret_given_as_path;
 use crate::section::{IgnoredKey, Section};
 
-/// Maximum number of node visits while reading a document. A long string counts as several visits. Only YAML aliases
-/// can make a file of permitted size exceed this limit.
+/// Maximum number of node visits while reading a document. A long string counts as several visits.
+/// Only YAML aliases can make a file of permitted size exceed this limit.
 const VISITS_MAX: usize = 1_200_000;
 
 /// Maximum nesting depth of merge keys (`<<`).
@@ -83,8 +83,8 @@ impl<'a> Reader<'a> {
         self.env
     }
 
-    /// Finishes reading and returns the collected warnings. Fails if any error was recorded. A missing environment
-    /// variable takes precedence over type errors.
+    /// Finishes reading and returns the collected warnings. Fails if any error was recorded. A
+    /// missing environment variable takes precedence over type errors.
     pub(crate) fn finish(self) -> Result<ReaderWarnings, ConfigError> {
         if self.visits > VISITS_MAX {
             return Err(ConfigError::ExcessiveAliasing);
@@ -137,7 +137,8 @@ impl<'a> Reader<'a> {
         self.visits <= VISITS_MAX
     }
 
-    /// Reads a mapping. Returns `None` for null. For any other type, records an error and returns `None`.
+    /// Reads a mapping. Returns `None` for null. For any other type, records an error and returns
+    /// `None`.
     pub(crate) fn section(&mut self, node: &Rc<Node>, path: &str, kind: &str) -> Option<Section> {
         if !self.visit(node) || node.is_null() {
             return None;
@@ -188,8 +189,8 @@ impl<'a> Reader<'a> {
         unique
     }
 
-    /// Adds a mapping's entries to `section`, skipping keys that are already present. Direct entries come first,
-    /// followed by entries from YAML merge keys (`<<`) in order.
+    /// Adds a mapping's entries to `section`, skipping keys that are already present. Direct
+    /// entries come first, followed by entries from YAML merge keys (`<<`) in order.
     fn collect(&mut self, node: &Rc<Node>, section: &mut Section, depth: usize) {
         let Kind::Mapping(entries) = &node.kind else {
             self.record_error(
@@ -231,7 +232,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reports the unread keys in `section` as unknown. Call this after reading a section that has a fixed set of keys.
+    /// Reports the unread keys in `section` as unknown. Call this after reading a section that has
+    /// a fixed set of keys.
     pub(crate) fn close(&mut self, section: &Section) {
         for (at, text) in section.misplaced_section_errors() {
             self.record_error(at, text);
@@ -329,7 +331,8 @@ impl<'a> Reader<'a> {
         std::mem::take(&mut *self.text_of(section, key))
     }
 
-    /// Reads the path of a certificate file, whose expiry the server will watch. Returns an empty string if `key` is missing.
+    /// Reads the path of a certificate file, whose expiry the server will watch. Returns an empty
+    /// string if `key` is missing.
     pub(crate) fn certificate_file(&mut self, section: &mut Section, key: &'static str) -> String {
         let path = self.string(section, key);
         if !path.is_empty() {
@@ -339,8 +342,8 @@ impl<'a> Reader<'a> {
         path
     }
 
-    /// Reads a secret, or returns an empty one if `key` is missing. Strips trailing line breaks, which often come from
-    /// files and environment variables.
+    /// Reads a secret, or returns an empty one if `key` is missing. Strips trailing line breaks,
+    /// which often come from files and environment variables.
     pub(crate) fn secret(&mut self, section: &mut Section, key: &'static str) -> SecretString {
         let mut text = self.text_of(section, key);
         let end = text.trim_end_matches(['\r', '\n']).len();
@@ -397,7 +400,8 @@ impl<'a> Reader<'a> {
         parsed
     }
 
-    /// Reads a boolean, which is `false` if `key` is missing. Accepts the YAML 1.1 spellings, quoted or not.
+    /// Reads a boolean, which is `false` if `key` is missing. Accepts the YAML 1.1 spellings,
+    /// quoted or not.
     pub(crate) fn boolean(&mut self, section: &mut Section, key: &'static str) -> bool {
         const KIND: &str = "bool";
         let Some(node) = section.take(key) else {
@@ -424,7 +428,8 @@ impl<'a> Reader<'a> {
         is_on
     }
 
-    /// Reads the scalar in `node`. Returns `None` for null. For a non-scalar, records an error and returns `None`.
+    /// Reads the scalar in `node`. Returns `None` for null. For a non-scalar, records an error and
+    /// returns `None`.
     fn value(&mut self, node: &Rc<Node>, kind: &str) -> Option<Value> {
         if !self.visit(node) || node.is_null() {
             return None;
@@ -488,7 +493,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Formats a type error as MinIO KES does. Adds advice if the Go type name in the message wouldn't help the user.
+/// Formats a type error as MinIO KES does. Adds advice if the Go type name in the message wouldn't
+/// help the user.
 fn mismatch_text(found: &str, kind: &str) -> String {
     let advice = match kind {
         "time.Duration" => "; write a number with a unit, such as 5m",
@@ -507,7 +513,8 @@ fn sort_by_position(mut notes: Vec<(Position, String)>) -> Vec<String> {
         .collect()
 }
 
-/// Returns whether a misplaced scalar at `path`, where a mapping is expected, could be a wrongly indented secret.
+/// Returns whether a misplaced scalar at `path`, where a mapping is expected, could be a wrongly
+/// indented secret.
 fn may_be_secret(path: &str) -> bool {
     path.starts_with("keystore.")
         || path.starts_with("cluster.root_key")

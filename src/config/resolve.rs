@@ -1,5 +1,5 @@
-//! Validates the settings of the file and builds the `Config`. The order of the checks matters, because users only see
-//! the first failure.
+//! Validates the settings of the file and builds the `Config`. The order of the checks matters,
+//! because users only see the first failure.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -61,8 +61,8 @@ pub(crate) fn resolve(file: File) -> Result<Config, ConfigError> {
                 problem: "needs the section `keystore`, to migrate to or from".to_owned(),
             });
         }
-        // Reject a cluster whose keystore is another KES server. That server already keeps key names unique, so the
-        // cluster would have nothing to store.
+        // Reject a cluster whose keystore is another KES server. That server already keeps key
+        // names unique, so the cluster would have nothing to store.
         (Some(KeystoreConfig::Kes(_)), Some(_)) => {
             return Err(ConfigError::Keystore {
                 store: "kes",
@@ -184,8 +184,8 @@ fn resolve_tls(
     })
 }
 
-/// Returns a warning if proxies are configured but the client certificate header is missing or invalid. As in MinIO
-/// KES, the header has no default.
+/// Returns a warning if proxies are configured but the client certificate header is missing or
+/// invalid. As in MinIO KES, the header has no default.
 fn header_warning(tls: &TlsConfig) -> Option<String> {
     let problem = match &tls.proxy_cert_header {
         None => "is not set",

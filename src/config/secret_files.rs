@@ -15,7 +15,8 @@ const SECRET_FILES: [&str; 6] = [
     "token_secrets",
 ];
 
-/// Replaces the `value` of `setting` if it should be the path of a secret's file, but looks like the secret itself.
+/// Replaces the `value` of `setting` if it should be the path of a secret's file, but looks like
+/// the secret itself.
 pub(crate) fn hide_secret_given_as_path(setting: &str, value: &mut Zeroizing<String>) {
     if SECRET_FILES.iter().any(|end| setting.ends_with(end))
         && looks_like_secret(value)

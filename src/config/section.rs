@@ -1,4 +1,5 @@
-//! Tracks which keys of a configuration mapping have been read, in order to report the unknown ones.
+//! Tracks which keys of a configuration mapping have been read, in order to report the unknown
+//! ones.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -14,8 +15,8 @@ pub(crate) struct Section {
     taken: Vec<&'static str>,
 }
 
-/// Advice for the obsolete `retry` settings. It is never shown as a hint for an error, because these settings have no
-/// effect.
+/// Advice for the obsolete `retry` settings. It is never shown as a hint for an error, because
+/// these settings have no effect.
 const RETRY_ADVICE: &str = "remove it, the retry delay is fixed";
 
 /// Deprecated configuration keys. Each entry holds the key's path and advice for the user.
@@ -31,8 +32,8 @@ const LEGACY_KEYS: [(&str, &str); 6] = [
     ("keystore.gemalto.keysecure.credentials.retry", RETRY_ADVICE),
 ];
 
-/// Sections that determine where keys are stored. Misplacing one is an error instead of a warning, because the server
-/// would otherwise use the wrong keystore, possibly an empty one.
+/// Sections that determine where keys are stored. Misplacing one is an error instead of a warning,
+/// because the server would otherwise use the wrong keystore, possibly an empty one.
 const KEY_STORAGE_SECTIONS: [&str; 3] = ["keystore", "migrate", "cluster"];
 
 #[cfg(test)]
@@ -107,8 +108,8 @@ impl Section {
         })
     }
 
-    /// Returns the entries that were never read. Skips top-level `x-` keys, which are reserved for user-defined YAML
-    /// anchors.
+    /// Returns the entries that were never read. Skips top-level `x-` keys, which are reserved for
+    /// user-defined YAML anchors.
     fn unknown_entries(&self) -> impl Iterator<Item = (&Node, &str, &Node)> {
         self.entries.iter().filter_map(|(key, value)| {
             let name = key.scalar()?.text.as_str();
@@ -128,7 +129,8 @@ impl Section {
         })
     }
 
-    /// Returns an error message for each unknown key, for sections in which ignoring a key would be unsafe.
+    /// Returns an error message for each unknown key, for sections in which ignoring a key would be
+    /// unsafe.
     pub(crate) fn unknown_key_errors(&self) -> impl Iterator<Item = (Position, String)> {
         self.unknown_entries().map(|(key, name, _)| {
             let path = self.path_of(name);
@@ -140,7 +142,8 @@ impl Section {
         })
     }
 
-    /// Returns a warning for each unknown key. Skips misplaced sections, which `misplaced_section_errors` reports.
+    /// Returns a warning for each unknown key. Skips misplaced sections, which
+    /// `misplaced_section_errors` reports.
     pub(crate) fn unknown_key_warnings(&self) -> impl Iterator<Item = IgnoredKey> {
         let unknown = self.unknown_entries();
         let others = unknown.filter(|(_, name, value)| placement_advice(name, value).is_none());
@@ -176,7 +179,8 @@ impl Section {
     }
 }
 
-/// Returns advice on where a misplaced key storage section belongs, or `None` if `name` is not such a section.
+/// Returns advice on where a misplaced key storage section belongs, or `None` if `name` is not such
+/// a section.
 fn placement_advice(name: &str, value: &Node) -> Option<String> {
     if !matches!(value.kind, Kind::Mapping(_)) {
         return None;

@@ -20,7 +20,8 @@ const RESERVED_SEGMENTS: [&str; 12] = [
 
 /// Settings of an enabled transit API.
 pub struct TransitConfig {
-    /// Mount paths below `/v1/`, without leading or trailing slashes. All have the same keys, and none is below another.
+    /// Mount paths below `/v1/`, without leading or trailing slashes. All have the same keys, and
+    /// none is below another.
     pub mounts: Vec<String>,
     /// Separate listen address, or `None` to share the address of the KES API.
     pub address: Option<String>,

@@ -1,4 +1,5 @@
-//! Keys of either purpose, for code that stores or describes them. To use a key, code has to choose one of the variants.
+//! Keys of either purpose, for code that stores or describes them. To use a key, code has to choose
+//! one of the variants.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;
@@ -51,7 +52,8 @@ impl AnyKey {
         }
     }
 
-    /// Returns whether version `number` exists in this key, or in a removed key that was added to it.
+    /// Returns whether version `number` exists in this key, or in a removed key that was added to
+    /// it.
     pub fn has_version(&self, number: u32) -> bool {
         match self {
             Self::Encryption(key) => key.has_version(number),
@@ -101,7 +103,8 @@ impl AnyVersion {
         }
     }
 
-    /// Encodes this version without its secret key or private key. Storing the result erases the version.
+    /// Encodes this version without its secret key or private key. Storing the result erases the
+    /// version.
     ///
     /// # Errors
     ///
@@ -113,7 +116,8 @@ impl AnyVersion {
         }
     }
 
-    /// Returns whether two first versions belong to the same key, even if one is erased or they were imported separately.
+    /// Returns whether two first versions belong to the same key, even if one is erased or they
+    /// were imported separately.
     pub fn has_same_origin(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Encryption(one), Self::Encryption(other)) => {

@@ -1,5 +1,5 @@
-//! API keys, which encode an Ed25519 key pair. The text form is `kes:v1:` followed by a type byte and the seed in
-//! base64.
+//! API keys, which encode an Ed25519 key pair. The text form is `kes:v1:` followed by a type byte
+//! and the seed in base64.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use keswick_base::identity::Identity;

@@ -1,4 +1,5 @@
-//! Encryption of the cluster's stored data. Key material never reaches a disk, a log or the network unencrypted.
+//! Encryption of the cluster's stored data. Key material never reaches a disk, a log or the network
+//! unencrypted.
 
 mod join_secret;
 pub mod key_share;
@@ -51,7 +52,8 @@ impl std::fmt::Debug for ClusterId {
 /// Size overhead of an encrypted record: version, epoch, salt, nonce and tag.
 const OVERHEAD: usize = 1 + 4 + 16 + 12 + 16;
 
-/// Returns the epoch (sequence number) of the root key that encrypted a record, or `None` if the record is malformed.
+/// Returns the epoch (sequence number) of the root key that encrypted a record, or `None` if the
+/// record is malformed.
 pub fn epoch_of(sealed: &[u8]) -> Option<Epoch> {
     if sealed.len() < OVERHEAD {
         return None;

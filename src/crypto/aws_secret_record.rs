@@ -5,8 +5,9 @@
 //! creator   "aws-secrets " ‖ current salt ‖ " " ‖ old salt ‖ " " ‖ time at which the old secrets end
 //! ```
 //!
-//! A record is an ordinary key, so that every keystore can store it, and snapshots and migrations include it. Only its
-//! creator field has a meaning. Clients can't choose that field. The salts are not secret.
+//! A record is an ordinary key, so that every keystore can store it, and snapshots and migrations
+//! include it. Only its creator field has a meaning. Clients can't choose that field. The salts are
+//! not secret.
 
 use keswick_base::clock::Timestamp;
 
@@ -16,7 +17,8 @@ pub const RECORDS_MAX: u32 = 1000;
 const NAME_INFIX: &str = "--aws-secrets-";
 const TEXT_PREFIX: &str = "aws-secrets ";
 
-/// The salts of the secrets after a change. The secrets from before the first replacement have the salt 0.
+/// The salts of the secrets after a change. The secrets from before the first replacement have the
+/// salt 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Salts {
     /// Salt of the secrets that `kes identity aws` prints.
@@ -57,12 +59,14 @@ impl Salts {
     }
 }
 
-/// Returns the name of the record with this `number`. The name is not valid if `clients_key` is too long.
+/// Returns the name of the record with this `number`. The name is not valid if `clients_key` is too
+/// long.
 pub fn name_of(clients_key: &str, number: u32) -> String {
     format!("{clients_key}{NAME_INFIX}{number}")
 }
 
-/// Returns the clients key and the number in a record's name, in any case. Returns `None` for a name of another form.
+/// Returns the clients key and the number in a record's name, in any case. Returns `None` for a
+/// name of another form.
 pub fn parse_name(name: &str) -> Option<(&str, u32)> {
     let start = name.trim_end_matches(|char: char| char.is_ascii_digit());
     let number = name.get(start.len()..)?.parse().ok()?;

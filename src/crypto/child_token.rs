@@ -4,8 +4,8 @@
 //! "kes:token:v1:" ‖ base64(public key (32) ‖ expiry in Unix seconds (8, big-endian) ‖ Ed25519 signature (64))
 //! ```
 //!
-//! The API key signs the token, so every server can verify it without stored state, and the token doesn't reveal the
-//! API key.
+//! The API key signs the token, so every server can verify it without stored state, and the token
+//! doesn't reveal the API key.
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use keswick_base::identity::Identity;
@@ -16,7 +16,8 @@ use zeroize::Zeroizing;
 
 use crate::api_key::{ApiKey, identity_of_public_key};
 
-/// Prefix of the signed message. It separates tokens from the TLS handshakes and certificates that an API key signs.
+/// Prefix of the signed message. It separates tokens from the TLS handshakes and certificates that
+/// an API key signs.
 const SIGNATURE_CONTEXT: &[u8] = b"keswick child token v1\0";
 
 /// Length of the base64 part of a token.
@@ -43,8 +44,8 @@ impl ChildToken {
         SecretString::new(text)
     }
 
-    /// Verifies the signature of the token `text`, but not its expiry. Returns `None` if `text` is not an authentic child
-    /// token.
+    /// Verifies the signature of the token `text`, but not its expiry. Returns `None` if `text` is
+    /// not an authentic child token.
     pub fn verify(text: &str) -> Option<Self> {
         let encoded = text.strip_prefix(CHILD_TOKEN_PREFIX)?;
         let bytes = Zeroizing::new(base64::decode(encoded.as_bytes()).ok()?);

@@ -1,9 +1,10 @@
-//! Encryption with the secret keys of the keystore. A ciphertext has the format `sealed ‖ tag ‖ iv ‖ nonce`.
+//! Encryption with the secret keys of the keystore. A ciphertext has the format
+//! `sealed ‖ tag ‖ iv ‖ nonce`.
 //!
-//! Every ciphertext uses a one-time key, derived from the secret key and the random `iv`. That key encrypts with
-//! AES-256-GCM or ChaCha20-Poly1305 and the random `nonce`. Despite the legacy cipher name, this is not
-//! XChaCha20-Poly1305, because the inner nonce is twelve random bytes. No plaintext is ever returned for a ciphertext
-//! that is not authentic.
+//! Every ciphertext uses a one-time key, derived from the secret key and the random `iv`. That key
+//! encrypts with AES-256-GCM or ChaCha20-Poly1305 and the random `nonce`. Despite the legacy cipher
+//! name, this is not XChaCha20-Poly1305, because the inner nonce is twelve random bytes. No
+//! plaintext is ever returned for a ciphertext that is not authentic.
 
 use std::array;
 use std::fmt;
@@ -29,7 +30,8 @@ pub(crate) const IV_BYTES: usize = 16;
 pub(crate) const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
 
-/// AES-256-GCM without the round keys for decryption. GCM never uses them, and each ciphertext needs a new key schedule.
+/// AES-256-GCM without the round keys for decryption. GCM never uses them, and each ciphertext
+/// needs a new key schedule.
 type Aes256Gcm = AesGcm<aes::Aes256Enc, aes_gcm::aead::consts::U12>;
 
 /// Encryption algorithm of a secret key.
@@ -59,7 +61,8 @@ impl Cipher {
         }
     }
 
-    /// Returns the cipher for new keys: AES if the processor accelerates AES-GCM, otherwise ChaCha20.
+    /// Returns the cipher for new keys: AES if the processor accelerates AES-GCM, otherwise
+    /// ChaCha20.
     pub fn preferred() -> Self {
         if has_aes_gcm_instructions() {
             Self::Aes256
@@ -148,10 +151,11 @@ impl SecretKey {
         &self.bytes
     }
 
-    /// Encrypts `plaintext` and appends the ciphertext to `out`. Decryption requires the same `context`.
+    /// Encrypts `plaintext` and appends the ciphertext to `out`. Decryption requires the same
+    /// `context`.
     ///
-    /// `random` must be fresh from [`crate::random`]. Hot path: doesn't allocate if `out` has capacity for the
-    /// plaintext plus [`OVERHEAD`].
+    /// `random` must be fresh from [`crate::random`]. Hot path: doesn't allocate if `out` has
+    /// capacity for the plaintext plus [`OVERHEAD`].
     ///
     /// # Errors
     ///
@@ -207,8 +211,9 @@ impl SecretKey {
 
     /// Decrypts `ciphertext`, which may be in the current or a legacy format.
     ///
-    /// A legacy ciphertext names its algorithm. That algorithm is tried first, because keys without an algorithm were
-    /// used with both ciphers. The key's own cipher is tried second, because MinIO KES ignores the name.
+    /// A legacy ciphertext names its algorithm. That algorithm is tried first, because keys without
+    /// an algorithm were used with both ciphers. The key's own cipher is tried second, because
+    /// MinIO KES ignores the name.
     ///
     /// # Errors
     ///

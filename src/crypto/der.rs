@@ -1,5 +1,5 @@
-//! Minimal DER (X.690) parser, used to identify the type and encryption of private keys. Certificates are parsed
-//! elsewhere.
+//! Minimal DER (X.690) parser, used to identify the type and encryption of private keys.
+//! Certificates are parsed elsewhere.
 
 pub(crate) const INTEGER: u8 = 0x02;
 pub(crate) const BIT_STRING: u8 = 0x03;
@@ -7,8 +7,8 @@ pub(crate) const OCTET_STRING: u8 = 0x04;
 pub(crate) const OBJECT_IDENTIFIER: u8 = 0x06;
 pub(crate) const SEQUENCE: u8 = 0x30;
 
-/// Parses the first element of `der` and returns its content and the remaining bytes. Returns `None` if the element is
-/// malformed or doesn't have `tag`.
+/// Parses the first element of `der` and returns its content and the remaining bytes. Returns
+/// `None` if the element is malformed or doesn't have `tag`.
 pub(crate) fn take(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
     let (&found, rest) = der.split_first()?;
     if found != tag {

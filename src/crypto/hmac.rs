@@ -53,7 +53,8 @@ pub(crate) struct KeyedState(Hmac<Sha256>);
 
 impl KeyedState {
     pub(crate) fn new(key: &Key256) -> Self {
-        // Zero-pad the key to the 64-byte block size, as HMAC would, in order to use the infallible constructor.
+        // Zero-pad the key to the 64-byte block size, as HMAC would, in order to use the infallible
+        // constructor.
         let mut block = Zeroizing::new([0; 64]);
         for (padded, byte) in block.iter_mut().zip(key.iter()) {
             *padded = *byte;

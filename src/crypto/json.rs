@@ -1,8 +1,8 @@
 //! Reads the string members of a JSON object as leniently as MinIO KES does.
 //!
-//! Names are case-insensitive, unknown members are skipped, and the last duplicate wins. A `null` member counts as
-//! absent, and a `null` document as an empty object. Parser errors must not leave this module, because they may quote
-//! the document, which may contain a key.
+//! Names are case-insensitive, unknown members are skipped, and the last duplicate wins. A `null`
+//! member counts as absent, and a `null` document as an empty object. Parser errors must not leave
+//! this module, because they may quote the document, which may contain a key.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,7 +16,8 @@ use zeroize::Zeroize;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct NotStringMembers;
 
-/// Extracts the string members listed in `names` from a JSON object, and returns them in the same order.
+/// Extracts the string members listed in `names` from a JSON object, and returns them in the same
+/// order.
 pub(crate) fn string_members<'de, const N: usize>(
     json: &'de [u8],
     names: [&str; N],

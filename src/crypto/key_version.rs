@@ -1,7 +1,8 @@
-//! The value that a keystore stores for a key: a secret key, an HMAC key, the creator and the creation time.
+//! The value that a keystore stores for a key: a secret key, an HMAC key, the creator and the
+//! creation time.
 //!
-//! The stored form is a base64-encoded protobuf message, as in MinIO KES. Keys from before 2024 are JSON and have no
-//! HMAC key. That legacy form is read but never written.
+//! The stored form is a base64-encoded protobuf message, as in MinIO KES. Keys from before 2024 are
+//! JSON and have no HMAC key. That legacy form is read but never written.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::{Key256, SecretBytes};
@@ -36,7 +37,8 @@ impl Drop for stored::HmacKey {
 /// Identifier of HMAC-SHA-256 in the stored form.
 const HASH_SHA256: u32 = 1;
 
-/// Identifier of the cipher of a key from Vault. Older releases reject it, instead of using the key with another cipher.
+/// Identifier of the cipher of a key from Vault. Older releases reject it, instead of using the key
+/// with another cipher.
 const VAULT_CIPHER: u32 = 3;
 
 /// Type identifier of a signing key. Older releases reject it.
@@ -70,7 +72,8 @@ pub struct KeyVersion {
 /// Error from encoding a key in the current stored form.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EncodeError {
-    /// The key has no HMAC key. Legacy keys are not converted, because that would silently add an HMAC key.
+    /// The key has no HMAC key. Legacy keys are not converted, because that would silently add an
+    /// HMAC key.
     #[error("crypto: key without HMAC key cannot be stored")]
     NoHmacKey,
     /// The creation time's nanosecond field is out of range.
@@ -92,7 +95,8 @@ pub enum KeyGenerationError {
     Encode(#[from] EncodeError),
 }
 
-/// Error from decoding a stored key. The messages never quote the stored value, except for an algorithm name.
+/// Error from decoding a stored key. The messages never quote the stored value, except for an
+/// algorithm name.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum DecodeError {
     /// The value is neither JSON nor base64.
@@ -194,7 +198,8 @@ impl KeyVersion {
         })
     }
 
-    /// Returns whether both versions have the same HMAC key, which identifies a first version even after it is erased.
+    /// Returns whether both versions have the same HMAC key, which identifies a first version even
+    /// after it is erased.
     pub fn has_same_hmac_key(&self, other: &Self) -> bool {
         let keys = self.hmac.as_ref().zip(other.hmac.as_ref());
         keys.is_some_and(|(key, other)| key.bytes() == other.bytes())
@@ -212,8 +217,8 @@ impl KeyVersion {
         }
     }
 
-    /// Encodes this version with a random key in place of its secret key, keeping all other fields. Storing the result
-    /// destroys the original secret key.
+    /// Encodes this version with a random key in place of its secret key, keeping all other fields.
+    /// Storing the result destroys the original secret key.
     ///
     /// # Errors
     ///
@@ -364,7 +369,8 @@ pub(crate) fn encode_timestamp(time: Timestamp) -> Result<prost_types::Timestamp
     })
 }
 
-/// Converts a protobuf timestamp and carries out-of-range nanoseconds into the seconds. A missing timestamp means 1970.
+/// Converts a protobuf timestamp and carries out-of-range nanoseconds into the seconds. A missing
+/// timestamp means 1970.
 pub(crate) fn decode_timestamp(message: prost_types::Timestamp) -> Timestamp {
     let carried = i64::from(message.nanos.div_euclid(1_000_000_000));
     Timestamp {

@@ -1,7 +1,8 @@
-//! Parses the legacy ciphertext formats: MessagePack (2022 to 2024) and JSON (2020 to 2022). They are never written.
+//! Parses the legacy ciphertext formats: MessagePack (2022 to 2024) and JSON (2020 to 2022). They
+//! are never written.
 //!
-//! The first byte identifies the format, but a current ciphertext may start with the same byte. Input that fails to
-//! parse is therefore not an error. It is treated as a current ciphertext.
+//! The first byte identifies the format, but a current ciphertext may start with the same byte.
+//! Input that fails to parse is therefore not an error. It is treated as a current ciphertext.
 
 use std::borrow::Cow;
 

@@ -1,10 +1,10 @@
 //! Cryptography as synchronous functions over bytes, and the handling of certificates ([`tls`]).
 //!
-//! The only I/O is access to the system's random number generator and to certificate files. This crate never logs, and
-//! its errors contain no secrets.
+//! The only I/O is access to the system's random number generator and to certificate files. This
+//! crate never logs, and its errors contain no secrets.
 //!
-//! The main types are [`versioned_key::VersionedKey`], [`api_key::ApiKey`] and [`at_rest::RootKey`]. Start with [`cipher`],
-//! which defines the format of ciphertexts.
+//! The main types are [`versioned_key::VersionedKey`], [`api_key::ApiKey`] and
+//! [`at_rest::RootKey`]. Start with [`cipher`], which defines the format of ciphertexts.
 
 pub mod any_key;
 pub mod api_key;

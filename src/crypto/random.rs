@@ -1,4 +1,5 @@
-//! The operating system's random number generator, which is the only source of keys, nonces and serial numbers.
+//! The operating system's random number generator, which is the only source of keys, nonces and
+//! serial numbers.
 
 /// The operating system's random number generator failed.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
@@ -9,7 +10,8 @@ pub struct RandomError(getrandom::Error);
 ///
 /// # Errors
 ///
-/// [`RandomError`] if the system's random number generator fails. The content of `bytes` is undefined in that case.
+/// [`RandomError`] if the system's random number generator fails. The content of `bytes` is
+/// undefined in that case.
 pub fn fill(bytes: &mut [u8]) -> Result<(), RandomError> {
     getrandom::fill(bytes).map_err(RandomError)
 }

@@ -1,7 +1,7 @@
 //! Shamir's threshold secret sharing, as described in draft-mcgrew-tss-03.
 //!
-//! Each byte of the secret is the value at 0 of a polynomial over GF(256). Recovering the secret takes as many shares
-//! as a polynomial has coefficients. Fewer shares reveal nothing about it.
+//! Each byte of the secret is the value at 0 of a polynomial over GF(256). Recovering the secret
+//! takes as many shares as a polynomial has coefficients. Fewer shares reveal nothing about it.
 //!
 //! The code runs in constant time: it has no table lookups or branches that depend on secrets.
 
@@ -59,7 +59,8 @@ pub(crate) fn combine(points: &[Point]) -> Key256 {
     Key256::new(*secret)
 }
 
-/// Evaluates the Lagrange basis polynomial for the x-coordinate `at` at x = 0. `all` yields every point's x-coordinate.
+/// Evaluates the Lagrange basis polynomial for the x-coordinate `at` at x = 0. `all` yields every
+/// point's x-coordinate.
 fn lagrange_coefficient(at: u8, all: impl Iterator<Item = u8>) -> u8 {
     let others = all.filter(|other| *other != at);
     others.fold(1, |weight, other| {

@@ -1,4 +1,5 @@
-//! Ed25519 signatures (RFC 8032) that a server makes for itself. The keys of clients are in [`crate::signing`].
+//! Ed25519 signatures (RFC 8032) that a server makes for itself. The keys of clients are in
+//! [`crate::signing`].
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use keswick_base::secret::SecretString;

@@ -1,20 +1,22 @@
 //! Derives the secrets that AWS KMS API clients use to sign their requests.
 //!
-//! Each secret is an HMAC computed with a key from the keystore, so nothing is stored for a client. That key is as
-//! durable as any other, and its HMACs never change. To replace all secrets, a new salt is added to the HMAC input.
+//! Each secret is an HMAC computed with a key from the keystore, so nothing is stored for a client.
+//! That key is as durable as any other, and its HMACs never change. To replace all secrets, a new
+//! salt is added to the HMAC input.
 
 use keswick_base::identity::Identity;
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
 
-/// Creator name that marks the key used to derive AWS KMS client secrets. Only the admin may use such a key. The name
-/// can't collide with a client identity, which is a public key hash.
+/// Creator name that marks the key used to derive AWS KMS client secrets. Only the admin may use
+/// such a key. The name can't collide with a client identity, which is a public key hash.
 pub const CLIENTS_KEY_CREATOR: &str = "aws-kms-clients";
 
 /// Text that precedes a client's identity in the HMAC input for its signing secret.
 const MESSAGE_PREFIX: &str = "aws-kms:";
 
-/// Text that precedes a client's identity when an edge server asks its central server for the client's old secret.
+/// Text that precedes a client's identity when an edge server asks its central server for the
+/// client's old secret.
 const OLD_MESSAGE_PREFIX: &str = "aws-kms-old:";
 
 /// Which of a client's secrets is meant.
@@ -28,15 +30,15 @@ pub enum SecretAge {
 
 /// Returns whether a key was created by a server itself rather than for a client.
 ///
-/// Such a key has a non-empty creator that is neither a public key hash nor a login. For example, a server without an
-/// admin records `disabled` for predefined keys.
+/// Such a key has a non-empty creator that is neither a public key hash nor a login. For example, a
+/// server without an admin records `disabled` for predefined keys.
 pub fn is_created_by_server(created_by: &str) -> bool {
     let creator = Identity::from(created_by);
     !creator.is_unknown() && !creator.is_key_hash() && creator.login_role().is_none()
 }
 
-/// Returns the message of an HMAC request for a client's current secret. Until the secrets are replaced for the first
-/// time, this is also the HMAC input.
+/// Returns the message of an HMAC request for a client's current secret. Until the secrets are
+/// replaced for the first time, this is also the HMAC input.
 pub fn message_for(identity: &str) -> String {
     format!("{MESSAGE_PREFIX}{identity}")
 }
@@ -51,8 +53,8 @@ pub fn salted_message_for(identity: &str, salt: u128) -> String {
     format!("{MESSAGE_PREFIX}{identity}:{salt:032x}")
 }
 
-/// Returns which secret of which client an HMAC request with `message` asks for, or `None` if the message has another
-/// form. A salt in the message is ignored.
+/// Returns which secret of which client an HMAC request with `message` asks for, or `None` if the
+/// message has another form. A salt in the message is ignored.
 pub fn requested_secret(message: &[u8]) -> Option<(Identity, SecretAge)> {
     let (rest, age) = match message.strip_prefix(MESSAGE_PREFIX.as_bytes()) {
         Some(rest) => (rest, SecretAge::Current),

@@ -5,20 +5,22 @@
 //! version 2 on  nonce = "kes-vers" ‖ number (4, big endian)
 //! ```
 //!
-//! The nonce is at the end of the ciphertext. It doesn't have to be random, because each ciphertext has its own key,
-//! derived from a random IV. A random nonce looks like a version mark with a probability of 2⁻⁶⁴, so the number is only
-//! a hint.
+//! The nonce is at the end of the ciphertext. It doesn't have to be random, because each ciphertext
+//! has its own key, derived from a random IV. A random nonce looks like a version mark with a
+//! probability of 2⁻⁶⁴, so the number is only a hint.
 
 use crate::cipher::{IV_BYTES, NONCE_BYTES, RANDOM_BYTES};
 
-/// Version number of a newly created key. Ciphertexts from this version don't embed a version number.
+/// Version number of a newly created key. Ciphertexts from this version don't embed a version
+/// number.
 pub const FIRST_VERSION: u32 = 1;
 
 const MARK: [u8; 8] = *b"kes-vers";
 
 const _: () = assert!(MARK.len() + size_of::<u32>() == NONCE_BYTES);
 
-/// Returns the key version embedded in `ciphertext`. Defaults to the first version if none is embedded.
+/// Returns the key version embedded in `ciphertext`. Defaults to the first version if none is
+/// embedded.
 ///
 /// Hot path.
 pub fn version_of(ciphertext: &[u8]) -> u32 {

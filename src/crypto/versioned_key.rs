@@ -1,10 +1,12 @@
 //! A named key with all its versions, ready for use.
 //!
-//! New data is encrypted with the latest version that is in use, and the ciphertext records that version
-//! ([`crate::version_mark`]). HMACs and the key's metadata come from the first version, because object stores
-//! derive credentials from such an HMAC. `imported.rs` has the exceptions for keys from Vault.
+//! New data is encrypted with the latest version that is in use, and the ciphertext records that
+//! version ([`crate::version_mark`]). HMACs and the key's metadata come from the first version,
+//! because object stores derive credentials from such an HMAC. `imported.rs` has the exceptions for
+//! keys from Vault.
 //!
-//! A removed key of the same name can be added to the key, so that its ciphertexts can still be decrypted.
+//! A removed key of the same name can be added to the key, so that its ciphertexts can still be
+//! decrypted.
 
 mod imported;
 
@@ -26,16 +28,18 @@ pub struct VersionedKey {
     first_is_erased: bool,
     /// Versions after the first, sorted by number.
     later: Vec<LaterVersion>,
-    /// Selects the version used for encryption: 0 for the first version, otherwise a one-based index into
-    /// [`Self::later`].
+    /// Selects the version used for encryption: 0 for the first version, otherwise a one-based
+    /// index into [`Self::later`].
     used: usize,
-    /// Removed keys with the same name that were merged into this key, so that their ciphertexts can still be
-    /// decrypted.
+    /// Removed keys with the same name that were merged into this key, so that their ciphertexts
+    /// can still be decrypted.
     added: Vec<Self>,
-    /// Index into [`Self::added`] of the key that computes HMACs, or `None` to use this key's own HMAC key.
+    /// Index into [`Self::added`] of the key that computes HMACs, or `None` to use this key's own
+    /// HMAC key.
     hmac_of: Option<usize>,
     is_disabled: bool,
-    /// Whether AWS KMS client secrets are derived from this key, or from a removed key that was merged into it.
+    /// Whether AWS KMS client secrets are derived from this key, or from a removed key that was
+    /// merged into it.
     is_clients_key: bool,
     /// Whether this key, or a removed key that was merged into it, is from Vault.
     has_imported_versions: bool,
@@ -70,8 +74,8 @@ impl From<KeyVersion> for VersionedKey {
 }
 
 impl VersionedKey {
-    /// Adds a key version. `number` must be higher than all existing version numbers. If `is_used` is set, the new
-    /// version is used for encryption from now on.
+    /// Adds a key version. `number` must be higher than all existing version numbers. If `is_used`
+    /// is set, the new version is used for encryption from now on.
     pub fn add(&mut self, number: u32, version: KeyVersion, is_used: bool) {
         let imported_hmac = version.key.vault_format().and(version.hmac).map(Box::new);
         let key = Some(version.key);
@@ -86,8 +90,8 @@ impl VersionedKey {
         }
     }
 
-    /// Records that version `number` exists but is disabled, so that callers don't treat it as missing and look it up
-    /// elsewhere.
+    /// Records that version `number` exists but is disabled, so that callers don't treat it as
+    /// missing and look it up elsewhere.
     pub fn add_disabled(&mut self, number: u32) {
         self.later.push(LaterVersion {
             number,
@@ -96,15 +100,15 @@ impl VersionedKey {
         });
     }
 
-    /// Disables decryption with the first version. Its HMAC key stays in use for the KES API. `is_erased` is whether its
-    /// secret key no longer exists.
+    /// Disables decryption with the first version. Its HMAC key stays in use for the KES API.
+    /// `is_erased` is whether its secret key no longer exists.
     pub fn disable_first(&mut self, is_erased: bool) {
         self.first_is_erased = is_erased;
         self.first_is_disabled = true;
     }
 
-    /// Merges the removed key `other` into this key, so that its ciphertexts can be decrypted. If `gives_hmac` is set,
-    /// HMACs are computed with `other` from now on.
+    /// Merges the removed key `other` into this key, so that its ciphertexts can be decrypted. If
+    /// `gives_hmac` is set, HMACs are computed with `other` from now on.
     pub fn add_removed(&mut self, other: Self, gives_hmac: bool) {
         if gives_hmac {
             self.hmac_of = Some(self.added.len());
@@ -126,7 +130,8 @@ impl VersionedKey {
         self.is_disabled
     }
 
-    /// Returns whether AWS KMS client secrets are derived from this key. Only the admin may use such a key.
+    /// Returns whether AWS KMS client secrets are derived from this key. Only the admin may use
+    /// such a key.
     ///
     /// Hot path.
     pub fn is_clients_key(&self) -> bool {
@@ -145,7 +150,8 @@ impl VersionedKey {
             .map_or(self, Self::hmac_source)
     }
 
-    /// Returns the first version. Its cipher, creation time and creator describe the key as a whole.
+    /// Returns the first version. Its cipher, creation time and creator describe the key as a
+    /// whole.
     pub fn first(&self) -> &KeyVersion {
         &self.first
     }
@@ -167,20 +173,22 @@ impl VersionedKey {
         last.map_or(FIRST_VERSION, |version| version.number)
     }
 
-    /// Returns whether version `number` exists in this key, or in a removed key that was merged into it.
+    /// Returns whether version `number` exists in this key, or in a removed key that was merged
+    /// into it.
     ///
     /// Hot path.
     pub fn has_version(&self, number: u32) -> bool {
         self.has_own_version(number) || self.added.iter().any(|added| added.has_version(number))
     }
 
-    /// Returns whether version `number` exists in this key itself, ignoring removed keys that were merged into it.
+    /// Returns whether version `number` exists in this key itself, ignoring removed keys that were
+    /// merged into it.
     pub fn has_own_version(&self, number: u32) -> bool {
         number == FIRST_VERSION || self.version(number).is_some()
     }
 
-    /// Returns the key version that `ciphertext` needs, if that version is disabled, removed or erased. Returns `None`
-    /// otherwise.
+    /// Returns the key version that `ciphertext` needs, if that version is disabled, removed or
+    /// erased. Returns `None` otherwise.
     pub fn disabled_version_of(&self, ciphertext: &[u8], context: &[u8]) -> Option<u32> {
         let number = version_of(ciphertext);
         let is_disabled = match self.version(number) {
@@ -198,7 +206,8 @@ impl VersionedKey {
         is_disabled.then_some(number).or_else(of_added)
     }
 
-    /// Encrypts `plaintext` with the version in use. See [`SecretKey::seal_into`] for the arguments.
+    /// Encrypts `plaintext` with the version in use. See [`SecretKey::seal_into`] for the
+    /// arguments.
     ///
     /// Hot path.
     ///
@@ -221,8 +230,8 @@ impl VersionedKey {
         }
     }
 
-    /// Decrypts `ciphertext` with [`SecretKey::open`]. The caller must [check](Self::has_version) that the key has the
-    /// ciphertext's version.
+    /// Decrypts `ciphertext` with [`SecretKey::open`]. The caller must [check](Self::has_version)
+    /// that the key has the ciphertext's version.
     ///
     /// Hot path: an authentic ciphertext takes one attempt, unless a removed key encrypted it.
     ///

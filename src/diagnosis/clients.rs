@@ -49,7 +49,8 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
-/// Returns one finding for a problem that a client has at several nodes, or `None` if there are no nodes.
+/// Returns one finding for a problem that a client has at several nodes, or `None` if there are no
+/// nodes.
 fn merge(at_nodes: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
     let problems = || at_nodes.iter().map(|(_, problem)| problem);
     let latest = problems().min_by_key(|problem| problem.age)?;

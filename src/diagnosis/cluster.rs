@@ -11,8 +11,8 @@ use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};
 use crate::observations::Observations;
 
-/// Number of leader changes in 15 minutes that is a warning, as in the alert `KesLeaderChanges`. A rolling restart of
-/// three nodes causes fewer.
+/// Number of leader changes in 15 minutes that is a warning, as in the alert `KesLeaderChanges`. A
+/// rolling restart of three nodes causes fewer.
 const FREQUENT_LEADER_CHANGES: usize = 4;
 
 /// Difference between two clocks from which members may reject each other's certificates.
@@ -42,7 +42,8 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
-/// Describes which node has which value, given pairs of node and value. Returns `None` if all values are equal.
+/// Describes which node has which value, given pairs of node and value. Returns `None` if all
+/// values are equal.
 fn difference<'a>(values: impl Iterator<Item = (&'a str, &'a str)>) -> Option<String> {
     let mut nodes = BTreeMap::<_, Vec<_>>::new();
     values.for_each(|(node, value)| nodes.entry(value).or_default().push(node));
@@ -68,7 +69,8 @@ fn different_clusters(observed: &Observations<'_>) -> Option<Finding> {
     ))
 }
 
-/// Reports leaders with one cluster ID of which one doesn't list the other as a member, which rules out an election.
+/// Reports leaders with one cluster ID of which one doesn't list the other as a member, which rules
+/// out an election.
 fn two_leaders(observed: &Observations<'_>) -> Option<Finding> {
     let is_ready = |name: &str| observed.nodes[name].not_ready.is_empty();
     let leaders = Vec::from_iter(
@@ -122,7 +124,8 @@ fn clocks(observed: &Observations<'_>) -> Vec<Finding> {
     findings.collect()
 }
 
-/// Describes each setting that doesn't have the same value on all `nodes`, given their names and settings.
+/// Describes each setting that doesn't have the same value on all `nodes`, given their names and
+/// settings.
 pub fn differing_settings(nodes: &BTreeMap<&str, &BTreeMap<String, String>>) -> Vec<String> {
     let names = BTreeSet::from_iter(nodes.values().flat_map(|settings| settings.keys()));
     let messages = names.into_iter().filter_map(|setting| {

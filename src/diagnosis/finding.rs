@@ -26,14 +26,16 @@ impl Severity {
     }
 }
 
-/// A problem or a notable fact. Its texts may contain unescaped text from servers and their clients.
+/// A problem or a notable fact. Its texts may contain unescaped text from servers and their
+/// clients.
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
     /// How urgent the finding is.
     pub severity: Severity,
     /// Stable name of the kind of finding, for scripts.
     pub code: &'static str,
-    /// Names of the affected nodes, or addresses of servers without a name. Empty if the whole cluster is affected.
+    /// Names of the affected nodes, or addresses of servers without a name. Empty if the whole
+    /// cluster is affected.
     pub nodes: BTreeSet<String>,
     /// Identity or IP address of the affected client, if any.
     #[serde(skip_serializing_if = "Option::is_none")]

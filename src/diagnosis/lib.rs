@@ -1,7 +1,8 @@
 //! Derives the findings of `kes diagnose` from the facts that servers report. Performs no I/O.
 //!
-//! To add a finding, add its facts to [`NodeReport`](keswick_wire::diagnosis::NodeReport), fill them in
-//! `api::diagnosis::own_report`, and add a rule to `node` (about one server) or to `cluster` (about several).
+//! To add a finding, add its facts to [`NodeReport`](keswick_wire::diagnosis::NodeReport), fill
+//! them in `api::diagnosis::own_report`, and add a rule to `node` (about one server) or to
+//! `cluster` (about several).
 
 mod clients;
 mod cluster;

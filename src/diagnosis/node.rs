@@ -283,7 +283,8 @@ fn node_certificate(report: &NodeReport) -> Option<Finding> {
         .then(|| Finding::new(Critical, "node_certificate", message, action))
 }
 
-/// Reports a process that didn't run for `paused` seconds. Returns `None` if that is too short to matter.
+/// Reports a process that didn't run for `paused` seconds. Returns `None` if that is too short to
+/// matter.
 pub(crate) fn pauses(paused: u64) -> Option<Finding> {
     let message = format!(
         "its process did not run for {} of the last 15 minutes",

@@ -32,7 +32,8 @@ pub struct Observations<'a> {
 }
 
 impl<'a> Observations<'a> {
-    /// Merges `responses`, which pairs each server's address with its result. `now` is the local Unix time.
+    /// Merges `responses`, which pairs each server's address with its result. `now` is the local
+    /// Unix time.
     pub fn new(responses: &'a [(String, Result<Survey, SurveyFailure>)], now: i64) -> Self {
         let mut merged = Self {
             surveys: Vec::new(),

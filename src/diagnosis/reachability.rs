@@ -33,8 +33,8 @@ fn current_surveys<'a>(observed: &Observations<'a>) -> impl Iterator<Item = &'a 
         .filter(|survey| !must_rejoin(&survey.server))
 }
 
-/// Removes the voters that have a warning of their own from the finding `failure_tolerance`. Without other failed voters,
-/// that finding is a note, as in a healthy cluster.
+/// Removes the voters that have a warning of their own from the finding `failure_tolerance`.
+/// Without other failed voters, that finding is a note, as in a healthy cluster.
 pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
     const CAUSES: [&str; 7] = [
         "member_stopped",
@@ -64,8 +64,9 @@ pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
 
 /// Returns the findings about the given addresses that have provided no survey.
 ///
-/// Members don't know each other's addresses for clients. If there are enough silent members to explain all unreachable
-/// addresses, the addresses are added to the findings about these `members` instead.
+/// Members don't know each other's addresses for clients. If there are enough silent members to
+/// explain all unreachable addresses, the addresses are added to the findings about these `members`
+/// instead.
 fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<Finding> {
     let names = observed.silent_members();
     let is_silent = |finding: &&mut Finding| {
@@ -187,7 +188,8 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
     findings.collect()
 }
 
-/// Returns one finding for each queried server to which other members can't connect, although it can connect to them.
+/// Returns one finding for each queried server to which other members can't connect, although it
+/// can connect to them.
 fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
     let findings = current_surveys(observed).filter_map(|survey| {
         let failed = survey

@@ -17,7 +17,8 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     of_nodes.collect()
 }
 
-/// Returns the finding for a node in the phase `name`, or `None` if another rule reports the cause in more detail.
+/// Returns the finding for a node in the phase `name`, or `None` if another rule reports the cause
+/// in more detail.
 fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> {
     let phase = Phase::parse(name);
     let facts = report.cluster.as_ref();
@@ -74,7 +75,8 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
     Some(Finding::new(severity, code, parts.join("; "), action))
 }
 
-/// Returns the code, message and action for a node in `phase`, or `None` if the name of the phase is all that is known.
+/// Returns the code, message and action for a node in `phase`, or `None` if the name of the phase
+/// is all that is known.
 fn advice(phase: Phase) -> Option<(&'static str, &'static str, &'static str)> {
     const RECONNECT: &str = "start the other members, or repair the network; see 'Without a \
                              quorum' in deploy/cluster.md";

@@ -129,7 +129,8 @@ fn unfinished_encryption(members: &[Member<'_>]) -> Option<Finding> {
     Some(Finding::new(Warning, ROOT_KEY, message, action))
 }
 
-/// Reports root keys besides the active one. `is_complete` says whether all members are among the `members`.
+/// Reports root keys besides the active one. `is_complete` says whether all members are among the
+/// `members`.
 fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> {
     let active = &members.first()?.facts.active_root_key;
     // Give no advice while a member lags behind, which other findings report.
@@ -196,7 +197,8 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
     )
 }
 
-/// Reports that members have `first` above the `active` root key. After a restore, no member knows which key is the newer one.
+/// Reports that members have `first` above the `active` root key. After a restore, no member knows
+/// which key is the newer one.
 fn inactive_first_key(lists: &Lists<'_>, first: &String, active: &str) -> Finding {
     let action = if lists.is_former(first) {
         "a rotation has replaced the first key: put the active key first, and reload"

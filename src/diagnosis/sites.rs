@@ -66,7 +66,8 @@ fn takeover(observed: &Observations<'_>) -> Option<Finding> {
     Some(Finding::new(Critical, "takeover", message, action))
 }
 
-/// Describes the risk of voters at exactly two sites, given the site of each voter. With three sites, one may fail.
+/// Describes the risk of voters at exactly two sites, given the site of each voter. With three
+/// sites, one may fail.
 pub fn risk_of_voter_sites<'a>(sites: impl Iterator<Item = &'a str>) -> Option<String> {
     let sites = Vec::from_iter(BTreeSet::from_iter(sites.filter(|site| !site.is_empty())));
     (sites.len() == 2).then(|| {

@@ -9,10 +9,12 @@ use crate::finding::Finding;
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::observations::Observations;
 
-/// Seconds by which a scheduled snapshot may be later than two intervals, as in the alert `KesSnapshotTooOld`.
+/// Seconds by which a scheduled snapshot may be later than two intervals, as in the alert
+/// `KesSnapshotTooOld`.
 const GRACE_SECONDS: u64 = 15 * 60;
 
-/// Number of snapshots in a bucket that is a warning. Each has up to three objects, and a listing is limited to 100,000.
+/// Number of snapshots in a bucket that is a warning. Each has up to three objects, and a listing
+/// is limited to 100,000.
 const MANY_SNAPSHOTS_IN_BUCKET: usize = 30_000;
 
 /// How many of a cluster's keys would be lost with the disks of its members.
@@ -20,7 +22,8 @@ const MANY_SNAPSHOTS_IN_BUCKET: usize = 30_000;
 pub struct KeyBackup {
     /// Number of keys that the cluster stores.
     pub keys: u64,
-    /// Number of keys whose newest version is in no scheduled snapshot that a responding member has verified.
+    /// Number of keys whose newest version is in no scheduled snapshot that a responding member has
+    /// verified.
     pub without_verified_backup: u64,
     /// Why some of those keys may have a backup all the same, or `None` if no such reason is known.
     uncertainty: Option<&'static str>,
@@ -57,7 +60,8 @@ impl KeyBackup {
     }
 }
 
-/// Returns the number of keys in a member's latest scheduled snapshot, or `None` if its release doesn't report that.
+/// Returns the number of keys in a member's latest scheduled snapshot, or `None` if its release
+/// doesn't report that.
 fn verified_keys(facts: &MemberFacts) -> Option<u64> {
     let includes_download =
         facts.keys_only_downloaded.is_none() && facts.snapshot_downloaded.is_some();
@@ -178,8 +182,8 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
     })
 }
 
-/// Reports the number of keys without a backup, and the age of the latest scheduled or downloaded snapshot. Returns `None`
-/// if no reporting node has the data of a cluster.
+/// Reports the number of keys without a backup, and the age of the latest scheduled or downloaded
+/// snapshot. Returns `None` if no reporting node has the data of a cluster.
 fn latest_snapshot(observed: &Observations<'_>) -> Option<Finding> {
     let members = observed
         .nodes

@@ -87,7 +87,8 @@ fn add_client(report: &mut NodeReport, kind: ClientProblemKind, count: u64, age:
     });
 }
 
-/// Asserts the findings of a cluster in which `change` is applied to one member, and that the manual has them.
+/// Asserts the findings of a cluster in which `change` is applied to one member, and that the
+/// manual has them.
 #[track_caller]
 fn check(expected: &[(Severity, &str)], change: impl FnOnce(&mut NodeReport)) {
     let mut changed = healthy("c");
@@ -354,7 +355,8 @@ fn unreachable_addresses_are_findings_only_if_silent_members_do_not_explain_them
 
 #[test]
 fn keys_without_a_backup_are_unknown_unless_all_snapshots_are_verified() {
-    // The keys with a backup and the downloaded keys that one member reports, whether all members respond, and the result.
+    // The keys with a backup and the downloaded keys that one member reports, whether all members
+    // respond, and the result.
     for (saved, downloaded, all_respond, expected) in [
         (Some(0), Some(1), true, Some(2)),
         (Some(2), Some(0), true, Some(1)),

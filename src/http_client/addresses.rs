@@ -17,9 +17,11 @@ pub(crate) struct Addresses {
     urls: Vec<Url>,
     /// Index of the address that requests try first.
     preferred: AtomicUsize,
-    /// Index of the address at which the last change has failed, or [`NO_ADDRESS`] if that change got a result.
+    /// Index of the address at which the last change has failed, or [`NO_ADDRESS`] if that change
+    /// got a result.
     failed_change: AtomicUsize,
-    /// Suppresses repeated failover warnings. Set when one is logged, and cleared when any address responds.
+    /// Suppresses repeated failover warnings. Set when one is logged, and cleared when any address
+    /// responds.
     is_logged: AtomicBool,
     /// When the addresses before the preferred one last failed or were tested.
     tested_at: Mutex<Instant>,
@@ -52,8 +54,8 @@ impl Addresses {
         self.preferred.load(Ordering::Relaxed)
     }
 
-    /// Returns the index of the address that a change tries first. A failed change is not repeated, so the next change
-    /// goes to the next address instead.
+    /// Returns the index of the address that a change tries first. A failed change is not repeated,
+    /// so the next change goes to the next address instead.
     pub(crate) fn first_for_change(&self) -> usize {
         match self.failed_change.load(Ordering::Relaxed) {
             NO_ADDRESS => self.preferred(),
@@ -67,7 +69,8 @@ impl Addresses {
             .store(index % self.count(), Ordering::Relaxed);
     }
 
-    /// Prefers the address at `next` to the one at `failed`. Does nothing if another request has already switched.
+    /// Prefers the address at `next` to the one at `failed`. Does nothing if another request has
+    /// already switched.
     pub(crate) fn fail_over(&self, failed: usize, next: usize) {
         let failed = failed % self.count();
         let next = next % self.count();
@@ -109,8 +112,8 @@ impl Addresses {
         self.is_logged.store(false, Ordering::Relaxed);
     }
 
-    /// Returns whether the caller should test the addresses before the preferred one now. Returns `true` at most once
-    /// within `interval`.
+    /// Returns whether the caller should test the addresses before the preferred one now. Returns
+    /// `true` at most once within `interval`.
     pub(crate) fn begin_fail_back(&self, interval: Duration) -> bool {
         if self.preferred() == 0 {
             return false;
@@ -135,7 +138,8 @@ impl Addresses {
     }
 }
 
-/// Returns the scheme, host and port of `url`, for messages. Omits the rest, which may contain a password.
+/// Returns the scheme, host and port of `url`, for messages. Omits the rest, which may contain a
+/// password.
 pub(crate) fn origin(url: &Url) -> String {
     url.origin().ascii_serialization()
 }

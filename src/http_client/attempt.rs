@@ -1,5 +1,5 @@
-//! Makes a single request attempt against one address. Follows at most one redirect, and limits the response time and
-//! size.
+//! Makes a single request attempt against one address. Follows at most one redirect, and limits the
+//! response time and size.
 
 use http::StatusCode;
 use http::header::LOCATION;
@@ -134,7 +134,8 @@ impl HttpClient {
     }
 }
 
-/// Creates the tracing span of an outgoing request. It records the server but not the path, which may contain secrets.
+/// Creates the tracing span of an outgoing request. It records the server but not the path, which
+/// may contain secrets.
 fn client_span(request: &Request, url: &Url) -> Span {
     let method = request.method.as_str();
     child_span!(
@@ -201,7 +202,8 @@ async fn read(mut response: Response, limit: usize) -> Result<RemoteResponse, Re
     })
 }
 
-/// Converts a reqwest error, using the message of its root cause. The outer errors only repeat the URL.
+/// Converts a reqwest error, using the message of its root cause. The outer errors only repeat the
+/// URL.
 fn convert_reqwest_error(url: &Url, error: &reqwest::Error) -> RemoteError {
     let text = match os_error::root_cause(error) {
         Some(cause) => os_error::strip_error_number(&cause_text(cause)),

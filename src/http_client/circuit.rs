@@ -1,8 +1,10 @@
-//! Circuit breaker: while a service keeps failing, requests fail immediately instead of waiting for a timeout.
+//! Circuit breaker: while a service keeps failing, requests fail immediately instead of waiting for
+//! a timeout.
 //!
 //! * *Closed*: all requests pass. [`CIRCUIT_FAILURES`] consecutive failures open the circuit.
 //! * *Open*: all requests fail immediately, until a pause has elapsed.
-//! * *Half open*: one probe request passes. Its success closes the circuit, and its failure doubles the next pause.
+//! * *Half open*: one probe request passes. Its success closes the circuit, and its failure doubles
+//!   the next pause.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,8 +15,8 @@ use tokio::time::Instant;
 use crate::error::{Cause, RemoteError};
 use crate::limits::{CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX};
 
-/// Initial time for which an external keystore's circuit breaker stays open, with ±25% jitter. The time doubles up to
-/// `CIRCUIT_PAUSE_MAX`.
+/// Initial time for which an external keystore's circuit breaker stays open, with ±25% jitter. The
+/// time doubles up to `CIRCUIT_PAUSE_MAX`.
 const CIRCUIT_PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// State of a circuit breaker.
@@ -37,14 +39,15 @@ pub struct CircuitView {
     pub failures: u32,
     /// Number of times that the circuit has opened.
     pub opened: u64,
-    /// Number of retries. The HTTP client fills this in, because the circuit breaker doesn't see retries.
+    /// Number of retries. The HTTP client fills this in, because the circuit breaker doesn't see
+    /// retries.
     pub retries: u64,
     /// Number of times that a slow read was also sent to another address.
     pub hedges: u64,
     /// Time since the circuit opened, or `None` if it is closed.
     pub open_for: Option<Duration>,
-    /// Whether a request would be rejected now. This is false for an open circuit whose pause has elapsed, because the
-    /// next request is let through as a probe.
+    /// Whether a request would be rejected now. This is false for an open circuit whose pause has
+    /// elapsed, because the next request is let through as a probe.
     pub refuses: bool,
     /// Message of the last failure. Cleared when a request succeeds.
     pub last_failure: Option<String>,
@@ -71,7 +74,8 @@ enum Phase {
     HalfOpen { pause: Duration },
 }
 
-/// Permission to send one request. Dropping it without reporting a result counts as neither success nor failure.
+/// Permission to send one request. Dropping it without reporting a result counts as neither success
+/// nor failure.
 pub(crate) struct Permit<'a> {
     circuit: &'a Circuit,
     is_probe: bool,
@@ -163,7 +167,8 @@ impl State {
 }
 
 impl Permit<'_> {
-    /// Returns whether this request is the probe of a half-open circuit. A probe needs only one attempt per address.
+    /// Returns whether this request is the probe of a half-open circuit. A probe needs only one
+    /// attempt per address.
     pub(crate) fn is_probe(&self) -> bool {
         self.is_probe
     }
@@ -206,7 +211,8 @@ impl Permit<'_> {
                 state.opened_at = Some(Instant::now());
                 state.open(CIRCUIT_PAUSE_MIN);
             }
-            // Either the threshold is not reached yet, or the request was sent before the circuit opened.
+            // Either the threshold is not reached yet, or the request was sent before the circuit
+            // opened.
             Phase::Closed | Phase::Open { .. } | Phase::HalfOpen { .. } => {}
         }
     }

@@ -1,4 +1,5 @@
-//! HTTP client for one remote service, with connection pooling, retries, failover and a circuit breaker.
+//! HTTP client for one remote service, with connection pooling, retries, failover and a circuit
+//! breaker.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,16 +23,17 @@ use crate::retry::{self, FailureScope};
 use crate::tls::Credentials;
 use crate::tls::options::{SetUpError, TlsOptions};
 
-/// Timeout for a request to an external keystore, including all retries. It is below `STORE_CALL_TIMEOUT`, so that
-/// the keystore client can report the cause and check whether a create took effect.
+/// Timeout for a request to an external keystore, including all retries. It is below
+/// `STORE_CALL_TIMEOUT`, so that the keystore client can report the cause and check whether a
+/// create took effect.
 const REMOTE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum number of requests that can queue for an external keystore once `REMOTE_REQUESTS_MAX` is reached. Equal to
-/// `KEY_LOADS_MAX`.
+/// Maximum number of requests that can queue for an external keystore once `REMOTE_REQUESTS_MAX` is
+/// reached. Equal to `KEY_LOADS_MAX`.
 const REMOTE_REQUESTS_WAITING_MAX: usize = 4096;
 
-/// Maximum number of concurrent health checks per external keystore. They don't count toward the limit for normal
-/// requests.
+/// Maximum number of concurrent health checks per external keystore. They don't count toward the
+/// limit for normal requests.
 const REMOTE_HEALTH_CHECKS_MAX: usize = 8;
 
 /// The redirects that a client follows. Their target receives the credentials.
@@ -50,21 +52,22 @@ pub enum Redirects {
 pub struct ClientSettings {
     /// Short name of the keystore, for errors and logs.
     pub store: &'static str,
-    /// Addresses of the service, at least one, with the preferred one first. Each must be able to serve every request,
-    /// because the client uses whichever works. Only scheme, host, port and path are used.
+    /// Addresses of the service, at least one, with the preferred one first. Each must be able to
+    /// serve every request, because the client uses whichever works. Only scheme, host, port and
+    /// path are used.
     pub addresses: Vec<Url>,
     /// Trusted CAs and the client certificate.
     pub tls: TlsOptions,
     /// Which redirect is followed, once, by resending the whole request.
     pub redirects: Redirects,
-    /// Whether to use the proxy from the environment variables. No proxy is used if all addresses are loopback
-    /// addresses.
+    /// Whether to use the proxy from the environment variables. No proxy is used if all addresses
+    /// are loopback addresses.
     pub uses_proxy: bool,
-    /// Returns the effective status of a response. For example, some services respond with 400 when they are busy, and
-    /// only the body shows the real cause.
+    /// Returns the effective status of a response. For example, some services respond with 400 when
+    /// they are busy, and only the body shows the real cause.
     pub status_of: fn(&RemoteResponse) -> u16,
-    /// Classifies a response as a failure of the request or of the whole server. Returns `None` if the response is the
-    /// result of the request, which no other address would change.
+    /// Classifies a response as a failure of the request or of the whole server. Returns `None` if
+    /// the response is the result of the request, which no other address would change.
     pub failure_of: fn(&RemoteResponse) -> Option<FailureScope>,
     /// Maximum number of requests in flight, including hedges. Further requests wait.
     pub requests_max: usize,
@@ -154,11 +157,13 @@ impl HttpClient {
         })
     }
 
-    /// Sends `request`, with retries where they are safe and useful. Fails over to the next address if one fails.
+    /// Sends `request`, with retries where they are safe and useful. Fails over to the next address
+    /// if one fails.
     ///
     /// # Errors
     ///
-    /// [`RemoteError`] if there is no response. A response with an error status is returned as `Ok`.
+    /// [`RemoteError`] if there is no response. A response with an error status is returned as
+    /// `Ok`.
     pub async fn send(&self, request: &Request) -> Result<RemoteResponse, RemoteError> {
         let permit = self.circuit.enter()?;
         let result = self.send_with_retries(request, permit.is_probe()).await;
@@ -166,7 +171,8 @@ impl HttpClient {
         match (&result, self.failure_of(&result)) {
             // Any result shows that the service works, even if it rejects the request.
             (Ok(_), None) => permit.succeed(),
-            // A service that can't change keys, for example because its disks are full, may still read them.
+            // A service that can't change keys, for example because its disks are full, may still
+            // read them.
             (Ok(answer), Some(FailureScope::Service)) if request.is_read() => {
                 permit.fail(&answer.refused(&request.label(), |_| None));
             }
@@ -176,8 +182,8 @@ impl HttpClient {
         result
     }
 
-    /// Sends `request` once to each address until `is_good` accepts a response, and prefers that address from then on.
-    /// Meant for health checks, so it bypasses the circuit breaker.
+    /// Sends `request` once to each address until `is_good` accepts a response, and prefers that
+    /// address from then on. Meant for health checks, so it bypasses the circuit breaker.
     ///
     /// # Errors
     ///
@@ -201,8 +207,8 @@ impl HttpClient {
         result
     }
 
-    /// Runs [`Self::probe_addresses`], and retries it if no response arrives. Meant for startup checks, which the caller
-    /// doesn't retry.
+    /// Runs [`Self::probe_addresses`], and retries it if no response arrives. Meant for startup
+    /// checks, which the caller doesn't retry.
     ///
     /// # Errors
     ///
@@ -224,8 +230,8 @@ impl HttpClient {
         self.probe_addresses(request, is_good).await
     }
 
-    /// Sends `request` once to all addresses at the same time, and returns the scheme, host and port of each with its
-    /// result. Bypasses the circuit breaker.
+    /// Sends `request` once to all addresses at the same time, and returns the scheme, host and
+    /// port of each with its result. Bypasses the circuit breaker.
     pub async fn probe_all(
         &self,
         request: &Request,
@@ -240,14 +246,14 @@ impl HttpClient {
         join_all(self.settings.addresses.iter().map(probe)).await
     }
 
-    /// Returns whether the caller should run [`Self::fail_back`] now, because requests have not used the first address
-    /// for `interval`.
+    /// Returns whether the caller should run [`Self::fail_back`] now, because requests have not
+    /// used the first address for `interval`.
     pub fn is_fail_back_due(&self, interval: Duration) -> bool {
         self.addresses.begin_fail_back(interval)
     }
 
-    /// Sends `request` to the addresses that are configured before the one in use. Further requests go to the first of
-    /// them whose response `is_good` accepts.
+    /// Sends `request` to the addresses that are configured before the one in use. Further requests
+    /// go to the first of them whose response `is_good` accepts.
     pub async fn fail_back(&self, request: &Request, is_good: impl Fn(&RemoteResponse) -> bool) {
         let current = self.addresses.preferred();
         let deadline = Instant::now() + self.settings.request_timeout;
@@ -265,8 +271,8 @@ impl HttpClient {
         }
     }
 
-    /// Sends `request` once to an `address` that the service has advertised. Bypasses the circuit breaker, which only
-    /// covers the configured addresses.
+    /// Sends `request` once to an `address` that the service has advertised. Bypasses the circuit
+    /// breaker, which only covers the configured addresses.
     ///
     /// # Errors
     ///
@@ -334,7 +340,8 @@ impl HttpClient {
                     self.addresses.record_success(request.is_read());
                 }
                 None => {}
-                // Keep the preferred address until another one has done better, because all of them may fail this request.
+                // Keep the preferred address until another one has done better, because all of them
+                // may fail this request.
                 Some(FailureScope::Request) if is_allowed => {}
                 Some(FailureScope::Request) => self.addresses.record_failed_change(at),
                 Some(FailureScope::Service) => self.addresses.fail_over(at, at + 1),
@@ -390,20 +397,22 @@ impl HttpClient {
         }
     }
 
-    /// Waits until the concurrency limit allows another request, and returns the deadline of the request. Fails if the
-    /// queue is full or the wait takes too long.
+    /// Waits until the concurrency limit allows another request, and returns the deadline of the
+    /// request. Fails if the queue is full or the wait takes too long.
     async fn acquire_slot(&self) -> Result<([SemaphorePermit<'_>; 2], Instant), RemoteError> {
         let began = Instant::now();
         let timeout = self.settings.request_timeout;
         let place = self.places.try_acquire();
         let place = place.map_err(|_| RemoteError::Overloaded)?;
 
-        // Stop waiting early enough that an attempt still ends before the gateway's timeout. The semaphore is never closed.
+        // Stop waiting early enough that an attempt still ends before the gateway's timeout. The
+        // semaphore is never closed.
         let Ok(Ok(slot)) = timeout_at(began + timeout * 9 / 10, self.slots.acquire()).await else {
             return Err(RemoteError::Overloaded);
         };
 
-        // Leave time for a whole attempt. Otherwise a long wait would look like a timeout of the service.
+        // Leave time for a whole attempt. Otherwise a long wait would look like a timeout of the
+        // service.
         let after_attempt = Instant::now() + self.settings.attempt_timeout.min(timeout);
         Ok(([place, slot], after_attempt.max(began + timeout)))
     }

@@ -19,7 +19,8 @@ pub(crate) struct Connections {
     tls: rustls::ClientConfig,
     /// Client that reuses connections.
     pooled: ArcSwap<Client>,
-    /// Client that opens a new connection for each request, which a load balancer can send to another server.
+    /// Client that opens a new connection for each request, which a load balancer can send to
+    /// another server.
     fresh: Arc<Client>,
 }
 
@@ -45,7 +46,8 @@ impl Connections {
 
     /// Closes all idle connections of the pool `failed`, unless it has been replaced already.
     ///
-    /// What has broken one connection, such as the failover of a firewall, has usually broken the other ones too.
+    /// What has broken one connection, such as the failover of a firewall, has usually broken the
+    /// other ones too.
     pub(crate) fn discard_pool(&self, failed: &Arc<Client>, settings: &ClientSettings) {
         // Keep the pool if no new one can be built. Its connections expire after some time.
         if Arc::ptr_eq(failed, &self.pooled.load())

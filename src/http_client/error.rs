@@ -1,5 +1,5 @@
-//! Errors of requests to remote services. Messages name the service, but never include a request's query, headers or
-//! body.
+//! Errors of requests to remote services. Messages name the service, but never include a request's
+//! query, headers or body.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ impl From<&str> for Cause {
     }
 }
 
-/// Error from a request to a remote service. It is `Clone` because several requests may wait for the same login.
+/// Error from a request to a remote service. It is `Clone` because several requests may wait for
+/// the same login.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RemoteError {
     /// Connecting failed. Nothing was sent.
@@ -87,7 +88,8 @@ pub enum RemoteError {
 }
 
 impl RemoteError {
-    /// Returns whether the request is invalid or was rejected, so that a retry would fail the same way.
+    /// Returns whether the request is invalid or was rejected, so that a retry would fail the same
+    /// way.
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::Refused { status, .. } => (400..500).contains(status) && *status != 429,
@@ -104,8 +106,8 @@ impl RemoteError {
         )
     }
 
-    /// Returns whether the error is transient: the service didn't respond, or reported that it is temporarily
-    /// unavailable.
+    /// Returns whether the error is transient: the service didn't respond, or reported that it is
+    /// temporarily unavailable.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::CircuitOpen { .. } => true,
@@ -114,7 +116,8 @@ impl RemoteError {
         }
     }
 
-    /// Returns whether the error is transient or a server error. Services also respond with 500 while they start.
+    /// Returns whether the error is transient or a server error. Services also respond with 500
+    /// while they start.
     pub fn is_outage(&self) -> bool {
         self.is_transient() || matches!(self, Self::Refused { status: 500.., .. })
     }
@@ -149,8 +152,8 @@ impl RemoteError {
         }
     }
 
-    /// Adjusts the error from a request's last attempt. If an earlier attempt may have taken effect, `Connect` becomes
-    /// `Broken`, because `Connect` implies that nothing was sent.
+    /// Adjusts the error from a request's last attempt. If an earlier attempt may have taken
+    /// effect, `Connect` becomes `Broken`, because `Connect` implies that nothing was sent.
     pub(crate) fn after_earlier_attempts(self, may_have_been_done: bool) -> Self {
         match self {
             Self::Connect { origin, reason } if may_have_been_done => Self::Broken {

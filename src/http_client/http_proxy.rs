@@ -1,6 +1,7 @@
 //! Chooses the HTTP proxy for a URL from `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`.
 //!
-//! `NO_PROXY` accepts the forms of Go, which MinIO KES used. The HTTP library knows only some of them.
+//! `NO_PROXY` accepts the forms of Go, which MinIO KES used. The HTTP library knows only some of
+//! them.
 
 use std::net::IpAddr;
 use std::sync::LazyLock;
@@ -15,7 +16,8 @@ pub fn from_environment() -> Proxy {
     Proxy::custom(|url| ENVIRONMENT.proxy_for(url))
 }
 
-/// Returns a prefix for an error message that names the proxy for `url`. The prefix is empty if there is no proxy.
+/// Returns a prefix for an error message that names the proxy for `url`. The prefix is empty if
+/// there is no proxy.
 pub fn error_prefix(url: &Url) -> String {
     let proxy = ENVIRONMENT.proxy_for(url);
     proxy.map_or_else(String::new, |proxy| {
@@ -105,7 +107,8 @@ fn matches_entry(entry: &str, host: &str, port: u16) -> bool {
     }
 }
 
-/// Returns whether the first `bits` bits of two addresses are equal, or `None` if they can't be compared.
+/// Returns whether the first `bits` bits of two addresses are equal, or `None` if they can't be
+/// compared.
 fn is_in_network(host: &str, network: &str, bits: &str) -> Option<bool> {
     let difference = match (parse_ip(host)?, parse_ip(network)?) {
         (IpAddr::V4(host), IpAddr::V4(network)) => {

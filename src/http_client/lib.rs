@@ -1,8 +1,10 @@
-//! Outgoing HTTPS requests to other services: keystores, unseal services, buckets and issuers of JWTs.
+//! Outgoing HTTPS requests to other services: keystores, unseal services, buckets and issuers of
+//! JWTs.
 //!
-//! Start with [`HttpClient`], which has the connections, limits, retries, hedges, failover and circuit breaker of one service.
-//! All its requests go through `attempt.rs`. A [`Session`] keeps a client logged in. The client of the KES API has its own rules for
-//! retries, and uses only [`tls`] and [`http_proxy`].
+//! Start with [`HttpClient`], which has the connections, limits, retries, hedges, failover and
+//! circuit breaker of one service. All its requests go through `attempt.rs`. A [`Session`] keeps a
+//! client logged in. The client of the KES API has its own rules for retries, and uses only [`tls`]
+//! and [`http_proxy`].
 
 mod addresses;
 mod attempt;

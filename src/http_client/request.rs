@@ -15,14 +15,16 @@ const REMOTE_RESPONSE_BYTES_MAX: usize = 2 << 20;
 /// Whether a request may be retried when the outcome of an attempt is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RetryPolicy {
-    /// Retry, because the request is idempotent or the service refuses a duplicate. The response shows whether an
-    /// earlier attempt [may have taken effect](super::RemoteResponse::may_have_been_done).
+    /// Retry, because the request is idempotent or the service refuses a duplicate. The response
+    /// shows whether an earlier attempt [may have taken
+    /// effect](super::RemoteResponse::may_have_been_done).
     Always,
     /// Retry only if the earlier attempt certainly had no effect.
     IfNoEffect,
 }
 
-/// An HTTP request. Must not implement `Debug`, because it may contain secrets. Clones share the body.
+/// An HTTP request. Must not implement `Debug`, because it may contain secrets. Clones share the
+/// body.
 #[derive(Clone)]
 pub struct Request {
     pub(crate) method: Method,
@@ -40,8 +42,9 @@ pub struct Request {
 }
 
 impl Request {
-    /// Creates a request without a body. `path` must start with a slash and be percent-encoded (see [`Self::path_of`]).
-    /// By default `GET`, `PUT` and `DELETE` may be retried; [`Self::retry_policy`] overrides this.
+    /// Creates a request without a body. `path` must start with a slash and be percent-encoded (see
+    /// [`Self::path_of`]). By default `GET`, `PUT` and `DELETE` may be retried;
+    /// [`Self::retry_policy`] overrides this.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
         let repeat = match method.is_idempotent() {
             true => RetryPolicy::Always,
@@ -189,8 +192,8 @@ fn header_value(name: &HeaderName, value: &str) -> Result<HeaderValue, RemoteErr
     })
 }
 
-/// Serializes `value` into a buffer that is wiped on drop. Measures the length first, because a growing buffer would
-/// leave copies in memory.
+/// Serializes `value` into a buffer that is wiped on drop. Measures the length first, because a
+/// growing buffer would leave copies in memory.
 fn to_json(value: &impl Serialize) -> Result<Zeroizing<Vec<u8>>, RemoteError> {
     struct Length(usize);
     impl std::io::Write for Length {

@@ -21,10 +21,11 @@ pub struct RemoteResponse {
     pub headers: HeaderMap,
     /// Complete response body.
     pub body: Zeroizing<Vec<u8>>,
-    /// Method and path of the request, for error messages. Only for services whose paths contain no secrets.
+    /// Method and path of the request, for error messages. Only for services whose paths contain no
+    /// secrets.
     pub asked: String,
-    /// Whether an earlier attempt of this request may have taken effect. If so, that attempt may be the cause of an
-    /// error status.
+    /// Whether an earlier attempt of this request may have taken effect. If so, that attempt may be
+    /// the cause of an error status.
     pub may_have_been_done: bool,
 }
 
@@ -47,8 +48,8 @@ impl RemoteResponse {
 
     /// Converts this response into an error. `what` describes the operation.
     ///
-    /// `explain` extracts the error message. If it finds none, the start of the body is quoted, so don't use this on
-    /// responses that may contain secrets.
+    /// `explain` extracts the error message. If it finds none, the start of the body is quoted, so
+    /// don't use this on responses that may contain secrets.
     pub fn refused(
         &self,
         what: &str,

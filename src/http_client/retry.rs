@@ -10,12 +10,12 @@ use crate::error::RemoteError;
 use crate::request::RetryPolicy;
 use crate::response::RemoteResponse;
 
-/// Pause before the first retry of a request to an external keystore, with ±50% jitter. Each further pause is four
-/// times as long.
+/// Pause before the first retry of a request to an external keystore, with ±50% jitter. Each
+/// further pause is four times as long.
 const REMOTE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Longest `Retry-After` that the client waits for. If the service asks for more, its response is returned without a
-/// retry.
+/// Longest `Retry-After` that the client waits for. If the service asks for more, its response is
+/// returned without a retry.
 const REMOTE_RETRY_AFTER_MAX: Duration = Duration::from_secs(3);
 
 /// Extent of a failure at one address. In both cases, another address of the service may succeed.
@@ -28,13 +28,15 @@ pub enum FailureScope {
 }
 
 impl FailureScope {
-    /// Returns [`Self::Service`] for the statuses of a server that is unavailable, and `None` for all other ones.
+    /// Returns [`Self::Service`] for the statuses of a server that is unavailable, and `None` for
+    /// all other ones.
     pub(crate) fn of_status(answer: &RemoteResponse) -> Option<Self> {
         matches!(answer.status, 502..=504).then_some(Self::Service)
     }
 }
 
-/// Returns whether a retry may succeed: after a transport error, a 429 or a server error. A 501 is permanent.
+/// Returns whether a retry may succeed: after a transport error, a 429 or a server error. A 501 is
+/// permanent.
 pub(crate) fn is_retryable(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
         Ok(answer) => matches!(answer.status, 429 | 500 | 502..=504),
@@ -58,8 +60,8 @@ pub(crate) fn is_retry_allowed(
     repeat == RetryPolicy::Always || !may_have_been_done(result)
 }
 
-/// Returns the delay before the next retry, given the number of attempts made so far. Returns `None` if `Retry-After`
-/// demands too long a wait.
+/// Returns the delay before the next retry, given the number of attempts made so far. Returns
+/// `None` if `Retry-After` demands too long a wait.
 pub(crate) fn pause(made: usize, result: &Result<RemoteResponse, RemoteError>) -> Option<Duration> {
     let factor = if made > 1 { 4 } else { 1 };
     let own = with_jitter(REMOTE_RETRY_PAUSE * factor, 0.5);

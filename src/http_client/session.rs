@@ -1,10 +1,12 @@
 //! Keeps a keystore logged in to its service.
 //!
-//! A background task replaces the token before it expires, and the old token stays in use until the new one arrives. If
-//! the replacement fails, the first request that needs a token logs in, and concurrent requests share the result.
+//! A background task replaces the token before it expires, and the old token stays in use until the
+//! new one arrives. If the replacement fails, the first request that needs a token logs in, and
+//! concurrent requests share the result.
 //!
-//! If the service rejects a token, the session logs in again once. If the new token is rejected too, further logins are
-//! delayed. Failed logins back off exponentially, so that requests can't flood the service with logins.
+//! If the service rejects a token, the session logs in again once. If the new token is rejected
+//! too, further logins are delayed. Failed logins back off exponentially, so that requests can't
+//! flood the service with logins.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,24 +23,27 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use crate::error::{RemoteError, is_unavailable};
 use crate::response::RemoteResponse;
 
-/// Timeout for logging out of an external keystore. A token that is not revoked in time is left to expire.
+/// Timeout for logging out of an external keystore. A token that is not revoked in time is left to
+/// expire.
 const LOGOUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Initial backoff after a failed keystore login, with ±50% jitter. Doubles with each failure.
 const LOGIN_PAUSE_MIN: Duration = Duration::from_millis(250);
 
-/// Maximum backoff after a login that got no response. Kept short so that the keystore's recovery is noticed quickly.
+/// Maximum backoff after a login that got no response. Kept short so that the keystore's recovery
+/// is noticed quickly.
 const LOGIN_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum pause after a rejected login. It is long because only an operator can fix the credentials.
+/// Maximum pause after a rejected login. It is long because only an operator can fix the
+/// credentials.
 const LOGIN_REFUSED_PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Default lifetime for a token whose expiry time is unknown or already appears to have passed. If the token expires
-/// sooner, the service rejects it and the session logs in again.
+/// Default lifetime for a token whose expiry time is unknown or already appears to have passed. If
+/// the token expires sooner, the service rejects it and the session logs in again.
 const TOKEN_LIFETIME_UNKNOWN: Duration = Duration::from_secs(5 * 60);
 
-/// Maximum backoff between logins if the service also rejects fresh tokens. In that case the credentials are valid but
-/// lack a permission.
+/// Maximum backoff between logins if the service also rejects fresh tokens. In that case the
+/// credentials are valid but lack a permission.
 const RELOGIN_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Future returned by a login or token renewal.
@@ -63,8 +68,8 @@ pub trait Authenticator: Send + Sync + 'static {
     /// [`RemoteError::Refused`] with a 4xx status if the credentials are invalid.
     fn log_in(&self) -> LogInFuture<'_, Self::Secret>;
 
-    /// Returns how long to suspend logins after one failed with `error`, or `None` for the normal backoff. For services
-    /// that lock an account after too many rejected logins.
+    /// Returns how long to suspend logins after one failed with `error`, or `None` for the normal
+    /// backoff. For services that lock an account after too many rejected logins.
     fn pause_after(&self, error: &RemoteError) -> Option<Duration> {
         let _ = error;
         None
@@ -74,7 +79,8 @@ pub trait Authenticator: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// [`RemoteError`] if the renewal fails. If the service refused it, the session calls [`Self::log_in`] next.
+    /// [`RemoteError`] if the renewal fails. If the service refused it, the session calls
+    /// [`Self::log_in`] next.
     fn renew<'a>(&'a self, token: &'a Self::Secret) -> LogInFuture<'a, Self::Secret> {
         let _ = token;
         self.log_in()
@@ -90,8 +96,8 @@ pub trait Authenticator: Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
-    /// Returns whether a token is known to be valid even though the service rejected a request made with it. If so, a
-    /// permission is missing, and logging in again wouldn't help.
+    /// Returns whether a token is known to be valid even though the service rejected a request made
+    /// with it. If so, a permission is missing, and logging in again wouldn't help.
     fn is_token_valid<'a>(&'a self, token: &'a Self::Secret) -> TokenCheckFuture<'a> {
         let _ = token;
         Box::pin(async { false })
@@ -107,8 +113,8 @@ pub trait Authenticator: Send + Sync + 'static {
 pub struct IssuedToken<S = SecretString> {
     /// The token.
     pub secret: S,
-    /// Token lifetime, measured from the time of the request. `None` if the token never expires, and zero if the
-    /// lifetime is unknown.
+    /// Token lifetime, measured from the time of the request. `None` if the token never expires,
+    /// and zero if the lifetime is unknown.
     pub lifetime: Option<Duration>,
     /// Whether [`Authenticator::renew`] can extend the token.
     pub renewable: bool,
@@ -127,14 +133,15 @@ struct TokenTimes {
     refresh_at: Instant,
     good_until: Instant,
     lifetime: Duration,
-    /// Token lifetime granted by the last login. If a renewal grants much less, the token is near its maximum age.
+    /// Token lifetime granted by the last login. If a renewal grants much less, the token is near
+    /// its maximum age.
     full_lifetime: Duration,
 }
 
 /// Fraction of a token's lifetime after which it is replaced, with ±10% jitter.
 const REFRESH_AFTER: f64 = 0.75;
-/// Maximum safety margin before a token expires. A token is not used this close to its expiry, because it could expire
-/// during a request.
+/// Maximum safety margin before a token expires. A token is not used this close to its expiry,
+/// because it could expire during a request.
 const MARGIN_MAX: Duration = Duration::from_secs(5);
 
 impl Token {
@@ -178,8 +185,8 @@ impl<S> Token<S> {
         self.times.map(|times| times.refresh_at)
     }
 
-    /// Returns whether to renew the token instead of logging in. Returns false once a renewal has granted less time
-    /// than the login, because the token is then near its maximum age.
+    /// Returns whether to renew the token instead of logging in. Returns false once a renewal has
+    /// granted less time than the login, because the token is then near its maximum age.
     fn may_be_renewed(&self) -> bool {
         let is_full = |times: TokenTimes| times.lifetime.mul_f64(1.1) >= times.full_lifetime;
         self.renewable && self.is_usable() && self.times.is_some_and(is_full)
@@ -209,8 +216,8 @@ struct LoginBackoff {
     /// Earliest time for the next login or renewal.
     not_before: Instant,
     last_error: Option<RemoteError>,
-    /// Set while logins are suspended to avoid an account lockout. Holds the end time and the error that caused the
-    /// suspension. Renewals are still allowed.
+    /// Set while logins are suspended to avoid an account lockout. Holds the end time and the error
+    /// that caused the suspension. Renewals are still allowed.
     locked: Option<(Instant, RemoteError)>,
     /// Number of consecutive token rejections that a new login didn't fix.
     failed_relogins: u32,
@@ -245,8 +252,8 @@ impl<L: Authenticator> Session<L> {
     ///
     /// # Errors
     ///
-    /// The error of the login. During the backoff after a failed login, that login's error is returned without a new
-    /// attempt.
+    /// The error of the login. During the backoff after a failed login, that login's error is
+    /// returned without a new attempt.
     pub async fn token(&self) -> Result<Arc<Token<L::Secret>>, RemoteError> {
         if let Some(token) = self.shared.usable_token() {
             return Ok(token);
@@ -259,8 +266,8 @@ impl<L: Authenticator> Session<L> {
         }
     }
 
-    /// Returns a token like [`Self::token`], but retries transient failures for up to `startup_timeout`. Meant for startup,
-    /// which the caller doesn't retry.
+    /// Returns a token like [`Self::token`], but retries transient failures for up to
+    /// `startup_timeout`. Meant for startup, which the caller doesn't retry.
     ///
     /// # Errors
     ///
@@ -291,12 +298,13 @@ impl<L: Authenticator> Session<L> {
         }
     }
 
-    /// Calls `send` with a token. If the service rejects the token, logs in and calls `send` once more.
+    /// Calls `send` with a token. If the service rejects the token, logs in and calls `send` once
+    /// more.
     ///
     /// # Errors
     ///
-    /// Any error of `send` or [`Self::token`]. A rejection that a new login doesn't fix is returned as an `Ok`
-    /// response.
+    /// Any error of `send` or [`Self::token`]. A rejection that a new login doesn't fix is returned
+    /// as an `Ok` response.
     pub async fn call<F>(
         &self,
         send: impl Fn(Arc<Token<L::Secret>>) -> F,
@@ -325,8 +333,8 @@ impl<L: Authenticator> Session<L> {
         }
     }
 
-    /// Stops the background task and logs out, within [`LOGOUT_TIMEOUT`]. Ignores failures, because the token expires
-    /// anyway. A later request logs in again.
+    /// Stops the background task and logs out, within [`LOGOUT_TIMEOUT`]. Ignores failures, because
+    /// the token expires anyway. A later request logs in again.
     pub async fn close(&self) {
         self.keeper.abort();
         if timeout(LOGOUT_TIMEOUT, self.shared.log_out())
@@ -352,8 +360,8 @@ impl<L: Authenticator> SessionInner<L> {
         self.current.load_full().filter(|token| token.is_usable())
     }
 
-    /// Logs in again to replace a rejected token. Returns `None` if that wouldn't help: the token is still valid, or a
-    /// recent login didn't stop the rejections.
+    /// Logs in again to replace a rejected token. Returns `None` if that wouldn't help: the token
+    /// is still valid, or a recent login didn't stop the rejections.
     async fn replace(
         self: Arc<Self>,
         refused: &Arc<Token<L::Secret>>,
@@ -411,7 +419,8 @@ impl<L: Authenticator> SessionInner<L> {
         }
     }
 
-    /// Refreshes the current token when it is due. Renews the token if possible, and otherwise logs in again.
+    /// Refreshes the current token when it is due. Renews the token if possible, and otherwise logs
+    /// in again.
     async fn refresh(&self) {
         let mut gate = self.gate.lock().await;
         let Some(token) = self.current.load_full() else {
@@ -491,7 +500,8 @@ impl LoginBackoff {
         locked.map(|(_, error)| error).or(paused).cloned()
     }
 
-    /// Returns the earliest time for the next login, or for the next token renewal if `renews` is true.
+    /// Returns the earliest time for the next login, or for the next token renewal if `renews` is
+    /// true.
     fn next_attempt_at(&self, renews: bool) -> Instant {
         match &self.locked {
             Some((until, _)) if !renews => self.not_before.max(*until),
@@ -499,8 +509,8 @@ impl LoginBackoff {
         }
     }
 
-    /// Records a failed login or renewal and starts the backoff. If `own` is set, logins are also suspended for that
-    /// service-specific duration.
+    /// Records a failed login or renewal and starts the backoff. If `own` is set, logins are also
+    /// suspended for that service-specific duration.
     fn record_failure(&mut self, error: &RemoteError, own: Option<Duration>) {
         let pause_max = match error.is_refusal() {
             true => LOGIN_REFUSED_PAUSE_MAX,
@@ -536,8 +546,9 @@ impl LoginBackoff {
     }
 }
 
-/// Returns whether a renewal failed because of the token, rather than because the service is unreachable or
-/// unavailable. Most error statuses count: Vault, for example, responds with 500 for a token past its maximum lifetime.
+/// Returns whether a renewal failed because of the token, rather than because the service is
+/// unreachable or unavailable. Most error statuses count: Vault, for example, responds with 500 for
+/// a token past its maximum lifetime.
 fn is_token_error(error: &RemoteError) -> bool {
     match error {
         RemoteError::Refused { status, .. } => !is_unavailable(*status),

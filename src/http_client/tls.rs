@@ -1,6 +1,7 @@
 //! TLS configuration of the client: server verification and the client certificate.
 //!
-//! Pinned certificates are trusted in addition to the system's roots, but only for servers at a loopback address.
+//! Pinned certificates are trusted in addition to the system's roots, but only for servers at a
+//! loopback address.
 
 mod credentials;
 mod files;
@@ -107,8 +108,8 @@ struct TrustedRoots {
     others: Option<PathBuf>,
 }
 
-/// Builds the TLS configuration for a third-party service, with `credentials` as the client certificate. The caller
-/// chooses the ALPN protocols.
+/// Builds the TLS configuration for a third-party service, with `credentials` as the client
+/// certificate. The caller chooses the ALPN protocols.
 ///
 /// # Errors
 ///
@@ -126,8 +127,8 @@ fn config_for_service(
     )
 }
 
-/// Returns the certificate that the server at `host` and `port` presents, without verifying it. Sends no request. Blocks
-/// for up to `timeout` in each step.
+/// Returns the certificate that the server at `host` and `port` presents, without verifying it.
+/// Sends no request. Blocks for up to `timeout` in each step.
 ///
 /// # Errors
 ///
@@ -205,7 +206,8 @@ fn config(
         None => builder.with_no_client_auth(),
     };
 
-    // A resumed session would keep the former client certificate, and the trust in a CA that has been removed.
+    // A resumed session would keep the former client certificate, and the trust in a CA that has
+    // been removed.
     config.resumption = rustls::client::Resumption::disabled();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
@@ -267,7 +269,8 @@ fn certified_key(
         .load_private_key(key)
         .map_err(|_| unusable(&PemError::UnsupportedPrivateKey))?;
 
-    // Compare the keys by hand, because `CertifiedKey::keys_match` can't parse X.509 version 1 certificates.
+    // Compare the keys by hand, because `CertifiedKey::keys_match` can't parse X.509 version 1
+    // certificates.
     let own = chain.first().ok_or(Error::NoCertificatesPresented);
     let own = own.map_err(|error| unusable(&error))?;
     let certified = certificate::spki_of(own).map_err(|error| unusable(&error))?;
@@ -280,7 +283,8 @@ fn certified_key(
     Ok(Arc::new(CertifiedKey::new(chain, signing_key)))
 }
 
-/// Verifier that accepts any server certificate. The server must still prove that it has the private key.
+/// Verifier that accepts any server certificate. The server must still prove that it has the
+/// private key.
 #[derive(Debug)]
 struct AcceptAnyServer;
 

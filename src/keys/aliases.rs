@@ -1,6 +1,8 @@
-//! Resolves aliases to key names. Without a stored alias, the alias `NAME` refers to the key `NAME`.
+//! Resolves aliases to key names. Without a stored alias, the alias `NAME` refers to the key
+//! `NAME`.
 //!
-//! These functions take no permission, so the front end must not reveal their results to an unauthorized client.
+//! These functions take no permission, so the front end must not reveal their results to an
+//! unauthorized client.
 
 use std::borrow::Cow;
 
@@ -16,12 +18,14 @@ use crate::handle::Keys;
 impl Keys {
     /// Returns the name of the key that `alias` refers to.
     ///
-    /// A node may not know yet that an alias has moved. Its own result is therefore used only if the key exists and
-    /// `is_usable` accepts the name. Any other result fails the request, so the cluster must confirm it.
+    /// A node may not know yet that an alias has moved. Its own result is therefore used only if
+    /// the key exists and `is_usable` accepts the name. Any other result fails the request, so the
+    /// cluster must confirm it.
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the alias refers to no key, or if the cluster or the central server is unavailable.
+    /// [`KeyError`] if the alias refers to no key, or if the cluster or the central server is
+    /// unavailable.
     pub async fn resolve_alias<'a>(
         &self,
         alias: &'a str,
@@ -64,7 +68,8 @@ impl Keys {
             .map_err(|error| KeyError::store(StoreCall::Use, error))
     }
 
-    /// Resolves `alias` in this node's state. Returns `None` unless it refers to an existing key that `is_usable` accepts.
+    /// Resolves `alias` in this node's state. Returns `None` unless it refers to an existing key
+    /// that `is_usable` accepts.
     async fn local_alias_target<'a>(
         &self,
         alias: &'a str,
@@ -80,7 +85,8 @@ impl Keys {
             return Ok(None);
         };
 
-        // Look up the alias again, because this node may have caught up with the leader to find the key.
+        // Look up the alias again, because this node may have caught up with the leader to find the
+        // key.
         let is_valid =
             self.exists(name).await? && self.find_alias(alias, Freshness::Local).await? == stored;
         Ok(is_valid.then(|| stored.map_or(alias.into(), |target| target.name.into())))
@@ -90,7 +96,8 @@ impl Keys {
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the alias is neither stored nor a valid key name, or if the cluster is unavailable.
+    /// [`KeyError`] if the alias is neither stored nor a valid key name, or if the cluster is
+    /// unavailable.
     pub async fn confirmed_alias_target(&self, alias: &str) -> Result<AliasTarget, KeyError> {
         let stored = self.find_alias(alias, Freshness::Confirmed).await?;
         let by_name = || {

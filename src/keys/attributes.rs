@@ -14,8 +14,8 @@ use crate::operation::{ChangeAlias, Configure, CreateSigning, CreateWith, Edit};
 use crate::permission::Permission;
 
 impl Keys {
-    /// Changes the description or the tags of a key. If the keystore can't store them, logs a warning and succeeds, so that
-    /// tools that tag every resource work with every keystore.
+    /// Changes the description or the tags of a key. If the keystore can't store them, logs a
+    /// warning and succeeds, so that tools that tag every resource work with every keystore.
     ///
     /// # Errors
     ///
@@ -124,7 +124,8 @@ fn validated(edit: KeyEdit) -> Result<KeyEdit, KeyError> {
     Err(KeyError::InvalidAttribute(problem))
 }
 
-/// Returns what the audit record says about a change of an alias or of the deletion protection, or `None` for other changes.
+/// Returns what the audit record says about a change of an alias or of the deletion protection, or
+/// `None` for other changes.
 pub(crate) fn edit_summary(change: &Change) -> Option<&'static str> {
     Some(match change {
         Change::Alias(_, AliasChange::Create) => "alias created",

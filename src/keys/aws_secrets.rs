@@ -1,8 +1,8 @@
 //! Replaces the secrets of all AWS KMS clients, and finds out which secrets are valid.
 //!
-//! Each change adds a [record](keswick_crypto::aws_secret_record) to the keystore, and the record with the highest number
-//! counts. Keystores can't report a new record, so a server looks for one if its knowledge is older than
-//! [`KNOWLEDGE_AGE_MAX`].
+//! Each change adds a [record](keswick_crypto::aws_secret_record) to the keystore, and the record
+//! with the highest number counts. Keystores can't report a new record, so a server looks for one
+//! if its knowledge is older than [`KNOWLEDGE_AGE_MAX`].
 
 mod history;
 mod protection;
@@ -33,7 +33,8 @@ use crate::handle::Keys;
 /// Time after a change from which every server that can read the keystore knows the change.
 pub const KNOWLEDGE_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Age from which a server reads the records again in the background, so that frequent requests never wait.
+/// Age from which a server reads the records again in the background, so that frequent requests
+/// never wait.
 const REFRESH_AGE: Duration = Duration::from_secs(3);
 
 /// Longest time for which a request waits for the records if the server has read them before.
@@ -96,7 +97,8 @@ impl KnownAwsSecrets {
         (name.as_str() == clients_key.as_str()).then(|| search.clone())
     }
 
-    /// Stores `search`, unless a search that started later has ended first. Returns the stored search.
+    /// Stores `search`, unless a search that started later has ended first. Returns the stored
+    /// search.
     fn set(&self, clients_key: KeyName<'_>, search: Search) -> Search {
         let later = self
             .get(clients_key)
@@ -116,7 +118,8 @@ impl KnownAwsSecrets {
 }
 
 impl AwsSecrets {
-    /// Returns the message whose HMAC is the secret of `client`, or `None` if the old secrets no longer work.
+    /// Returns the message whose HMAC is the secret of `client`, or `None` if the old secrets no
+    /// longer work.
     pub fn message_for(&self, client: &Identity, age: SecretAge) -> Option<Vec<u8>> {
         let with_salt = |salt| match salt {
             0 => message_for(client.as_str()),
@@ -143,12 +146,13 @@ impl AwsSecrets {
 }
 
 impl Keys {
-    /// Returns how to derive the secrets of AWS KMS clients from `clients_key`. While the keystore fails, the last
-    /// result stays in use.
+    /// Returns how to derive the secrets of AWS KMS clients from `clients_key`. While the keystore
+    /// fails, the last result stays in use.
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the last record is damaged or lost, or if the keystore fails before the first result.
+    /// [`KeyError`] if the last record is damaged or lost, or if the keystore fails before the
+    /// first result.
     pub async fn aws_secrets(&self, clients_key: KeyName<'_>) -> Result<AwsSecrets, KeyError> {
         if self.gateway().central().is_some() {
             return Ok(AwsSecrets {
@@ -243,12 +247,14 @@ impl Keys {
         ))
     }
 
-    /// Changes the secrets of all AWS KMS clients, and returns when the old secrets end. Servers notice the change
-    /// within [`KNOWLEDGE_AGE_MAX`]. The caller must have checked that the client is the admin.
+    /// Changes the secrets of all AWS KMS clients, and returns when the old secrets end. Servers
+    /// notice the change within [`KNOWLEDGE_AGE_MAX`]. The caller must have checked that the client
+    /// is the admin.
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the keystore fails, or if the change would lock clients out or make ended secrets valid again.
+    /// [`KeyError`] if the keystore fails, or if the change would lock clients out or make ended
+    /// secrets valid again.
     pub async fn change_aws_secrets(
         &self,
         clients_key: KeyName<'_>,
@@ -284,7 +290,8 @@ impl Keys {
         if entries.last() != Some(&RecordEntry::Absent) {
             entries.push(RecordEntry::Absent);
         }
-        // Also use the numbers of lost records, because a server that starts would end its search there.
+        // Also use the numbers of lost records, because a server that starts would end its search
+        // there.
         for (number, entry) in (1..).zip(entries) {
             if entry == RecordEntry::Absent {
                 self.write_record(clients_key, number, next).await?;

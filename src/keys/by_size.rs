@@ -1,4 +1,5 @@
-//! Processes small data inline and large data on the blocking pool, so that it doesn't block a connection's thread.
+//! Processes small data inline and large data on the blocking pool, so that it doesn't block a
+//! connection's thread.
 
 use keswick_access::audit::Overloaded;
 use keswick_base::limits::INLINE_BODY_BYTES_MAX;
@@ -9,7 +10,8 @@ pub(crate) fn is_small(bytes: usize) -> bool {
     bytes <= INLINE_BODY_BYTES_MAX
 }
 
-/// Runs `work` inline for small inputs, and on the blocking pool for large ones. `bytes` is the input size.
+/// Runs `work` inline for small inputs, and on the blocking pool for large ones. `bytes` is the
+/// input size.
 ///
 /// # Errors
 ///

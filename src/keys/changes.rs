@@ -1,5 +1,5 @@
-//! The code path for all key changes: checks the permission, sends the command to the keystore, updates the cache and
-//! writes the audit record.
+//! The code path for all key changes: checks the permission, sends the command to the keystore,
+//! updates the cache and writes the audit record.
 
 use keswick_access::audit::Detail;
 use keswick_base::clock::Timestamp;
@@ -26,7 +26,8 @@ use crate::permission::Permission;
 
 /// A request that changes one key.
 pub trait ChangeRequest: KeyRequest {
-    /// Converts this request into a keystore change. `creator` is recorded for any new key material.
+    /// Converts this request into a keystore change. `creator` is recorded for any new key
+    /// material.
     ///
     /// # Errors
     ///
@@ -39,8 +40,8 @@ impl Keys {
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the change is rejected or fails. If the keystore didn't respond, the key may have changed
-    /// anyway.
+    /// [`KeyError`] if the change is rejected or fails. If the keystore didn't respond, the key may
+    /// have changed anyway.
     pub async fn change<'r, R: ChangeRequest<Target<'r> = KeyName<'r>>>(
         &self,
         permission: Permission<'r, R>,
@@ -50,8 +51,8 @@ impl Keys {
         let client = permission.identity();
 
         let is_new = matches!(R::OPERATION, Operation::Create | Operation::Import);
-        // Record a fixed creator for the key used to derive AWS KMS client secrets. Every server then recognizes the
-        // key, regardless of its own configuration.
+        // Record a fixed creator for the key used to derive AWS KMS client secrets. Every server
+        // then recognizes the key, regardless of its own configuration.
         let creator = match is_new && self.guard.is_reserved(name.as_str()) {
             true => CLIENTS_KEY_CREATOR,
             false => client.as_str(),
@@ -104,7 +105,8 @@ impl Keys {
     }
 }
 
-/// Returns the names that `change` affects in addition to the name of its key. The client needs the same permission for them.
+/// Returns the names that `change` affects in addition to the name of its key. The client needs the
+/// same permission for them.
 fn other_names(change: &Change) -> Vec<&str> {
     match change {
         Change::Alias(alias, AliasChange::MoveFrom(key)) => vec![key, alias],
@@ -113,7 +115,8 @@ fn other_names(change: &Change) -> Vec<&str> {
     }
 }
 
-/// Executes `command`. If the keystore can't store the description and the tags of a new key, creates the key without them.
+/// Executes `command`. If the keystore can't store the description and the tags of a new key,
+/// creates the key without them.
 async fn execute_or_reduce(
     cache: &KeyCache,
     command: &mut KeyCommand,
@@ -208,8 +211,8 @@ impl ChangeRequest for Create {
 }
 
 impl ChangeRequest for Import {
-    /// Imports the secret key but generates a random HMAC key, so that the importer can't compute AWS KMS client
-    /// secrets.
+    /// Imports the secret key but generates a random HMAC key, so that the importer can't compute
+    /// AWS KMS client secrets.
     fn into_change(self, creator: &str) -> Result<Change, KeyError> {
         let Some(cipher) = Cipher::parse(&self.algorithm) else {
             return Err(KeyError::UnsupportedAlgorithm(self.algorithm));

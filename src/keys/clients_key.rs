@@ -1,7 +1,8 @@
 //! Restricts access to the keys used to derive AWS KMS client secrets.
 //!
-//! A client that can use such a key can sign requests as any client, so only the admin may use or change it. Servers
-//! recognize the key by its creator, regardless of its name and their configuration.
+//! A client that can use such a key can sign requests as any client, so only the admin may use or
+//! change it. Servers recognize the key by its creator, regardless of its name and their
+//! configuration.
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
@@ -30,14 +31,15 @@ pub struct MacWithCreator {
 }
 
 impl Keys {
-    /// Returns `key` if it is an encryption key that `client` may use. A `client` of `None` stands for this server itself.
+    /// Returns `key` if it is an encryption key that `client` may use. A `client` of `None` stands
+    /// for this server itself.
     ///
     /// Hot path: one comparison for most keys.
     ///
     /// # Errors
     ///
-    /// [`KeyError::ClientsKey`] if only the admin may use the key; [`KeyError::Disabled`] if the key is disabled;
-    /// [`KeyError::WrongPurpose`] for a signing key.
+    /// [`KeyError::ClientsKey`] if only the admin may use the key; [`KeyError::Disabled`] if the
+    /// key is disabled; [`KeyError::WrongPurpose`] for a signing key.
     pub(crate) fn check_use<'k>(
         &self,
         key: &'k AnyKey,
@@ -57,8 +59,9 @@ impl Keys {
     ///
     /// # Errors
     ///
-    /// [`KeyError::ClientsKey`] if only the admin may change the key; [`KeyError::Store`] if the keystore doesn't
-    /// respond. A key that is unreadable for any other reason passes the check, so that it can be deleted.
+    /// [`KeyError::ClientsKey`] if only the admin may change the key; [`KeyError::Store`] if the
+    /// keystore doesn't respond. A key that is unreadable for any other reason passes the check, so
+    /// that it can be deleted.
     pub(crate) async fn check_change(
         &self,
         client: &Identity,

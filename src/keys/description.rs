@@ -26,8 +26,8 @@ use crate::permission::Permission;
 use crate::without_quorum::uncertain;
 
 impl Keys {
-    /// Returns a key's metadata. If `with_versions` is set, it includes the key's state, rotation schedule and
-    /// versions, where the keystore supports them.
+    /// Returns a key's metadata. If `with_versions` is set, it includes the key's state, rotation
+    /// schedule and versions, where the keystore supports them.
     ///
     /// # Errors
     ///
@@ -75,8 +75,8 @@ impl Keys {
         Ok(description)
     }
 
-    /// Describes a key like [`Self::describe`]. If no current key has the name, describes the key that was removed last, and
-    /// also returns the hours until it is purged.
+    /// Describes a key like [`Self::describe`]. If no current key has the name, describes the key
+    /// that was removed last, and also returns the hours until it is purged.
     ///
     /// # Errors
     ///
@@ -105,8 +105,9 @@ impl Keys {
         Ok((with_attributes(key, removed.attributes), removed.hours))
     }
 
-    /// Returns `wanted` without the settings that are turned off and that the key doesn't have. Tools send these as defaults,
-    /// also to keystores that can't store them. Returns `None` if this server may not describe the key at its central server.
+    /// Returns `wanted` without the settings that are turned off and that the key doesn't have.
+    /// Tools send these as defaults, also to keystores that can't store them. Returns `None` if
+    /// this server may not describe the key at its central server.
     ///
     /// # Errors
     ///
@@ -134,8 +135,8 @@ impl Keys {
         }))
     }
 
-    /// Describes the latest state of a key whose settings are about to change. Returns `None` if this is an edge server that
-    /// may not describe the key at its central server.
+    /// Describes the latest state of a key whose settings are about to change. Returns `None` if
+    /// this is an edge server that may not describe the key at its central server.
     ///
     /// # Errors
     ///
@@ -147,8 +148,8 @@ impl Keys {
         self.describe_latest(permission.target).await
     }
 
-    /// Passes the description of a key to `read`. Clients take a rejection as final, so if `read` fails, it gets the latest
-    /// state of the key as well.
+    /// Passes the description of a key to `read`. Clients take a rejection as final, so if `read`
+    /// fails, it gets the latest state of the key as well.
     ///
     /// # Errors
     ///
@@ -168,8 +169,9 @@ impl Keys {
         }
     }
 
-    /// Returns whether the current or last removed key `name` is a signing key. Returns `None` if there is no such key, or if
-    /// this server may not describe it at its central server. The front end must have authorized a request for the key.
+    /// Returns whether the current or last removed key `name` is a signing key. Returns `None` if
+    /// there is no such key, or if this server may not describe it at its central server. The front
+    /// end must have authorized a request for the key.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! Operations that use a key: encrypt, decrypt, rewrap, generate and HMAC.
 //!
-//! Hot path: with a cached key, these operations involve no actor and never wait. They run as soon as they are called,
-//! so the returned future only needs space for the result.
+//! Hot path: with a cached key, these operations involve no actor and never wait. They run as soon
+//! as they are called, so the returned future only needs space for the result.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -35,13 +35,15 @@ use crate::operation::{
 use crate::permission::Permission;
 use crate::without_quorum::uncertain;
 
-/// A version number that no key has. Requesting it bypasses the cache and reloads the key from the keystore.
+/// A version number that no key has. Requesting it bypasses the cache and reloads the key from the
+/// keystore.
 pub(crate) const NO_VERSION: u32 = u32::MAX;
 
 /// Length of a data key.
 const DATA_KEY_BYTES: usize = 32;
 
-/// Operations that count as using a key. Each operation's index is its bit position in the key's last-use record.
+/// Operations that count as using a key. Each operation's index is its bit position in the key's
+/// last-use record.
 pub const USES: [Operation; 7] = [
     Operation::Encrypt,
     Operation::Decrypt,
@@ -52,7 +54,8 @@ pub const USES: [Operation; 7] = [
     Operation::Verify,
 ];
 
-/// Future of an operation that uses a key. It is immediately ready if the key was cached, and boxed otherwise.
+/// Future of an operation that uses a key. It is immediately ready if the key was cached, and boxed
+/// otherwise.
 pub(crate) type KeyUseFuture<'a, T> = Either<
     Ready<Result<T, KeyError>>,
     Pin<Box<dyn Future<Output = Result<T, KeyError>> + Send + 'a>>,
@@ -71,7 +74,8 @@ pub trait UseRequest: Send + Sync + 'static {
         FIRST_VERSION
     }
 
-    /// Returns the version that `key` selects for the request, or `None` if the request names it or encrypts.
+    /// Returns the version that `key` selects for the request, or `None` if the request names it or
+    /// encrypts.
     fn version_chosen_by(&self, _key: &VersionedKey) -> Option<u32> {
         None
     }
@@ -112,8 +116,8 @@ impl KeyUse<'_> {
         let version = request.version_chosen_by(key).unwrap_or(self.version);
         match self.operation {
             Operation::Encrypt | Operation::Generate => key.active_version(),
-            // The version belongs to a removed key that was merged into this key. Count it as a use of the first
-            // version.
+            // The version belongs to a removed key that was merged into this key. Count it as a use
+            // of the first version.
             _ if !key.has_own_version(version) => FIRST_VERSION,
             _ => version,
         }
@@ -133,7 +137,8 @@ impl Keys {
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the key doesn't exist, can't be read or is disabled, or if [`UseRequest::run`] fails.
+    /// [`KeyError`] if the key doesn't exist, can't be read or is disabled, or if
+    /// [`UseRequest::run`] fails.
     pub fn use_key<'a, 'p: 'a, R>(
         &'a self,
         permission: Permission<'p, R>,
@@ -160,7 +165,8 @@ impl Keys {
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the key doesn't exist, can't be read or can't be used, as for [`Self::use_key`].
+    /// [`KeyError`] if the key doesn't exist, can't be read or can't be used, as for
+    /// [`Self::use_key`].
     pub async fn hmac_for_server<R: UseRequest>(
         &self,
         name: KeyName<'_>,
@@ -230,7 +236,8 @@ impl Keys {
         self.run_with(&key, used, &request).await
     }
 
-    /// Checks that the client may use `cached`, runs `request` and records the use. A large request runs on the blocking pool.
+    /// Checks that the client may use `cached`, runs `request` and records the use. A large request
+    /// runs on the blocking pool.
     async fn run_with<R: UseRequest>(
         &self,
         cached: &Arc<CachedKey>,
@@ -255,15 +262,16 @@ impl Keys {
         Ok(output)
     }
 
-    /// Loads the key if necessary and runs `request`. If the keystore is a central KES server, the request is forwarded
-    /// instead, because its keys are never cached.
+    /// Loads the key if necessary and runs `request`. If the keystore is a central KES server, the
+    /// request is forwarded instead, because its keys are never cached.
     async fn load_and_use<R: UseRequest>(
         &self,
         used: KeyUse<'_>,
         request: R,
     ) -> Result<R::Output, KeyError> {
         if let Some(central) = self.gateway().central() {
-            // Check the client's access only for HMACs, because no other operation can reveal AWS KMS client secrets.
+            // Check the client's access only for HMACs, because no other operation can reveal AWS
+            // KMS client secrets.
             if let (Some(client), Operation::Hmac) = (used.client, used.operation) {
                 self.check_change(client, used.name, StoreCall::Use).await?;
             }
@@ -300,7 +308,8 @@ impl Keys {
         Ok(done)
     }
 
-    /// Returns `error`, or a retryable error if the keystore may lack acknowledged changes, as after a takeover.
+    /// Returns `error`, or a retryable error if the keystore may lack acknowledged changes, as
+    /// after a takeover.
     pub(crate) fn unless_incomplete(&self, error: KeyError) -> KeyError {
         let complete = self.gateway().store().check_complete();
         complete.map_or_else(
@@ -309,11 +318,11 @@ impl Keys {
         )
     }
 
-    /// Returns whether `error` would also occur with a fresh copy of the cached key. Clients don't retry, so they must
-    /// not get errors caused by a stale cache.
+    /// Returns whether `error` would also occur with a fresh copy of the cached key. Clients don't
+    /// retry, so they must not get errors caused by a stale cache.
     ///
-    /// In a cluster, another node may have enabled the key or a version, or may have replaced the key or added another
-    /// one to it. For other keystores, `cache.expiry` limits the age of a key.
+    /// In a cluster, another node may have enabled the key or a version, or may have replaced the
+    /// key or added another one to it. For other keystores, `cache.expiry` limits the age of a key.
     fn is_definitive(&self, request: &impl UseRequest, error: &KeyError) -> bool {
         match error {
             KeyError::Disabled | KeyError::VersionDisabled(_) | KeyError::MissingContext => false,
@@ -325,8 +334,8 @@ impl Keys {
         }
     }
 
-    /// Counts a successful key operation in the metrics. Also updates the key's last-use record, at most once per hour
-    /// for each operation.
+    /// Counts a successful key operation in the metrics. Also updates the key's last-use record, at
+    /// most once per hour for each operation.
     pub(crate) fn record_use(
         &self,
         operation: Operation,
@@ -345,7 +354,8 @@ impl Keys {
     }
 }
 
-/// Returns the bit that represents `operation` in a key's last-use record, or 0 if the operation is not in [`USES`].
+/// Returns the bit that represents `operation` in a key's last-use record, or 0 if the operation is
+/// not in [`USES`].
 pub(crate) fn use_bit(operation: Operation) -> u8 {
     let mut place = 0;
     while place < USES.len() {
@@ -472,12 +482,14 @@ impl UseRequest for Hmac {
     }
 
     fn run(&self, key: &VersionedKey) -> Result<Mac, KeyError> {
-        // The holder of a backup from Vault knows the HMAC key, so AWS secrets must not be derived from it.
+        // The holder of a backup from Vault knows the HMAC key, so AWS secrets must not be derived
+        // from it.
         if key.has_imported_versions() && requested_secret(&self.message).is_some() {
             return Err(KeyError::ClientsKey);
         }
 
-        // The HMAC key stays the same after a rotation, because object stores derive credentials from it.
+        // The HMAC key stays the same after a rotation, because object stores derive credentials
+        // from it.
         let sum = key.hmac().ok_or(KeyError::NoHmacKey)?.sum(&self.message);
         Ok(Mac { sum })
     }

@@ -19,8 +19,8 @@ use keswick_wire::error::{
 use crate::cache::LoadError;
 use crate::gateway::{KeyIsPending, StoreCall};
 
-/// HTTP status and error message for a KES API response. Audit records show the status, and clients match on the
-/// message.
+/// HTTP status and error message for a KES API response. Audit records show the status, and clients
+/// match on the message.
 pub type StatusAndMessage = (u16, Cow<'static, str>);
 
 /// Response when a load limit is reached.
@@ -52,7 +52,8 @@ pub fn cluster_error_response(error: &ClusterError) -> StatusAndMessage {
     }
 }
 
-/// Response when an external keystore reports that it is unavailable, for example sealed or overloaded.
+/// Response when an external keystore reports that it is unavailable, for example sealed or
+/// overloaded.
 const KEYSTORE_UNAVAILABLE: StatusAndMessage =
     (503, Cow::Borrowed("key store is temporarily unavailable"));
 
@@ -79,21 +80,23 @@ pub enum KeyError {
     NotAuthentic,
     /// The key is a derived key from Vault, and the request has no context.
     MissingContext,
-    /// The operation needs an encryption key and the key is a signing key, or the reverse. Contains the key's algorithm.
+    /// The operation needs an encryption key and the key is a signing key, or the reverse. Contains
+    /// the key's algorithm.
     WrongPurpose(String),
     /// A signing key has rejected the request.
     Signature(SignatureError),
     /// The key is disabled.
     Disabled,
-    /// The ciphertext needs a version that is disabled, removed or erased. The client only learns that decryption
-    /// failed.
+    /// The ciphertext needs a version that is disabled, removed or erased. The client only learns
+    /// that decryption failed.
     VersionDisabled(u32),
     /// The ciphertext names a version that the key doesn't have. The client gets the same response
     /// as for [`Self::NotAuthentic`].
     VersionMissing(u32),
     /// Only the admin may use the key, because AWS KMS client secrets are derived from it.
     ClientsKey,
-    /// The named record, which decides which secrets of AWS KMS clients are valid, is damaged or lost.
+    /// The named record, which decides which secrets of AWS KMS clients are valid, is damaged or
+    /// lost.
     AwsSecretsUnknown(String),
     /// Encrypting the plaintext failed.
     EncryptFailed,
@@ -117,8 +120,8 @@ impl KeyError {
         Self::Store(call, Arc::new(error))
     }
 
-    /// Creates the error for a key operation that failed at the central KES server. Recognizes the errors that the Vault
-    /// and AWS APIs report in their own way.
+    /// Creates the error for a key operation that failed at the central KES server. Recognizes the
+    /// errors that the Vault and AWS APIs report in their own way.
     pub(crate) fn from_central_use(error: StoreError) -> Self {
         let StoreError::RejectedByCentral { message, .. } = &error else {
             return Self::store(StoreCall::Use, error);
@@ -135,7 +138,8 @@ impl KeyError {
         }
     }
 
-    /// Creates the error for a change that the current state doesn't allow. The client sees `reason`.
+    /// Creates the error for a change that the current state doesn't allow. The client sees
+    /// `reason`.
     pub fn refused(reason: impl Into<String>) -> Self {
         Self::store(StoreCall::Change, StoreError::Refused(reason.into()))
     }
@@ -206,7 +210,8 @@ impl KeyError {
         }
     }
 
-    /// Returns error details for the server log, or `None` if there is nothing to log. The client never sees them.
+    /// Returns error details for the server log, or `None` if there is nothing to log. The client
+    /// never sees them.
     pub fn cause(&self) -> Option<String> {
         match self {
             Self::Store(_, error) => match &**error {

@@ -1,6 +1,8 @@
-//! Finds out whether a name is in use, for front ends that must know this before they can interpret a request.
+//! Finds out whether a name is in use, for front ends that must know this before they can interpret
+//! a request.
 //!
-//! These functions take no permission, so the front end must not reveal their results to an unauthorized client.
+//! These functions take no permission, so the front end must not reveal their results to an
+//! unauthorized client.
 
 use keswick_base::name::KeyName;
 use keswick_keystore::versions::RemovedKeySummary;
@@ -10,7 +12,8 @@ use crate::gateway::StoreCall;
 use crate::handle::Keys;
 
 impl Keys {
-    /// Returns whether a current key is called `name`. A key that can't be decoded counts, so that it can be deleted.
+    /// Returns whether a current key is called `name`. A key that can't be decoded counts, so that
+    /// it can be deleted.
     ///
     /// # Errors
     ///
@@ -60,8 +63,8 @@ impl Keys {
         Ok(!current.names.is_empty() || !self.first_removed_keys(prefix).await?.is_empty())
     }
 
-    /// Returns the first page of the removed keys whose names start with `prefix`, which includes all that are called
-    /// `prefix`. The page is empty if the keystore doesn't keep removed keys.
+    /// Returns the first page of the removed keys whose names start with `prefix`, which includes
+    /// all that are called `prefix`. The page is empty if the keystore doesn't keep removed keys.
     pub(crate) async fn first_removed_keys(
         &self,
         prefix: &str,

@@ -36,14 +36,15 @@ impl Keys {
         self.cache.gateway()
     }
 
-    /// Logs a failed key operation. Errors caused by the client are skipped. During a keystore outage or an overload,
-    /// only a few failures are logged, to avoid flooding the log.
+    /// Logs a failed key operation. Errors caused by the client are skipped. During a keystore
+    /// outage or an overload, only a few failures are logged, to avoid flooding the log.
     pub fn log_failure(&self, request: &Request<'_>, error: &KeyError) {
         let Some(cause) = error.cause() else { return };
         let is_logged = match error {
             KeyError::Store(_, error) => self.gateway().record_failure(error),
             KeyError::Overloaded => self.gateway().record_refusal(&cause),
-            // Log the first such error for each client and key, so that operators see which clients are affected.
+            // Log the first such error for each client and key, so that operators see which clients
+            // are affected.
             KeyError::ClientsKey => {
                 return self.guard.log_key_problem(
                     request,

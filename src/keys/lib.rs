@@ -1,20 +1,22 @@
-//! Key operations, independent of the API front end. This crate parses no requests. Its errors have the status and
-//! message of the KES API, because the audit records of all APIs show those.
+//! Key operations, independent of the API front end. This crate parses no requests. Its errors have
+//! the status and message of the KES API, because the audit records of all APIs show those.
 //!
-//! Each operation is a type, such as [`Encrypt`], that holds the request's arguments. Running it requires a
-//! [`Permission`] for that operation, which only an [authorized request](keswick_access) can obtain. Policies match the
-//! path that [`Operation::path_of`] returns, and the audit record shows that path.
+//! Each operation is a type, such as [`Encrypt`], that holds the request's arguments. Running it
+//! requires a [`Permission`] for that operation, which only an [authorized request](keswick_access)
+//! can obtain. Policies match the path that [`Operation::path_of`] returns, and the audit record
+//! shows that path.
 //!
 //! A front end takes these steps:
 //!
-//! 1. As soon as the operation and key name are known, call `Guard::receive`, `Guard::check` and [`Permission::of`].
-//! 2. Parse the request body, using [`offload_if_large`] for large data. Call [`Keys::use_key`], [`Keys::change`] or a read-only
-//!    method.
-//! 3. Write the audit record with `Request::succeeded` or `Request::failed`, then respond. [`Keys::log_failure`] logs a
-//!    failure, and [`KeyError`] provides the message for the client.
+//! 1. As soon as the operation and key name are known, call `Guard::receive`, `Guard::check` and
+//!    [`Permission::of`].
+//! 2. Parse the request body, using [`offload_if_large`] for large data. Call [`Keys::use_key`],
+//!    [`Keys::change`] or a read-only method.
+//! 3. Write the audit record with `Request::succeeded` or `Request::failed`, then respond.
+//!    [`Keys::log_failure`] logs a failure, and [`KeyError`] provides the message for the client.
 //!
-//! Start with [`Keys`]. It reads keys from the [`cache`], and reaches the keystore through the [`gateway`]. Each of the two
-//! has an actor.
+//! Start with [`Keys`]. It reads keys from the [`cache`], and reaches the keystore through the
+//! [`gateway`]. Each of the two has an actor.
 
 mod aliases;
 mod attributes;

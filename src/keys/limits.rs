@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Maximum total size of the names in a list response. This is the official SDK's response limit, minus space for the
-/// rest of the JSON.
+/// Maximum total size of the names in a list response. This is the official SDK's response limit,
+/// minus space for the rest of the JSON.
 pub(crate) const LIST_RESPONSE_BYTES_MAX: usize = (1 << 20) - 4096;
 
 /// Maximum number of concurrent key loads into the cache.
@@ -12,6 +12,6 @@ pub(crate) const KEY_LOADS_MAX: usize = 4096;
 /// Interval between status probes of the keystore.
 pub(crate) const STORE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Minimum interval between unscheduled keystore probes. One is triggered when a call's result contradicts the known
-/// keystore status.
+/// Minimum interval between unscheduled keystore probes. One is triggered when a call's result
+/// contradicts the known keystore status.
 pub(crate) const STORE_REPROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);

@@ -16,8 +16,8 @@ use crate::operation::{
 };
 use crate::permission::Permission;
 
-/// Number of key names to request per keystore call. It is large enough that most listings need one call, because some
-/// keystores scan all their names for every page.
+/// Number of key names to request per keystore call. It is large enough that most listings need one
+/// call, because some keystores scan all their names for every page.
 const LIST_PAGE: usize = LIST_RESPONSE_BYTES_MAX / 16;
 
 /// Maximum number of removed keys in one response.
@@ -72,8 +72,9 @@ impl Keys {
         }
     }
 
-    /// Lists at most `limit` keys like [`Self::list`], without the keys that only the admin may use. Clients of the Vault and
-    /// AWS APIs describe each listed key, and give up if that is denied.
+    /// Lists at most `limit` keys like [`Self::list`], without the keys that only the admin may
+    /// use. Clients of the Vault and AWS APIs describe each listed key, and give up if that is
+    /// denied.
     ///
     /// # Errors
     ///
@@ -116,7 +117,8 @@ impl Keys {
             .await
     }
 
-    /// Restores the most recently removed key that has the name given in `permission`, as a disabled key.
+    /// Restores the most recently removed key that has the name given in `permission`, as a
+    /// disabled key.
     ///
     /// # Errors
     ///
@@ -152,8 +154,8 @@ impl Keys {
             .keys)
     }
 
-    /// Lists the removed keys that match `pattern`. If the keystore is a central KES server, it is queried with the
-    /// request path `path`, which already includes the pattern.
+    /// Lists the removed keys that match `pattern`. If the keystore is a central KES server, it is
+    /// queried with the request path `path`, which already includes the pattern.
     async fn list_deleted_matching(
         &self,
         path: &str,
@@ -200,7 +202,8 @@ impl Keys {
     }
 }
 
-/// Returns the most recently removed key called `name`. Skips the removed keys that are part of the current key.
+/// Returns the most recently removed key called `name`. Skips the removed keys that are part of the
+/// current key.
 pub(crate) fn last_removed(
     keys: Vec<RemovedKeySummary>,
     name: KeyName<'_>,

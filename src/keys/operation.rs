@@ -62,8 +62,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Returns the operation's path without the key name. Policies and audit records always use this KES API path,
-    /// regardless of the front end.
+    /// Returns the operation's path without the key name. Policies and audit records always use
+    /// this KES API path, regardless of the front end.
     pub const fn path(self) -> &'static str {
         match self {
             Self::Create => "/v1/key/create/",
@@ -101,8 +101,8 @@ impl Operation {
         format!("{}{name}", self.path())
     }
 
-    /// Returns the offset of the key name in `path`, which must be a path of this operation. Returns `None` for
-    /// listings and for an empty name.
+    /// Returns the offset of the key name in `path`, which must be a path of this operation.
+    /// Returns `None` for listings and for an empty name.
     pub fn key_name_offset(self, path: &str) -> Option<usize> {
         let name_at = self.path().len();
         let is_pattern = matches!(self, Self::List | Self::ListDeleted);
@@ -137,7 +137,8 @@ pub struct Import {
     pub key: SecretBytes,
 }
 
-/// Creates a key from the backup of a Vault transit key. It needs the same permission as [`Import`].
+/// Creates a key from the backup of a Vault transit key. It needs the same permission as
+/// [`Import`].
 pub struct ImportFromVault(pub(crate) VaultKey);
 
 /// Returns the metadata of a key.
@@ -234,8 +235,9 @@ pub struct Purge {
 /// Lists removed keys that can still be restored.
 pub struct ListDeleted;
 
-/// Creates a key like [`Create`], with a description, tags, a deletion protection or a rotation schedule, and with the
-/// cipher of its first version. A central KES server chooses the cipher itself.
+/// Creates a key like [`Create`], with a description, tags, a deletion protection or a rotation
+/// schedule, and with the cipher of its first version. A central KES server chooses the cipher
+/// itself.
 pub struct CreateWith(pub KeyEdit, pub Cipher);
 
 /// Creates a signing key like [`CreateWith`].
@@ -258,7 +260,8 @@ pub struct ChangeAlias {
     pub change: AliasChange,
 }
 
-/// Changes the settings that Vault configures in one request. It needs the same permission as [`Schedule`].
+/// Changes the settings that Vault configures in one request. It needs the same permission as
+/// [`Schedule`].
 #[derive(Clone, Copy)]
 pub struct Configure {
     /// Hours between rotations, or `None` to keep the schedule. 0 disables scheduled rotation.
@@ -310,7 +313,8 @@ about_several_keys!(List, ListDeleted);
 pub struct RemovedKeyPage {
     /// The keys, sorted by name.
     pub keys: Vec<RemovedKeySummary>,
-    /// Number of hours for which a key that is removed now can be restored. `None` if a central server doesn't report it.
+    /// Number of hours for which a key that is removed now can be restored. `None` if a central
+    /// server doesn't report it.
     pub retention_hours: Option<u32>,
     /// Pattern to request for the next page. Empty on the last page.
     pub continue_at: String,

@@ -11,7 +11,8 @@ use crate::transit::Transit;
 
 /// Permission to perform the operation `R` on the key that a request names.
 ///
-/// It is built from the exact path that the policies allowed, so it can't be used for anything else.
+/// It is built from the exact path that the policies allowed, so it can't be used for anything
+/// else.
 pub struct Permission<'r, R: KeyRequest> {
     pub(crate) request: &'r Request<'r>,
     pub(crate) target: R::Target<'r>,
@@ -22,8 +23,8 @@ impl<'r, R: KeyRequest> Permission<'r, R> {
     ///
     /// # Errors
     ///
-    /// [`Refusal::NotAllowed`] if the request is not authorized for this operation. [`KeyError::InvalidName`] or
-    /// [`KeyError::InvalidPattern`] if its target is invalid.
+    /// [`Refusal::NotAllowed`] if the request is not authorized for this operation.
+    /// [`KeyError::InvalidName`] or [`KeyError::InvalidPattern`] if its target is invalid.
     pub fn of(request: &'r Request<'r>) -> Result<Self, KeyError> {
         match request.info.path.strip_prefix(R::OPERATION.path()) {
             Some(name) if request.is_authorized() => {
@@ -72,8 +73,9 @@ impl<'r, R: KeyRequest> Permission<'r, R> {
 }
 
 impl<'r, R: KeyRequest<Target<'r> = KeyName<'r>>> Permission<'r, R> {
-    /// Returns a permission for the additional operation `S` on the same key, or `None` if the policies don't allow it.
-    /// A denial isn't logged, because the client didn't request that operation.
+    /// Returns a permission for the additional operation `S` on the same key, or `None` if the
+    /// policies don't allow it. A denial isn't logged, because the client didn't request that
+    /// operation.
     pub fn additional_if_allowed<S: KeyRequest<Target<'r> = KeyName<'r>>>(
         &self,
         guard: &Guard,
@@ -86,11 +88,13 @@ impl<'r, R: KeyRequest<Target<'r> = KeyName<'r>>> Permission<'r, R> {
         guard.allows(self.request, &path).then(permission)
     }
 
-    /// Checks that no `deny` rule forbids the settings in `edit`. Some APIs change settings as part of another operation.
+    /// Checks that no `deny` rule forbids the settings in `edit`. Some APIs change settings as part
+    /// of another operation.
     ///
     /// # Errors
     ///
-    /// [`Refusal::NotAllowed`] if `edit` has a schedule or attributes, and a rule denies the path that sets them.
+    /// [`Refusal::NotAllowed`] if `edit` has a schedule or attributes, and a rule denies the path
+    /// that sets them.
     pub fn check_deny_rules(&self, guard: &Guard, edit: &KeyEdit) -> Result<(), KeyError> {
         let only_schedule = KeyEdit {
             rotate_every: edit.rotate_every,
@@ -116,8 +120,8 @@ impl<'r, R: KeyRequest<Target<'r> = KeyName<'r>>> Permission<'r, R> {
 }
 
 impl<'r> Permission<'r, Generate> {
-    /// Converts a permission to generate a data key into a permission to encrypt. Some front ends generate the data key
-    /// themselves, in order to support other key lengths.
+    /// Converts a permission to generate a data key into a permission to encrypt. Some front ends
+    /// generate the data key themselves, in order to support other key lengths.
     pub fn for_generated_key(self) -> Permission<'r, Encrypt> {
         Permission {
             request: self.request,

@@ -19,8 +19,8 @@ use crate::handle::Keys;
 use crate::operation::{KeyRequest, Sign, Verify};
 use crate::permission::Permission;
 
-/// Longest message that a P-256 or Ed25519 key handles on the request's thread. Passing so little work to another thread
-/// would take about as long as doing it.
+/// Longest message that a P-256 or Ed25519 key handles on the request's thread. Passing so little
+/// work to another thread would take about as long as doing it.
 const INLINE_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// Signs or verifies. Returns the number of the version that was used, and the result.
@@ -35,7 +35,8 @@ impl Keys {
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the key or its version is missing or disabled, the request doesn't fit the key, or the queue is full.
+    /// [`KeyError`] if the key or its version is missing or disabled, the request doesn't fit the
+    /// key, or the queue is full.
     pub async fn sign(
         &self,
         permission: Permission<'_, Sign>,
@@ -92,7 +93,8 @@ impl Keys {
         }
     }
 
-    /// Runs `work` with the cached key. Clients take a rejection as final, so it is confirmed with the latest state of the key.
+    /// Runs `work` with the cached key. Clients take a rejection as final, so it is confirmed with
+    /// the latest state of the key.
     async fn use_signing_key<'p, R: KeyRequest<Target<'p> = KeyName<'p>>, T: Send + 'static>(
         &self,
         permission: Permission<'p, R>,

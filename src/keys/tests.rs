@@ -1,4 +1,5 @@
-//! Tests of the key operations on an in-memory keystore: results, errors, and the single audit record of each request.
+//! Tests of the key operations on an in-memory keystore: results, errors, and the single audit
+//! record of each request.
 
 mod aws_secrets;
 mod by_size;

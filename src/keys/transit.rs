@@ -1,4 +1,5 @@
-//! Key operations by the rules of the Vault transit API. A request names a version, and has two kinds of context.
+//! Key operations by the rules of the Vault transit API. A request names a version, and has two
+//! kinds of context.
 //!
 //! Hot path: a key that is not from Vault takes one more comparison.
 
@@ -19,11 +20,12 @@ use crate::operation::{
 };
 use crate::permission::Permission;
 
-/// Prefix for a KES context that combines Vault's `context` and `associated_data`. Chosen so that no client sends it by
-/// accident.
+/// Prefix for a KES context that combines Vault's `context` and `associated_data`. Chosen so that
+/// no client sends it by accident.
 const COMBINED_CONTEXT_PREFIX: &[u8] = b"kes:transit:context+associated_data:";
 
-/// The request `R` as a client of the transit API has sent it. Its context is the result of [`combine_context`].
+/// The request `R` as a client of the transit API has sent it. Its context is the result of
+/// [`combine_context`].
 pub struct Transit<R>(pub R, pub TransitQuery);
 
 impl<R: KeyRequest> KeyRequest for Transit<R> {
@@ -36,8 +38,8 @@ impl<R: KeyRequest> KeyRequest for Transit<R> {
     }
 }
 
-/// Combines Vault's `context` and `associated_data` into one KES context. If only one is set, it is used unchanged, so
-/// that the KES API can decrypt the same ciphertext.
+/// Combines Vault's `context` and `associated_data` into one KES context. If only one is set, it is
+/// used unchanged, so that the KES API can decrypt the same ciphertext.
 #[inline]
 pub fn combine_context(context: Vec<u8>, associated_data: Vec<u8>) -> Vec<u8> {
     match (context.is_empty(), associated_data.is_empty()) {
@@ -82,7 +84,8 @@ impl<R> Transit<R> {
         Ok(key.bound_context(fields.ok_or(KeyError::MissingContext)?))
     }
 
-    /// Returns the version that the request names. In a ciphertext of Vault, 0 stands for the first version.
+    /// Returns the version that the request names. In a ciphertext of Vault, 0 stands for the first
+    /// version.
     fn named_version(&self) -> u32 {
         self.1.version.max(FIRST_VERSION)
     }
@@ -193,8 +196,8 @@ impl UseRequest for Transit<Rewrap> {
 }
 
 impl Keys {
-    /// Computes an HMAC with `version`, or with the key's default version if that is 0. Returns the version and the HMAC, or
-    /// `None` if the requested version gives no HMACs.
+    /// Computes an HMAC with `version`, or with the key's default version if that is 0. Returns the
+    /// version and the HMAC, or `None` if the requested version gives no HMACs.
     ///
     /// # Errors
     ///
@@ -205,8 +208,8 @@ impl Keys {
         message: Vec<u8>,
         version: u32,
     ) -> Result<Option<(u32, [u8; 32])>, KeyError> {
-        // Reject the inputs of AWS secrets for every key and client. The key may be that of another server, and this server
-        // may be the admin of its central server.
+        // Reject the inputs of AWS secrets for every key and client. The key may be that of another
+        // server, and this server may be the admin of its central server.
         if requested_secret(&message).is_some() {
             return Err(KeyError::ClientsKey);
         }
@@ -226,7 +229,8 @@ impl Keys {
 }
 
 impl UseRequest for Transit<Hmac> {
-    /// The version and the HMAC, or `None` if the central server has no HMAC for the requested version.
+    /// The version and the HMAC, or `None` if the central server has no HMAC for the requested
+    /// version.
     type Output = Option<(u32, [u8; 32])>;
 
     fn bytes(&self) -> usize {

@@ -1,4 +1,5 @@
-//! Imports a key from the backup of a Vault transit key, and compares an imported key with a backup.
+//! Imports a key from the backup of a Vault transit key, and compares an imported key with a
+//! backup.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;
@@ -18,12 +19,13 @@ use crate::operation::{ImportFromVault, Operation};
 use crate::permission::Permission;
 
 impl Keys {
-    /// Creates a key with the versions and settings of `key`. An encryption key also gets a new version that encrypts.
+    /// Creates a key with the versions and settings of `key`. An encryption key also gets a new
+    /// version that encrypts.
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the name is taken or reserved, a `deny` rule forbids one of the settings, or the keystore can't
-    /// store the key.
+    /// [`KeyError`] if the name is taken or reserved, a `deny` rule forbids one of the settings, or
+    /// the keystore can't store the key.
     pub async fn import_from_vault(
         &self,
         permission: Permission<'_, ImportFromVault>,
@@ -35,7 +37,8 @@ impl Keys {
             .map(drop)
     }
 
-    /// Checks that the named key was imported from Vault, and that it has all versions of `key`, if that is given.
+    /// Checks that the named key was imported from Vault, and that it has all versions of `key`, if
+    /// that is given.
     ///
     /// # Errors
     ///
@@ -84,8 +87,8 @@ impl Keys {
         permission.check_deny_rules(&self.guard, &settings(key))
     }
 
-    /// Checks the settings that the source shows without a backup, so that a client can find a `deny` rule before it makes
-    /// the key exportable.
+    /// Checks the settings that the source shows without a backup, so that a client can find a
+    /// `deny` rule before it makes the key exportable.
     ///
     /// # Errors
     ///
@@ -117,7 +120,8 @@ fn settings(key: &VaultKey) -> KeyEdit {
     }
 }
 
-/// Returns a message about the first difference between `stored` and `source`. Disabled versions are compared too.
+/// Returns a message about the first difference between `stored` and `source`. Disabled versions
+/// are compared too.
 fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> {
     let decode =
         |value: &SecretBytes| AnyVersion::decode(value.expose()).map_err(|error| error.to_string());
@@ -214,7 +218,8 @@ impl ChangeRequest for ImportFromVault {
     }
 }
 
-/// Encodes all versions of `key`, and a new one for an encryption key. Trimmed versions become erased, and retired ones disabled.
+/// Encodes all versions of `key`, and a new one for an encryption key. Trimmed versions become
+/// erased, and retired ones disabled.
 fn stored_versions(
     key: &VaultKey,
     first: &AnyVersion,

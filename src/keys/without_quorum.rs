@@ -1,7 +1,8 @@
 //! Uses keys on a node in the phase `decrypt only` (`cluster.without_quorum`).
 //!
-//! Such a node may have missed any change, so only success is final. Every failure becomes a retryable error. The keys are not
-//! cached, because the cache must not serve them for other operations.
+//! Such a node may have missed any change, so only success is final. Every failure becomes a
+//! retryable error. The keys are not cached, because the cache must not serve them for other
+//! operations.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use crate::handle::Keys;
 use crate::operation::Operation;
 
 impl Operation {
-    /// Returns whether a node in the phase `decrypt only` serves this operation, at least for essential keys.
+    /// Returns whether a node in the phase `decrypt only` serves this operation, at least for
+    /// essential keys.
     pub const fn works_without_quorum(self) -> bool {
         matches!(
             self,
@@ -28,8 +30,9 @@ impl Operation {
 }
 
 impl Keys {
-    /// Returns the key `name` for the `operation` of a client's `request`, and notes in its audit record that there was no quorum.
-    /// Returns `None` unless this node is in the phase `decrypt only`.
+    /// Returns the key `name` for the `operation` of a client's `request`, and notes in its audit
+    /// record that there was no quorum. Returns `None` unless this node is in the phase
+    /// `decrypt only`.
     pub(crate) fn key_without_quorum(
         &self,
         request: &Request<'_>,
@@ -59,7 +62,8 @@ impl Keys {
         Some(usable.map_err(|error| KeyError::store(StoreCall::Get, error)))
     }
 
-    /// Returns the key `name` for the server's own use, or `None` unless this node is in the phase `decrypt only`.
+    /// Returns the key `name` for the server's own use, or `None` unless this node is in the phase
+    /// `decrypt only`.
     pub(crate) fn own_key_without_quorum(
         &self,
         name: KeyName<'_>,

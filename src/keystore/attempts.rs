@@ -14,7 +14,8 @@ pub struct RetrySchedule {
 }
 
 impl RetrySchedule {
-    /// Creates a schedule whose first attempt is due at `first_at`. The backoff never exceeds `pause_max`.
+    /// Creates a schedule whose first attempt is due at `first_at`. The backoff never exceeds
+    /// `pause_max`.
     pub fn new(first_at: Instant, pause_max: Duration) -> Self {
         Self {
             pause: Duration::ZERO,

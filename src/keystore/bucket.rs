@@ -44,7 +44,8 @@ pub struct ObjectPart {
     pub encryption: ObjectEncryption,
 }
 
-/// A folder in a bucket of an object store. Every request has a time limit. Names are relative to the folder.
+/// A folder in a bucket of an object store. Every request has a time limit. Names are relative to
+/// the folder.
 pub trait Bucket: Send + Sync {
     /// Returns the URL of the folder, which ends with a slash.
     fn url(&self) -> &str;
@@ -52,7 +53,8 @@ pub trait Bucket: Send + Sync {
     /// Lists the objects whose names start with `prefix`, without those in subfolders.
     fn list<'a>(&'a self, prefix: &'a str) -> BucketFuture<'a, Vec<ListedObject>>;
 
-    /// Reads the part of an object that starts at `offset`. Returns `None` if the object doesn't exist.
+    /// Reads the part of an object that starts at `offset`. Returns `None` if the object doesn't
+    /// exist.
     fn get<'a>(&'a self, name: &'a str, offset: u64) -> BucketFuture<'a, Option<ObjectPart>>;
 
     /// Creates or replaces an object of at most [`PART_BYTES`].
@@ -142,7 +144,8 @@ impl<'a> ObjectReader<'a> {
     }
 }
 
-/// Writes an object part by part. The object appears only in [`Self::finish`]. After an error, call [`Self::abort`].
+/// Writes an object part by part. The object appears only in [`Self::finish`]. After an error, call
+/// [`Self::abort`].
 pub struct ObjectWriter<'a> {
     bucket: &'a dyn Bucket,
     name: &'a str,
@@ -227,7 +230,8 @@ impl<'a> ObjectWriter<'a> {
     ///
     /// # Errors
     ///
-    /// [`RemoteError`] if a request fails, or the object is missing or differs from what was written.
+    /// [`RemoteError`] if a request fails, or the object is missing or differs from what was
+    /// written.
     pub async fn verify(&self) -> Result<ObjectEncryption, RemoteError> {
         let differs =
             || RemoteError::Malformed("the object differs from what was written".to_owned());
@@ -251,7 +255,8 @@ impl<'a> ObjectWriter<'a> {
     /// Deletes the parts of an unfinished upload.
     pub async fn abort(&self) {
         if let Some(upload) = &self.upload {
-            // Ignore the error: if the store is unreachable, the parts stay until a rule of the bucket removes them.
+            // Ignore the error: if the store is unreachable, the parts stay until a rule of the
+            // bucket removes them.
             let _ = self.bucket.abort_upload(upload).await;
         }
     }

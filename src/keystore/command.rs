@@ -1,8 +1,8 @@
-//! Commands that change a key. The `keys` module builds them, and each lower layer forwards them through a single
-//! method.
+//! Commands that change a key. The `keys` module builds them, and each lower layer forwards them
+//! through a single method.
 //!
-//! Commands are never stored or sent over the network. Each keystore translates them to its own requests or log
-//! entries.
+//! Commands are never stored or sent over the network. Each keystore translates them to its own
+//! requests or log entries.
 
 use futures_util::TryFutureExt as _;
 use keswick_base::name::{KeyName, OwnedKeyName};
@@ -23,15 +23,17 @@ pub struct KeyCommand {
     pub change: Change,
 }
 
-/// What a [`KeyCommand`] does. Match it without a wildcard, so that a new variant doesn't compile until every keystore
-/// handles it.
+/// What a [`KeyCommand`] does. Match it without a wildcard, so that a new variant doesn't compile
+/// until every keystore handles it.
 pub enum Change {
-    /// Stores a value as a new key. Fails with [`StoreError::Exists`] if the name is taken, and with
-    /// [`StoreError::Deleted`] if a deleted key still occupies the name.
+    /// Stores a value as a new key. Fails with [`StoreError::Exists`] if the name is taken, and
+    /// with [`StoreError::Deleted`] if a deleted key still occupies the name.
     Create(SecretBytes, KeyOrigin),
-    /// Stores a generated value as a new key like [`Self::Create`], and edits that key in the same step.
+    /// Stores a generated value as a new key like [`Self::Create`], and edits that key in the same
+    /// step.
     CreateWith(SecretBytes, KeyEdit),
-    /// Creates a signing key like [`Self::CreateWith`]. Generating it can be slow, so the keystore does that after its checks.
+    /// Creates a signing key like [`Self::CreateWith`]. Generating it can be slow, so the keystore
+    /// does that after its checks.
     CreateSigning {
         /// Type of the key.
         key_type: SigningKeyType,
@@ -40,14 +42,16 @@ pub enum Change {
         /// Attributes and rotation schedule.
         edit: KeyEdit,
     },
-    /// Creates a key from Vault like [`Self::CreateWith`], with these versions. The first one always has a value.
+    /// Creates a key from Vault like [`Self::CreateWith`], with these versions. The first one
+    /// always has a value.
     Import(Vec<StoredVersion>, KeyEdit),
     /// Changes the description, the tags, the deletion protection or the rotation schedule.
     Edit(KeyEdit),
     /// Changes the alias in the first field, which has no prefix `alias/`.
     Alias(String, AliasChange),
-    /// Adds a key version with the given value. The new version is used for encryption from then on. A signing key gets a
-    /// generated version of its own type instead, with the creator of the value.
+    /// Adds a key version with the given value. The new version is used for encryption from then
+    /// on. A signing key gets a generated version of its own type instead, with the creator of the
+    /// value.
     Rotate(SecretBytes),
     /// Deletes the key. Where possible, a cluster allows restoring the key for a limited time.
     Delete,
@@ -80,7 +84,8 @@ pub enum AliasChange {
 
 /// Where a new key's value came from.
 ///
-/// A central server can't store a supplied value unchanged. The origin determines which parts it may generate itself.
+/// A central server can't store a supplied value unchanged. The origin determines which parts it
+/// may generate itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyOrigin {
     /// This server generated the value randomly, so the keystore may substitute another random key.
@@ -98,7 +103,8 @@ pub enum Deleted {
     Version(u32),
     /// A removed key, identified by the ID from [`crate::VersionedStore::list_deleted`].
     Key(u128),
-    /// A version of a removed key that is part of the current key: the ID of the removed key, and the version number.
+    /// A version of a removed key that is part of the current key: the ID of the removed key, and
+    /// the version number.
     AddedVersion(u128, u32),
 }
 
@@ -107,11 +113,13 @@ pub enum Deleted {
 pub enum RestoreMode {
     /// Restore the key under its original name.
     OriginalName,
-    /// Restore the key under its original name, and disable it if the keystore can do both in one step.
+    /// Restore the key under its original name, and disable it if the keystore can do both in one
+    /// step.
     Disabled,
     /// Restore the key under another name.
     As(String),
-    /// Merge the removed key into the current key with the same name, so that old ciphertexts can be decrypted again.
+    /// Merge the removed key into the current key with the same name, so that old ciphertexts can
+    /// be decrypted again.
     AddToKey {
         /// Whether HMACs are computed with the removed key from then on.
         gives_hmac: bool,
@@ -120,7 +128,8 @@ pub enum RestoreMode {
 
 /// Whether a purge requires all cluster members to have applied the removal first.
 ///
-/// A lagging member can still encrypt with the removed key. A purge would make those ciphertexts undecryptable.
+/// A lagging member can still encrypt with the removed key. A purge would make those ciphertexts
+/// undecryptable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PurgePrecondition {
     /// Reject the purge unless every member has confirmed the removal.
@@ -136,7 +145,8 @@ pub struct ChangeOutcome {
     pub version: u32,
     /// Number of hours for which the key can be restored after [`Change::DeleteRestorably`].
     pub kept_hours: u32,
-    /// Names of the nodes whose disks may still hold the purged key material after [`Change::Purge`].
+    /// Names of the nodes whose disks may still hold the purged key material after
+    /// [`Change::Purge`].
     pub unwiped_nodes: Vec<String>,
     /// Warning for the operator if an external keystore keeps the key after [`Change::Delete`].
     pub warning: String,
@@ -160,8 +170,8 @@ impl KeyCommand {
         self.name.borrowed()
     }
 
-    /// Executes the command by calling `create` or `delete`, for a keystore without key versions. Every other change
-    /// fails with [`StoreError::Unsupported`].
+    /// Executes the command by calling `create` or `delete`, for a keystore without key versions.
+    /// Every other change fails with [`StoreError::Unsupported`].
     pub fn create_or_delete<'a, C, D, O: Into<ChangeOutcome> + 'a>(
         &'a self,
         store: &dyn KeyStore,

@@ -1,6 +1,8 @@
-//! Compares the keys of two keystores by their values. Reloads and all kinds of migrations use this module.
+//! Compares the keys of two keystores by their values. Reloads and all kinds of migrations use this
+//! module.
 //!
-//! Keys are always read from the primary server, because a replica may still have a key that was deleted.
+//! Keys are always read from the primary server, because a replica may still have a key that was
+//! deleted.
 
 use std::collections::BTreeSet;
 
@@ -80,7 +82,8 @@ fn value_if_present(
     }
 }
 
-/// Returns whether the result of reading a key back from a keystore is the `value` that was written.
+/// Returns whether the result of reading a key back from a keystore is the `value` that was
+/// written.
 ///
 /// # Errors
 ///
@@ -95,10 +98,11 @@ pub fn is_written_value(
     }
 }
 
-/// Compares the keys `names` in both keystores, several at a time. Returns the first `limit` keys that `is_wanted` accepts.
+/// Compares the keys `names` in both keystores, several at a time. Returns the first `limit` keys
+/// that `is_wanted` accepts.
 ///
-/// Listings can lag and can contain names without a value, so only reading a key shows that it is missing. Waits if a quota
-/// is used up.
+/// Listings can lag and can contain names without a value, so only reading a key shows that it is
+/// missing. Waits if a quota is used up.
 ///
 /// # Errors
 ///
@@ -144,8 +148,8 @@ async fn compare_in_time(
     })?
 }
 
-/// Lists all names that start with `prefix`, in bytewise order. Makes one call, because most keystores fetch all their names
-/// for each call.
+/// Lists all names that start with `prefix`, in bytewise order. Makes one call, because most
+/// keystores fetch all their names for each call.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! A keystore that was unavailable when the server started, and that rejects all calls until it has passed the startup checks.
+//! A keystore that was unavailable when the server started, and that rejects all calls until it has
+//! passed the startup checks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,8 +35,8 @@ impl ConnectingKeyStore {
         }
     }
 
-    /// Allows reads of existing keys for as long as `is_allowed` is set. The keystore still reports no key as absent, and
-    /// makes no change.
+    /// Allows reads of existing keys for as long as `is_allowed` is set. The keystore still reports
+    /// no key as absent, and makes no change.
     pub fn serving_existing_keys(self, is_allowed: Published<bool>) -> Self {
         Self {
             serves_existing_keys: is_allowed,

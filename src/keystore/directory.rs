@@ -1,27 +1,30 @@
 //! A directory with one file per key, used by both file keystores.
 //!
-//! Every function blocks. A file only appears under a key's name once it is complete, and it is never modified
-//! afterwards. A failed operation only removes files that it created itself.
+//! Every function blocks. A file only appears under a key's name once it is complete, and it is
+//! never modified afterwards. A failed operation only removes files that it created itself.
 //!
-//! A directory entry becomes visible shortly before it is durable, but every result must survive a power failure, no
-//! matter which caller gets it:
+//! A directory entry becomes visible shortly before it is durable, but every result must survive a
+//! power failure, no matter which caller gets it:
 //!
-//! * A create or delete returns after an fsync of the directory. So do a create that finds the name taken and a delete
-//!   that finds nothing, because a concurrent change may not be durable yet.
-//! * A new file has a second hard link, its temporary name, until its creator has synced the directory. A reader that
-//!   sees two links syncs the directory itself. This covers creators in any process, including crashed ones. Other
-//!   reads only pay for checking metadata that they fetch anyway. (A key with a permanent second link, for example in a
-//!   backup, costs an fsync per read.)
+//! * A create or delete returns after an fsync of the directory. So do a create that finds the name
+//!   taken and a delete that finds nothing, because a concurrent change may not be durable yet.
+//! * A new file has a second hard link, its temporary name, until its creator has synced the
+//!   directory. A reader that sees two links syncs the directory itself. This covers creators in
+//!   any process, including crashed ones. Other reads only pay for checking metadata that they
+//!   fetch anyway. (A key with a permanent second link, for example in a backup, costs an fsync per
+//!   read.)
 //! * A reader that finds nothing while this process is deleting a key also syncs the directory.
-//! * The directory is synced when it is opened, to cover changes left by a crashed process or a copy.
+//! * The directory is synced when it is opened, to cover changes left by a crashed process or a
+//!   copy.
 //!
-//! These operations share their fsyncs. After a failed fsync, the keystore is unreachable until it is opened again (see
-//! [`DirectorySyncer`]). Without hard links, only readers in this process are safe, because a lock keeps them from overlapping
-//! with a create.
+//! These operations share their fsyncs. After a failed fsync, the keystore is unreachable until it
+//! is opened again (see [`DirectorySyncer`]). Without hard links, only readers in this process are
+//! safe, because a lock keeps them from overlapping with a create.
 //!
-//! The directory is opened once, and all operations are relative to that descriptor. No file in another directory is
-//! ever read, written or removed, even if the path is mounted over, unmounted, renamed or replaced.
-//! [`Directory::with_path_check`] verifies before and after each operation that the path still leads to the opened directory.
+//! The directory is opened once, and all operations are relative to that descriptor. No file in
+//! another directory is ever read, written or removed, even if the path is mounted over, unmounted,
+//! renamed or replaced. [`Directory::with_path_check`] verifies before and after each operation
+//! that the path still leads to the opened directory.
 
 mod case;
 mod error;
@@ -57,8 +60,8 @@ use crate::{Page, StoreError, listing};
 /// The key directory of a file keystore.
 pub(crate) struct Directory {
     path: PathBuf,
-    /// Open directory handle. Holding it prevents reuse of the device and inode numbers, and blocks a normal unmount of
-    /// the volume.
+    /// Open directory handle. Holding it prevents reuse of the device and inode numbers, and blocks
+    /// a normal unmount of the volume.
     opened: File,
     store: &'static str,
     /// Whether the file system supports syncing a directory.
@@ -68,17 +71,18 @@ pub(crate) struct Directory {
     syncs: DirectorySyncer,
     /// Number of deletes in progress.
     deletes: AtomicUsize,
-    /// Keeps readers from seeing a half-written file on file systems without hard links. Creates take the write lock,
-    /// and reads take the read lock.
+    /// Keeps readers from seeing a half-written file on file systems without hard links. Creates
+    /// take the write lock, and reads take the read lock.
     in_place: RwLock<()>,
     stamps: Stamps,
 }
 
 impl Directory {
-    /// Opens the directory at `path`, creating it and its parents if necessary. `store` is the keystore's short name
-    /// for messages.
+    /// Opens the directory at `path`, creating it and its parents if necessary. `store` is the
+    /// keystore's short name for messages.
     pub(crate) fn open(path: &Path, store: &'static str) -> Result<Self, OpenError> {
-        // Use the absolute path in messages, because a relative path depends on the working directory.
+        // Use the absolute path in messages, because a relative path depends on the working
+        // directory.
         let path = &std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let failed = |source| OpenError::Directory {
             store,
@@ -112,7 +116,8 @@ impl Directory {
             Err(error) => return Err(failed(error.into())),
         };
 
-        // Remove stale temporary files only after the sync, because they mark files that are not durable yet.
+        // Remove stale temporary files only after the sync, because they mark files that are not
+        // durable yet.
         stale::remove_stale(opened.as_fd(), path).map_err(failed)?;
 
         let ignores_case = case::ignores_case(opened.as_fd());
@@ -144,8 +149,8 @@ impl Directory {
         &self.path
     }
 
-    /// Returns whether the directory contains key files, but the `opens` callback rejects all of them. Tries at most
-    /// [`KEY_FILES_TRIED_MAX`] files and ignores unreadable ones.
+    /// Returns whether the directory contains key files, but the `opens` callback rejects all of
+    /// them. Tries at most [`KEY_FILES_TRIED_MAX`] files and ignores unreadable ones.
     pub(crate) fn has_only_unrecognized_keys(&self, opens: impl Fn(&str, &[u8]) -> bool) -> bool {
         let Ok(page) = self.list("", None, KEY_FILES_TRIED_MAX) else {
             return false;
@@ -195,8 +200,8 @@ impl Directory {
         self.ensure_syncable()?;
 
         self.with_path_check(|| {
-            // Track the delete as in progress until it is durable. A reader that misses the file then syncs the
-            // directory before it returns.
+            // Track the delete as in progress until it is durable. A reader that misses the file
+            // then syncs the directory before it returns.
             self.deletes.fetch_add(1, Ordering::SeqCst);
             self.stamps.untrack(name);
             let removed = self.remove(name);
@@ -219,11 +224,12 @@ impl Directory {
         Ok(listing::page(names, prefix, start, limit))
     }
 
-    /// Runs `operation`, checking before and afterwards that the path still leads to the opened directory.
+    /// Runs `operation`, checking before and afterwards that the path still leads to the opened
+    /// directory.
     ///
-    /// The first check prevents changes to a directory that has been replaced. The second detects a replacement just
-    /// after the first check, so results never come from an outdated directory. If the second check fails, the caller
-    /// gets an error even though the change may have been made.
+    /// The first check prevents changes to a directory that has been replaced. The second detects a
+    /// replacement just after the first check, so results never come from an outdated directory. If
+    /// the second check fails, the caller gets an error even though the change may have been made.
     fn with_path_check<T>(
         &self,
         operation: impl FnOnce() -> Result<T, StoreError>,
@@ -250,7 +256,8 @@ impl Directory {
             AtFlags::empty(),
         );
         if linked.is_ok() {
-            // If the sync fails, keep the temporary link, because it marks the key file as not durable.
+            // If the sync fails, keep the temporary link, because it marks the key file as not
+            // durable.
             self.sync()?;
         }
 
@@ -273,7 +280,8 @@ impl Directory {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let file = match openat(&self.opened, name, flags, Mode::empty()) {
             Ok(descriptor) => File::from(descriptor),
-            // A dangling link is no proof of absence: its target may be on a volume that is not mounted.
+            // A dangling link is no proof of absence: its target may be on a volume that is not
+            // mounted.
             Err(Errno::NOENT) if self.is_link(name) == Ok(false) => {
                 return Err(self.not_found_after_sync());
             }
@@ -332,7 +340,8 @@ impl Directory {
         Ok(names)
     }
 
-    /// Returns whether a directory entry is a regular file or a symbolic link to one. Mounted secrets are such links.
+    /// Returns whether a directory entry is a regular file or a symbolic link to one. Mounted
+    /// secrets are such links.
     fn is_key_file(&self, name: &str, kind: FileType) -> Result<bool, Errno> {
         // Some file systems don't report the file type in directory entries.
         if !matches!(kind, FileType::Symlink | FileType::Unknown) {
@@ -358,8 +367,8 @@ impl Directory {
         }
     }
 
-    /// Returns the name of the file that stores the key `name`. Rejects names that are unsafe in a path. Valid key names
-    /// always pass; this is a last defense against untrusted input.
+    /// Returns the name of the file that stores the key `name`. Rejects names that are unsafe in a
+    /// path. Valid key names always pass; this is a last defense against untrusted input.
     fn file_name<'a>(&self, name: &'a str) -> Result<Cow<'a, str>, StoreError> {
         let file = entry_name(name);
         match file.is_empty() || file.contains(['/', '\\', '.']) {
@@ -368,8 +377,8 @@ impl Directory {
         }
     }
 
-    /// Returns the error for a read that found no file. Syncs first if a delete is in progress, because the read may
-    /// have seen a deletion that is not durable yet.
+    /// Returns the error for a read that found no file. Syncs first if a delete is in progress,
+    /// because the read may have seen a deletion that is not durable yet.
     fn not_found_after_sync(&self) -> StoreError {
         match self.deletes.load(Ordering::SeqCst) {
             0 => StoreError::NotFound,
@@ -377,8 +386,8 @@ impl Directory {
         }
     }
 
-    /// Writes a new file directly under its final name, for file systems without hard links. A crash can leave a
-    /// partial file behind.
+    /// Writes a new file directly under its final name, for file systems without hard links. A
+    /// crash can leave a partial file behind.
     fn create_in_place(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
         let _alone = self
             .in_place
@@ -392,8 +401,8 @@ impl Directory {
         }
     }
 
-    /// Creates, writes and syncs the file `name`. On failure, removes the new file but leaves an existing one
-    /// untouched.
+    /// Creates, writes and syncs the file `name`. On failure, removes the new file but leaves an
+    /// existing one untouched.
     fn write_exclusive(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mut file = match openat(&self.opened, name, flags, Mode::RUSR | Mode::WUSR) {
@@ -427,7 +436,8 @@ impl Directory {
 
     /// Makes changes to the directory's entries durable.
     fn sync(&self) -> Result<(), StoreError> {
-        // If the file system can't sync directories, all changes are rejected, so there is nothing to sync.
+        // If the file system can't sync directories, all changes are rejected, so there is nothing
+        // to sync.
         if !self.is_syncable {
             return Ok(());
         }
@@ -436,8 +446,8 @@ impl Directory {
         synced.map_err(|source| self.sync_error(source))
     }
 
-    /// Syncs the directory before returning the error `answer`, so that the reported condition survives a power
-    /// failure. If the sync fails, returns the sync error instead.
+    /// Syncs the directory before returning the error `answer`, so that the reported condition
+    /// survives a power failure. If the sync fails, returns the sync error instead.
     fn sync_then_return(&self, answer: StoreError) -> StoreError {
         self.sync().err().unwrap_or(answer)
     }
@@ -451,7 +461,8 @@ impl Directory {
         Err(self.failed(FileError::CannotSync { path }))
     }
 
-    /// Fails if an fsync has failed since the directory was opened, or if the path no longer leads to the directory.
+    /// Fails if an fsync has failed since the directory was opened, or if the path no longer leads
+    /// to the directory.
     fn ensure_usable(&self) -> Result<(), StoreError> {
         match self.syncs.failure() {
             Some(failure) => Err(self.sync_error(failure)),
@@ -459,13 +470,13 @@ impl Directory {
         }
     }
 
-    /// Checks that the path still leads to the opened directory. An unmounted volume leaves an empty mount point, which
-    /// must not be mistaken for an empty keystore.
+    /// Checks that the path still leads to the opened directory. An unmounted volume leaves an
+    /// empty mount point, which must not be mistaken for an empty keystore.
     fn ensure_path_unchanged(&self) -> Result<(), StoreError> {
         let path = || self.path.clone();
         let found = std::fs::metadata(&self.path);
-        // Query the descriptor each time instead of caching its inode number, because some file systems renumber
-        // directories.
+        // Query the descriptor each time instead of caching its inode number, because some file
+        // systems renumber directories.
         let problem = match (found, self.opened.metadata()) {
             (Ok(found), Ok(opened)) if is_same_file(&found, &opened) => return Ok(()),
             (Ok(_), Ok(_)) => FileError::Replaced { path: path() },
@@ -517,7 +528,8 @@ fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
     (one.dev(), one.ino()) == (other.dev(), other.ino())
 }
 
-/// Returns whether `error` means that the file system doesn't support hard links, as opposed to a single link failing.
+/// Returns whether `error` means that the file system doesn't support hard links, as opposed to a
+/// single link failing.
 fn is_link_unsupported(error: Errno) -> bool {
     // `NOTSUP` and `OPNOTSUPP` are different errors on macOS.
     [
@@ -537,8 +549,8 @@ fn read_bounded(file: File, found: &Metadata) -> io::Result<Option<SecretBytes>>
         return Ok(None);
     }
 
-    // Allocate only once, because a growing buffer would leave copies of the secret in memory. The extra byte detects a
-    // file that grows during the read.
+    // Allocate only once, because a growing buffer would leave copies of the secret in memory. The
+    // extra byte detects a file that grows during the read.
     let mut content = Vec::with_capacity(expected + 1);
     let limit = u64::try_from(expected)
         .unwrap_or(u64::MAX)

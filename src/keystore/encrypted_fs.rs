@@ -1,8 +1,8 @@
-//! Keystore that stores each key in a file, encrypted with a master key. Compatible with the `encryptedfs` keystore of
-//! MinIO KES.
+//! Keystore that stores each key in a file, encrypted with a master key. Compatible with the
+//! `encryptedfs` keystore of MinIO KES.
 //!
-//! A file contains the raw ciphertext of the stored value. The associated data is `name=<key name>`, so a renamed or
-//! copied file fails to decrypt.
+//! A file contains the raw ciphertext of the stored value. The associated data is
+//! `name=<key name>`, so a renamed or copied file fails to decrypt.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -33,13 +33,14 @@ pub struct EncryptedFsStore {
 }
 
 impl EncryptedFsStore {
-    /// Opens the keystore in the directory `path`, creating it and its parents if necessary. The master key file must
-    /// contain exactly 32 raw bytes. This function blocks.
+    /// Opens the keystore in the directory `path`, creating it and its parents if necessary. The
+    /// master key file must contain exactly 32 raw bytes. This function blocks.
     ///
     /// # Errors
     ///
-    /// [`OpenError`] if the directory can't be opened, or if the cipher or master key is invalid or doesn't match the
-    /// existing keys. Keys written with the wrong master key would be unreadable after a restart with the right one.
+    /// [`OpenError`] if the directory can't be opened, or if the cipher or master key is invalid or
+    /// doesn't match the existing keys. Keys written with the wrong master key would be unreadable
+    /// after a restart with the right one.
     pub fn open(path: &Path, master_key_path: &Path, cipher: &str) -> Result<Self, OpenError> {
         let directory = Directory::open(path, "efs")?;
         let Some(parsed) = Cipher::parse(cipher) else {
@@ -210,8 +211,8 @@ fn associated_data(name: KeyName<'_>) -> Vec<u8> {
     format!("name={name}").into_bytes()
 }
 
-/// Reads the master key. As in MinIO KES, the file must be exactly 32 bytes long. `cipher` is only used in the error
-/// message.
+/// Reads the master key. As in MinIO KES, the file must be exactly 32 bytes long. `cipher` is only
+/// used in the error message.
 fn read_master_key(path: &Path, cipher: &str) -> Result<Key256, OpenError> {
     let unreadable = |source| OpenError::MasterKeyUnreadable {
         path: path.to_owned(),
@@ -227,8 +228,8 @@ fn read_master_key(path: &Path, cipher: &str) -> Result<Key256, OpenError> {
     };
     let length = file.metadata().map_or(0, |metadata| metadata.len());
 
-    // 128 bytes are enough for a key in any encoding. The spare capacity prevents a reallocation, which would leave a
-    // copy of the key in memory.
+    // 128 bytes are enough for a key in any encoding. The spare capacity prevents a reallocation,
+    // which would leave a copy of the key in memory.
     let mut bytes = Vec::with_capacity(256);
     let read = file.take(128).read_to_end(&mut bytes);
     let bytes = SecretBytes::new(bytes);
@@ -242,8 +243,8 @@ fn read_master_key(path: &Path, cipher: &str) -> Result<Key256, OpenError> {
     })
 }
 
-/// Returns a hint for fixing a master key file that is hex-encoded, base64-encoded or has a trailing newline. Returns
-/// an empty string for any other content.
+/// Returns a hint for fixing a master key file that is hex-encoded, base64-encoded or has a
+/// trailing newline. Returns an empty string for any other content.
 fn conversion_hint(file: &[u8]) -> &'static str {
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     let text = file.trim_ascii_end();

@@ -8,8 +8,8 @@ use crate::migration::LiveMigration;
 use crate::versions::{DeletedPage, StoredKey, UnconfirmedKey, versions_unsupported};
 use crate::{Freshness, KeyStore, StoreError, StoreFuture};
 
-/// What a keystore offers in addition to [`KeyStore`]. A wrapper doesn't return the extension of the keystore behind it,
-/// because callers would then bypass the wrapper.
+/// What a keystore offers in addition to [`KeyStore`]. A wrapper doesn't return the extension of
+/// the keystore behind it, because callers would then bypass the wrapper.
 #[derive(Clone, Copy)]
 pub enum Extension<'a> {
     /// The keystore only stores one value for each name.
@@ -30,32 +30,37 @@ pub trait PermissionCheck: Sync {
     fn missing_permissions<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, Vec<String>>;
 }
 
-/// What a cluster knows about keys in addition to their first value: versions, removed keys and aliases.
+/// What a cluster knows about keys in addition to their first value: versions, removed keys and
+/// aliases.
 pub trait VersionedStore: KeyStore {
-    /// Returns whether keys can have several versions. That is not so in front of an external keystore.
+    /// Returns whether keys can have several versions. That is not so in front of an external
+    /// keystore.
     fn has_versions(&self) -> bool;
 
-    /// Returns whether the cluster may have deleted the key `name` although this node still has it in its cache.
+    /// Returns whether the cluster may have deleted the key `name` although this node still has it
+    /// in its cache.
     ///
     /// # Errors
     ///
     /// [`crate::StoreError::Unavailable`] if the cluster has no quorum.
     fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool>;
 
-    /// Reads all versions of the key `name`. If the requested version exists, the result is guaranteed to include it.
+    /// Reads all versions of the key `name`. If the requested version exists, the result is
+    /// guaranteed to include it.
     ///
     /// # Errors
     ///
     /// Any error of [`KeyStore::get`].
     fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey>;
 
-    /// Reads the key `name` as a node in the phase `decrypt only` has it. Returns `None` in any other phase. Never waits, and
-    /// fails only with [`StoreError::Unavailable`].
+    /// Reads the key `name` as a node in the phase `decrypt only` has it. Returns `None` in any
+    /// other phase. Never waits, and fails only with [`StoreError::Unavailable`].
     fn get_without_quorum(&self, _name: KeyName<'_>) -> Option<Result<UnconfirmedKey, StoreError>> {
         None
     }
 
-    /// Checks that the keystore has every change that was ever acknowledged. After a takeover by a second site, it may not.
+    /// Checks that the keystore has every change that was ever acknowledged. After a takeover by a
+    /// second site, it may not.
     ///
     /// # Errors
     ///
@@ -64,11 +69,12 @@ pub trait VersionedStore: KeyStore {
         Ok(())
     }
 
-    /// Returns the number of hours for which a key that is removed now can be restored, or 0 if removals are final.
+    /// Returns the number of hours for which a key that is removed now can be restored, or 0 if
+    /// removals are final.
     fn retention_hours(&self) -> u32;
 
-    /// Lists removed keys that can still be restored, with the same paging as [`KeyStore::list`]. Removed keys with the
-    /// same name are never split across pages, so a page can exceed `limit`.
+    /// Lists removed keys that can still be restored, with the same paging as [`KeyStore::list`].
+    /// Removed keys with the same name are never split across pages, so a page can exceed `limit`.
     fn list_deleted<'a>(
         &'a self,
         prefix: &'a str,
@@ -108,7 +114,8 @@ impl dyn KeyStore {
         }
     }
 
-    /// Calls [`VersionedStore::may_have_unseen_deletion`]. A server without a cluster doesn't learn of deletions.
+    /// Calls [`VersionedStore::may_have_unseen_deletion`]. A server without a cluster doesn't learn
+    /// of deletions.
     pub fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool> {
         match self.extension() {
             Extension::Versioned(store) => store.may_have_unseen_deletion(name),

@@ -1,4 +1,5 @@
-//! Keystore that stores each key in an unencrypted file. Compatible with the `fs` keystore of MinIO KES.
+//! Keystore that stores each key in an unencrypted file. Compatible with the `fs` keystore of MinIO
+//! KES.
 //!
 //! A file contains the encoded key, without a trailing newline.
 
@@ -20,12 +21,12 @@ use keswick_http_client::CircuitView;
 
 use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 
-/// Maximum number of queued operations per kind in a file keystore. It equals `KEY_LOADS_MAX`, so that a burst of
-/// cache misses after startup hits the cache's limit first.
+/// Maximum number of queued operations per kind in a file keystore. It equals `KEY_LOADS_MAX`, so
+/// that a burst of cache misses after startup hits the cache's limit first.
 const FILE_OPERATIONS_WAITING_MAX: usize = 4096;
 
-/// Maximum number of concurrent file operations of each kind: reads, changes, listings and probes. The total stays well
-/// below the 512 threads of the blocking pool.
+/// Maximum number of concurrent file operations of each kind: reads, changes, listings and probes.
+/// The total stays well below the 512 threads of the blocking pool.
 const FILE_OPERATIONS_MAX: usize = 64;
 
 /// Keystore that stores keys in unencrypted files.
@@ -34,11 +35,13 @@ pub struct FsStore {
 }
 
 impl FsStore {
-    /// Opens the keystore in the directory `path`, creating it and its parents if necessary. This function blocks.
+    /// Opens the keystore in the directory `path`, creating it and its parents if necessary. This
+    /// function blocks.
     ///
     /// # Errors
     ///
-    /// [`OpenError`] if the directory can't be opened or created, or if it contains only encrypted keys.
+    /// [`OpenError`] if the directory can't be opened or created, or if it contains only encrypted
+    /// keys.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         let directory = Directory::open(path, "fs")?;
         let is_ours =
@@ -111,15 +114,17 @@ impl KeyStore for FsStore {
     }
 }
 
-/// Returns whether `value` may have been written by `encryptedfs`. The `fs` keystore writes only ASCII.
+/// Returns whether `value` may have been written by `encryptedfs`. The `fs` keystore writes only
+/// ASCII.
 fn is_sealed(value: &[u8]) -> bool {
     !value.is_ascii()
 }
 
-/// Async wrapper of `Directory`. Runs a bounded number of operations at a time on the blocking pool.
+/// Async wrapper of `Directory`. Runs a bounded number of operations at a time on the blocking
+/// pool.
 ///
-/// Each kind of operation has its own limit and queue, so that slow or frequent operations of one kind, such as
-/// listings of a large directory, don't starve the other kinds.
+/// Each kind of operation has its own limit and queue, so that slow or frequent operations of one
+/// kind, such as listings of a large directory, don't starve the other kinds.
 ///
 /// An operation that has started runs to completion, even if its caller is cancelled.
 pub struct AsyncDirectory {
@@ -153,8 +158,8 @@ impl OperationLimiter {
         }
     }
 
-    /// Waits for a permit. Fails immediately if too many operations are already waiting. Cancelling the wait frees its
-    /// place in the queue.
+    /// Waits for a permit. Fails immediately if too many operations are already waiting. Cancelling
+    /// the wait frees its place in the queue.
     async fn acquire_permit(&self, store: &'static str) -> Result<OperationPermit, StoreError> {
         let place = Arc::clone(&self.places)
             .try_acquire_owned()
@@ -248,8 +253,8 @@ impl AsyncDirectory {
         .await
     }
 
-    /// Creates a marker file, which other nodes look for to check that they see the same directory. Returns its name,
-    /// or `None` if the file can't be written.
+    /// Creates a marker file, which other nodes look for to check that they see the same directory.
+    /// Returns its name, or `None` if the file can't be written.
     pub async fn create_marker(&self) -> Option<String> {
         let left = self.run(&self.probes, |directory| Ok(directory.create_marker()));
         left.await.ok().flatten()
@@ -275,8 +280,8 @@ impl AsyncDirectory {
         let _ = removed.await;
     }
 
-    /// Returns whether another process has removed or replaced a key file since the last call. Only covers files that
-    /// this server has read.
+    /// Returns whether another process has removed or replaced a key file since the last call. Only
+    /// covers files that this server has read.
     pub async fn has_external_removals(&self) -> bool {
         let lost = self.run(&self.probes, |directory| {
             Ok(directory.has_external_removals())
@@ -383,7 +388,8 @@ mod tests {
         let refused = store.get(name).await.err().expect("refused");
         assert!(matches!(refused, StoreError::Overloaded { .. }));
         assert_eq!(refused.to_string(), "fs: too many concurrent operations");
-        // A cancelled operation frees its place in the queue, and the remaining operations complete.
+        // A cancelled operation frees its place in the queue, and the remaining operations
+        // complete.
         drop(waiting.pop());
         let mut last = store.get(name);
         assert!(!contract::is_ready(&mut last).await);

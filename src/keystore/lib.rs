@@ -1,10 +1,12 @@
 //! The `KeyStore` trait, its contract and its implementations.
 //!
-//! A keystore maps names to opaque values. The values are encoded by [`keswick_crypto::key_version`] and are the same
-//! text in every keystore, so keystores are interchangeable with each other and with those of MinIO KES.
+//! A keystore maps names to opaque values. The values are encoded by
+//! [`keswick_crypto::key_version`] and are the same text in every keystore, so keystores are
+//! interchangeable with each other and with those of MinIO KES.
 //!
-//! Start with [`KeyStore`] and [`command::KeyCommand`]. This crate implements key directories ([`fs`]) and central servers
-//! ([`kes`]), and [`migration`] moves keys between two keystores. The crate `keswick_providers` builds on [`remote`].
+//! Start with [`KeyStore`] and [`command::KeyCommand`]. This crate implements key directories
+//! ([`fs`]) and central servers ([`kes`]), and [`migration`] moves keys between two keystores. The
+//! crate `keswick_providers` builds on [`remote`].
 
 pub mod attempts;
 pub mod bucket;
@@ -57,8 +59,8 @@ pub enum StoreError {
     /// The keystore confirmed that no entry with this name exists.
     #[error("key does not exist")]
     NotFound,
-    /// The entry is soft-deleted. The key can't be read or recreated until the entry is recovered with the keystore's
-    /// own tools, or purged. Code that copies keys may skip it.
+    /// The entry is soft-deleted. The key can't be read or recreated until the entry is recovered
+    /// with the keystore's own tools, or purged. Code that copies keys may skip it.
     #[error("{store}: {source}")]
     Deleted {
         /// Short name of the keystore.
@@ -74,8 +76,8 @@ pub enum StoreError {
         /// Short name of the keystore.
         store: &'static str,
     },
-    /// The entry can't be decrypted: it was tampered with or encrypted with a different master key. The cause is always
-    /// the keystore or its configuration, never the request.
+    /// The entry can't be decrypted: it was tampered with or encrypted with a different master key.
+    /// The cause is always the keystore or its configuration, never the request.
     #[error("{store}: {source}")]
     NotAuthentic {
         /// Short name of the keystore.
@@ -91,7 +93,8 @@ pub enum StoreError {
         /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// Too many operations are in progress. The operation was not started, and the caller may retry.
+    /// Too many operations are in progress. The operation was not started, and the caller may
+    /// retry.
     #[error("{store}: too many concurrent operations")]
     Overloaded {
         /// Short name of the keystore.
@@ -119,8 +122,8 @@ pub enum StoreError {
     /// The keystore has its maximum number of keys. The message is sent to the client.
     #[error("{0}")]
     LimitReached(String),
-    /// The central server (the KES server used as the keystore) rejected the client's input. Its response is forwarded
-    /// to the client.
+    /// The central server (the KES server used as the keystore) rejected the client's input. Its
+    /// response is forwarded to the client.
     #[error("rejected by the central server: {message}")]
     RejectedByCentral {
         /// HTTP status of the central server's response.
@@ -147,7 +150,8 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Returns whether the keystore, or the keystore of the central server, doesn't support the operation.
+    /// Returns whether the keystore, or the keystore of the central server, doesn't support the
+    /// operation.
     pub fn is_unsupported(&self) -> bool {
         matches!(
             self,
@@ -155,7 +159,8 @@ impl StoreError {
         )
     }
 
-    /// Returns whether a service has denied access. Most services use status 403 for that, and AWS uses 400.
+    /// Returns whether a service has denied access. Most services use status 403 for that, and AWS
+    /// uses 400.
     pub fn is_access_denied(&self) -> bool {
         let Self::Failed { source, .. } = self else {
             return false;
@@ -237,12 +242,15 @@ impl fmt::Display for StoreDescription {
 /// Guarantees that differ between keystores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeystoreGuarantees {
-    /// Whether creation is atomic: if several processes create the same key concurrently, exactly one succeeds.
+    /// Whether creation is atomic: if several processes create the same key concurrently, exactly
+    /// one succeeds.
     pub has_atomic_create: bool,
-    /// Whether key names are case-insensitive. `deny` rules and reserved names depend on this, so a wrapper must report
-    /// true if any keystore behind it does. The value never changes while the keystore is open.
+    /// Whether key names are case-insensitive. `deny` rules and reserved names depend on this, so a
+    /// wrapper must report true if any keystore behind it does. The value never changes while the
+    /// keystore is open.
     pub ignores_case: bool,
-    /// Maximum delay before listings reflect a created or deleted key. Reads by name don't have this delay.
+    /// Maximum delay before listings reflect a created or deleted key. Reads by name don't have
+    /// this delay.
     pub listing_lag: Duration,
 }
 
@@ -255,12 +263,14 @@ impl KeystoreGuarantees {
     };
 }
 
-/// Common interface of all keystores. The suite in `testing/contract.rs` tests its contract. Keystores on a remote service
-/// implement [`remote::RemoteStore`] instead.
+/// Common interface of all keystores. The suite in `testing/contract.rs` tests its contract.
+/// Keystores on a remote service implement [`remote::RemoteStore`] instead.
 ///
-/// Every operation is cancel-safe: after a dropped `create`, the entry exists either completely or not at all.
+/// Every operation is cancel-safe: after a dropped `create`, the entry exists either completely or
+/// not at all.
 ///
-/// Only the two shorthands and [`Self::sample`] have a default, so the compiler shows what a wrapper has to forward.
+/// Only the two shorthands and [`Self::sample`] have a default, so the compiler shows what a
+/// wrapper has to forward.
 pub trait KeyStore: Send + Sync + 'static {
     /// Returns what this keystore offers in addition to this trait.
     fn extension(&self) -> Extension<'_>;
@@ -288,12 +298,14 @@ pub trait KeyStore: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// [`StoreError::NotFound`] if the key doesn't exist and the keystore can tell; [`StoreError::Exists`] if a new or
-    /// restored key would replace another; [`StoreError::Refused`] if the state of the key doesn't allow the change;
+    /// [`StoreError::NotFound`] if the key doesn't exist and the keystore can tell;
+    /// [`StoreError::Exists`] if a new or restored key would replace another;
+    /// [`StoreError::Refused`] if the state of the key doesn't allow the change;
     /// [`StoreError::Unsupported`] if the keystore can't make such a change.
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome>;
 
-    /// Stores exactly `value` as the new key `name`. Shorthand for [`Self::change`]; don't override it.
+    /// Stores exactly `value` as the new key `name`. Shorthand for [`Self::change`]; don't override
+    /// it.
     fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
         let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Copied));
         Box::pin(async move { self.change(&command).await.map(drop) })
@@ -309,23 +321,24 @@ pub trait KeyStore: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// [`StoreError::NotFound`] only if the key certainly doesn't exist. [`StoreError::Deleted`] if the key was deleted
-    /// but the keystore retains it.
+    /// [`StoreError::NotFound`] only if the key certainly doesn't exist. [`StoreError::Deleted`] if
+    /// the key was deleted but the keystore retains it.
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes>;
 
-    /// Reads the value of `name` from the primary server. In contrast, [`Self::get`] may read from a replica that still
-    /// has a recently deleted key.
+    /// Reads the value of `name` from the primary server. In contrast, [`Self::get`] may read from
+    /// a replica that still has a recently deleted key.
     ///
     /// # Errors
     ///
     /// [`StoreError::Unavailable`] if only replicas respond, and any error of [`Self::get`].
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes>;
 
-    /// Lists at most `limit` names that start with `prefix` and are not less than `start`. A caller that follows
-    /// [`Page::next`] to the end sees every name that existed during the whole listing.
+    /// Lists at most `limit` names that start with `prefix` and are not less than `start`. A caller
+    /// that follows [`Page::next`] to the end sees every name that existed during the whole
+    /// listing.
     ///
-    /// Most keystores fetch all their names for each call, so use [`comparison::list_all`] to get all names, and
-    /// [`Self::sample`] to get any few.
+    /// Most keystores fetch all their names for each call, so use [`comparison::list_all`] to get
+    /// all names, and [`Self::sample`] to get any few.
     fn list<'a>(
         &'a self,
         prefix: &'a str,
@@ -333,9 +346,11 @@ pub trait KeyStore: Send + Sync + 'static {
         limit: usize,
     ) -> StoreFuture<'a, Page>;
 
-    /// Lists any `limit` names, or all names if there are fewer. A name that is missing from the result may exist.
+    /// Lists any `limit` names, or all names if there are fewer. A name that is missing from the
+    /// result may exist.
     ///
-    /// A remote keystore stops at the page that completes the sample, so a wrapper of one must forward this call.
+    /// A remote keystore stops at the page that completes the sample, so a wrapper of one must
+    /// forward this call.
     fn sample(&self, limit: usize) -> StoreFuture<'_, Vec<String>> {
         Box::pin(async move { Ok(self.list("", None, limit).await?.names) })
     }

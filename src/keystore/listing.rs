@@ -6,8 +6,8 @@ use keswick_base::name::is_metadata_entry;
 
 use crate::Page;
 
-/// Returns the first `limit` names, in bytewise order, that start with `prefix` and are not less than `start`.
-/// [`Page::next`] is the first name that did not fit.
+/// Returns the first `limit` names, in bytewise order, that start with `prefix` and are not less
+/// than `start`. [`Page::next`] is the first name that did not fit.
 ///
 /// Unlike in MinIO KES, `limit` is the only cap, and continuation works for every prefix.
 pub fn page(
@@ -40,8 +40,8 @@ pub fn page(
     }
 }
 
-/// Returns whether `name` matches `prefix` and doesn't sort before `start`. Always false for the keystore's internal
-/// metadata entries (notes).
+/// Returns whether `name` matches `prefix` and doesn't sort before `start`. Always false for the
+/// keystore's internal metadata entries (notes).
 pub(crate) fn belongs_to_listing(name: &str, prefix: &str, start: Option<&str>) -> bool {
     name.starts_with(prefix) && start.is_none_or(|start| name >= start) && !is_metadata_entry(name)
 }

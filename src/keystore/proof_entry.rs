@@ -1,4 +1,5 @@
-//! Finds out whether two configurations refer to the same keystore. Equal keys don't prove that, because a copy has them too.
+//! Finds out whether two configurations refer to the same keystore. Equal keys don't prove that,
+//! because a copy has them too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +12,12 @@ use tokio::runtime::Handle;
 
 use crate::{KeyStore, StoreError};
 
-/// Time after which a temporary entry is looked up again, in a keystore whose writes can take a moment to show.
+/// Time after which a temporary entry is looked up again, in a keystore whose writes can take a
+/// moment to show.
 const ENTRY_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Returns whether what is written to `one` can be read from `other`. Leaves nothing behind in either keystore.
+/// Returns whether what is written to `one` can be read from `other`. Leaves nothing behind in
+/// either keystore.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! Lets migrations wait for a keystore whose request quota is used up. Requests of clients don't wait: they get a 503.
+//! Lets migrations wait for a keystore whose request quota is used up. Requests of clients don't
+//! wait: they get a 503.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,16 +16,19 @@ const QUOTA_PAUSE_FIRST: Duration = Duration::from_secs(1);
 /// Longest pause between two retries, with ±25% jitter.
 const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(16);
 
-/// Time without any successful call after which a call fails. The longest quota period of a service is one minute.
+/// Time without any successful call after which a call fails. The longest quota period of a service
+/// is one minute.
 const QUOTA_STALL_MAX: Duration = Duration::from_secs(90);
 
-/// Cause of a [`StoreError::Unavailable`] that ends by itself soon, such as a slow deletion. Holds the message.
+/// Cause of a [`StoreError::Unavailable`] that ends by itself soon, such as a slow deletion. Holds
+/// the message.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct RetryLater(pub String);
 
 impl StoreError {
-    /// Returns whether the keystore works, but the caller has to wait: the cause is status 429 or [`RetryLater`].
+    /// Returns whether the keystore works, but the caller has to wait: the cause is status 429 or
+    /// [`RetryLater`].
     pub fn is_throttled(&self) -> bool {
         let Self::Unavailable { source, .. } = self else {
             return false;
@@ -39,7 +43,8 @@ impl StoreError {
     }
 }
 
-/// Repeats throttled keystore calls. Concurrent calls share one waiter, so that none fails while the others use up the quota.
+/// Repeats throttled keystore calls. Concurrent calls share one waiter, so that none fails while
+/// the others use up the quota.
 #[derive(Default)]
 pub struct QuotaWaiter {
     /// When the last call succeeded. `None` until one has.
@@ -47,8 +52,9 @@ pub struct QuotaWaiter {
 }
 
 impl QuotaWaiter {
-    /// Runs `call`, and repeats it while it is [throttled](StoreError::is_throttled). A call that has been throttled is also
-    /// repeated after other transient errors, because its earlier attempt may still hold a lock.
+    /// Runs `call`, and repeats it while it is [throttled](StoreError::is_throttled). A call that
+    /// has been throttled is also repeated after other transient errors, because its earlier
+    /// attempt may still hold a lock.
     ///
     /// # Errors
     ///

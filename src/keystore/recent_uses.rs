@@ -14,8 +14,8 @@ pub struct UnreportedKeyUses {
 }
 
 impl UnreportedKeyUses {
-    /// Records a use of the given key version. `hour` is in hours since the Unix epoch, and `operations` is a bit mask
-    /// of the operations performed.
+    /// Records a use of the given key version. `hour` is in hours since the Unix epoch, and
+    /// `operations` is a bit mask of the operations performed.
     pub fn record_use(&self, name: &str, number: u32, hour: u32, operations: u8) {
         let mut uses = self.uses();
         let known = uses.entry((name.into(), number)).or_default();

@@ -1,7 +1,7 @@
 //! Checks that a newly configured keystore holds the same keys as the previous one.
 //!
-//! Only a key comparison can show this: an unmounted volume, a mistyped path and a wrong prefix all look like a new,
-//! empty keystore.
+//! Only a key comparison can show this: an unmounted volume, a mistyped path and a wrong prefix all
+//! look like a new, empty keystore.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::kes::KesStore;
 use crate::proof_entry::is_same_keystore;
 use crate::{KeyStore, StoreError};
 
-/// Timeout for each request when keystores are compared. After a timeout, the result counts as unknown.
+/// Timeout for each request when keystores are compared. After a timeout, the result counts as
+/// unknown.
 const STORE_COMPARE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Error returned if a newly configured keystore lacks keys that the current one has.
@@ -80,8 +81,8 @@ impl<T> LookupResult<T> {
     }
 }
 
-/// Returns whether `store` is known to be empty. First looks up `names`, which are likely to exist, because a listing
-/// can be slow.
+/// Returns whether `store` is known to be empty. First looks up `names`, which are likely to exist,
+/// because a listing can be slow.
 pub async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
     for name in names.iter().take(KEYS_COMPARED_MAX) {
         if store.central().is_none()
@@ -107,8 +108,8 @@ pub async fn sample_names(store: &dyn KeyStore) -> LookupResult<Vec<String>> {
 
 /// Checks that the keystore `next` can safely replace `current`.
 ///
-/// This is the case if a sample of their keys matches, or if `current` is empty. No mismatch is tolerated for
-/// `predefined` keys, because the server would create missing ones in `next`.
+/// This is the case if a sample of their keys matches, or if `current` is empty. No mismatch is
+/// tolerated for `predefined` keys, because the server would create missing ones in `next`.
 ///
 /// # Errors
 ///
@@ -172,8 +173,8 @@ pub async fn ensure_can_replace(
             let names = parse_names(&names);
             let compared = compare(current, next, &names).await;
 
-            // Reject `next` only if every sampled key is missing or different. Individual keys may have just been
-            // deleted or edited by hand.
+            // Reject `next` only if every sampled key is missing or different. Individual keys may
+            // have just been deleted or edited by hand.
             let is_other =
                 !compared.is_any_same && compared.problems.len() + compared.absent == names.len();
             match compared.problems.into_iter().next() {
@@ -187,18 +188,22 @@ pub async fn ensure_can_replace(
     Err(loses(problem))
 }
 
-/// Checks that `next`, whose settings differ from those of `current`, is the same keystore or has all of its keys.
+/// Checks that `next`, whose settings differ from those of `current`, is the same keystore or has
+/// all of its keys.
 ///
-/// Only logs a warning if `current` can't list its keys, because the settings may have been changed to end an outage.
+/// Only logs a warning if `current` can't list its keys, because the settings may have been changed
+/// to end an outage.
 ///
 /// # Errors
 ///
-/// [`KeystoreMismatch`] if `next` lacks a key of `current`, has another value for it, or fails during the comparison.
+/// [`KeystoreMismatch`] if `next` lacks a key of `current`, has another value for it, or fails
+/// during the comparison.
 pub async fn ensure_same_or_complete(
     current: &dyn KeyStore,
     next: &Arc<dyn KeyStore>,
 ) -> Result<(), KeystoreMismatch> {
-    // A central server doesn't export key values. `ensure_can_replace` compares the IDs of its cluster.
+    // A central server doesn't export key values. `ensure_can_replace` compares the IDs of its
+    // cluster.
     if current.central().is_some() || next.central().is_some() {
         return Ok(());
     }
@@ -257,11 +262,13 @@ fn parse_names(names: &[String]) -> Vec<KeyName<'_>> {
 struct SampleComparison {
     is_any_same: bool,
     problems: Vec<Problem>,
-    /// Number of names that neither keystore has as a key, such as listed entries of other programs.
+    /// Number of names that neither keystore has as a key, such as listed entries of other
+    /// programs.
     absent: usize,
 }
 
-/// Compares the named keys in both keystores. Skips keys that are missing from `current` or can't be read.
+/// Compares the named keys in both keystores. Skips keys that are missing from `current` or can't
+/// be read.
 async fn compare(
     current: &dyn KeyStore,
     next: &dyn KeyStore,

@@ -42,18 +42,20 @@ impl RestOpenError {
         }
     }
 
-    /// Returns whether the service is unavailable, so that a retry with the same settings may succeed.
+    /// Returns whether the service is unavailable, so that a retry with the same settings may
+    /// succeed.
     pub fn is_transient(&self) -> bool {
         self.is_transient
     }
 
-    /// Formats the error for a different config section. Used for services that are configured outside of `keystore`.
+    /// Formats the error for a different config section. Used for services that are configured
+    /// outside of `keystore`.
     pub fn message_for_section(&self, section: &str) -> String {
         format!("{section}.{}: {}", self.setting, self.problem)
     }
 
-    /// Creates the error for a failed login. It points to the credentials setting if the login was rejected, and to
-    /// `endpoint` otherwise.
+    /// Creates the error for a failed login. It points to the credentials setting if the login was
+    /// rejected, and to `endpoint` otherwise.
     pub fn login_failed(section: &'static str, credentials: &str, error: &RemoteError) -> Self {
         let setting = match error.is_refusal() {
             true => credentials,
@@ -84,8 +86,8 @@ pub fn address(section: &'static str, endpoint: &str) -> Result<Url, RestOpenErr
         })
 }
 
-/// Checks that a service is reachable with an unauthenticated `GET /`, and returns the latency. Any status counts as
-/// reachable, except for the proxy errors 502 to 504.
+/// Checks that a service is reachable with an unauthenticated `GET /`, and returns the latency. Any
+/// status counts as reachable, except for the proxy errors 502 to 504.
 pub async fn check_reachable(
     store: &'static str,
     client: &HttpClient,
@@ -127,8 +129,9 @@ pub enum CreateOutcome {
 }
 
 impl CreateOutcome {
-    /// Classifies the response to a create. `success` is the status of a successful create, `is_conflict` recognizes an
-    /// "already exists" response, and `explain` extracts the message of any other error.
+    /// Classifies the response to a create. `success` is the status of a successful create,
+    /// `is_conflict` recognizes an "already exists" response, and `explain` extracts the message of
+    /// any other error.
     pub fn from_response(
         answer: Result<RemoteResponse, RemoteError>,
         success: u16,
@@ -151,8 +154,8 @@ impl CreateOutcome {
         }
     }
 
-    /// Returns the final result of the create. If the outcome is uncertain, reads the key back through `stored` and
-    /// compares it with the written value.
+    /// Returns the final result of the create. If the outcome is uncertain, reads the key back
+    /// through `stored` and compares it with the written value.
     pub async fn into_final_result(
         self,
         store: &'static str,
@@ -175,8 +178,8 @@ impl CreateOutcome {
     }
 }
 
-/// Creates the HTTP client for a service at `endpoint`. Errors point to the `endpoint` or `tls.ca` setting in the given
-/// config section.
+/// Creates the HTTP client for a service at `endpoint`. Errors point to the `endpoint` or `tls.ca`
+/// setting in the given config section.
 pub fn client(
     store: &'static str,
     section: &'static str,

@@ -19,7 +19,8 @@ const SIGNATURES_WAITING_MAX: usize = 256;
 /// Maximum number of RSA keys that wait to be generated.
 const GENERATIONS_WAITING_MAX: usize = 16;
 
-/// Time limit for generating a key, including the wait. The rest of `STORE_CALL_TIMEOUT` is for storing the key.
+/// Time limit for generating a key, including the wait. The rest of `STORE_CALL_TIMEOUT` is for
+/// storing the key.
 const GENERATION_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The threads that sign and verify. There are half as many as HTTP workers.
@@ -78,7 +79,8 @@ impl StoredKey {
     ///
     /// # Errors
     ///
-    /// [`DecodeError`] if a stored value is not a valid key, or has another purpose than the first version.
+    /// [`DecodeError`] if a stored value is not a valid key, or has another purpose than the first
+    /// version.
     pub fn decode_any(&self) -> Result<AnyKey, DecodeError> {
         match self.decode() {
             Err(DecodeError::SigningKey) => decode(self).map(AnyKey::Signing),

@@ -28,7 +28,8 @@ pub fn cluster_unavailable(
 #[error("{0}")]
 pub struct Unconfirmed(pub String);
 
-/// Builds the retryable error of a node in the phase `decrypt only`. `reason` explains why the request is not served.
+/// Builds the retryable error of a node in the phase `decrypt only`. `reason` explains why the
+/// request is not served.
 pub fn no_quorum_for(reason: &str) -> StoreError {
     cluster_unavailable(Unconfirmed(format!(
         "this node has no quorum and only decrypts: {reason}"
@@ -40,7 +41,8 @@ pub fn no_quorum_for(reason: &str) -> StoreError {
 #[error("{0}")]
 pub struct NodeStarting(pub String);
 
-/// The keystore has not been available since the server started. Holds the last error, which clients don't get.
+/// The keystore has not been available since the server started. Holds the last error, which
+/// clients don't get.
 #[derive(Debug, thiserror::Error)]
 #[error("not available since the start: {0}")]
 pub struct NotConnected(String);
@@ -53,13 +55,14 @@ pub fn not_connected(reason: &str) -> StoreError {
     }
 }
 
-/// Returns whether `error` only means that this node is still waiting for its cluster or its keystore. This doesn't count as
-/// a keystore failure.
+/// Returns whether `error` only means that this node is still waiting for its cluster or its
+/// keystore. This doesn't count as a keystore failure.
 pub fn is_node_starting(error: &StoreError) -> bool {
     matches!(error, StoreError::Unavailable { source, .. } if source.is::<NodeStarting>() || source.is::<NotConnected>())
 }
 
-/// Returns whether `error` means that the cluster can't serve this node, as opposed to a failure of an external keystore.
+/// Returns whether `error` means that the cluster can't serve this node, as opposed to a failure of
+/// an external keystore.
 pub fn is_cluster_outage(error: &StoreError) -> bool {
     matches!(error, StoreError::Unavailable { store, .. } | StoreError::Full { store, .. } if *store == CLUSTER_STORE)
 }

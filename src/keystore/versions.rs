@@ -1,7 +1,7 @@
 //! Types for keys with several versions.
 //!
-//! Most keystores hold one value per key, as MinIO KES does. Those that support versions report this through
-//! [`VersionedStore::has_versions`](crate::VersionedStore::has_versions).
+//! Most keystores hold one value per key, as MinIO KES does. Those that support versions report
+//! this through [`VersionedStore::has_versions`](crate::VersionedStore::has_versions).
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;
@@ -46,8 +46,8 @@ pub(crate) fn attributes_unsupported(store: &'static str) -> StoreError {
     unsupported(store, reason)
 }
 
-/// Builds the error for refusing to remove a key that couldn't be restored afterwards. `reason` explains why it
-/// couldn't.
+/// Builds the error for refusing to remove a key that couldn't be restored afterwards. `reason`
+/// explains why it couldn't.
 pub fn not_restorable(reason: &str) -> StoreError {
     StoreError::Refused(format!(
         "the key was not deleted, because it could not be restored afterwards: {reason}. 'kes key \
@@ -84,7 +84,8 @@ pub enum VersionState {
 pub struct LastUse {
     /// Time of the last use, rounded down to the hour.
     pub at: Timestamp,
-    /// Bit mask of the operations performed in that hour, as in [`KeyUse`](keswick_state_machine::KeyUse).
+    /// Bit mask of the operations performed in that hour, as in
+    /// [`KeyUse`](keswick_state_machine::KeyUse).
     pub operations: u8,
 }
 
@@ -106,8 +107,8 @@ pub struct StoredVersion {
 /// A stored key with all its versions and settings.
 #[derive(Clone)]
 pub struct StoredKey {
-    /// Encoded first version. Always present, even if that version is unusable, because parts of it apply to the whole
-    /// key.
+    /// Encoded first version. Always present, even if that version is unusable, because parts of it
+    /// apply to the whole key.
     pub value: SecretBytes,
     /// State of the first version.
     pub first: VersionState,
@@ -121,8 +122,8 @@ pub struct StoredKey {
     pub is_disabled: bool,
     /// Schedule for automatic rotation, if any.
     pub schedule: Option<ScheduledRotation>,
-    /// Removed keys that were merged into this key, so that their ciphertexts can still be decrypted. The flag marks
-    /// the one that provides the HMAC key.
+    /// Removed keys that were merged into this key, so that their ciphertexts can still be
+    /// decrypted. The flag marks the one that provides the HMAC key.
     pub added: Vec<(Self, bool)>,
     /// Description, tags, aliases and deletion protection.
     pub attributes: KeyAttributes,
@@ -162,7 +163,8 @@ impl From<SecretBytes> for StoredKey {
 }
 
 impl StoredKey {
-    /// Returns whether the given version exists in this key, or in a removed key that was merged into it.
+    /// Returns whether the given version exists in this key, or in a removed key that was merged
+    /// into it.
     pub fn has_version(&self, number: u32) -> bool {
         number == FIRST_VERSION
             || self.later.iter().any(|version| version.number == number)
@@ -215,14 +217,16 @@ pub struct RemovedKeySummary {
     pub created_at: Timestamp,
     /// Description, tags and aliases. A central server doesn't report them.
     pub attributes: KeyAttributes,
-    /// The type of a signing key. `None` for an encryption key, and for every key of a central server.
+    /// The type of a signing key. `None` for an encryption key, and for every key of a central
+    /// server.
     pub signing_type: Option<SigningKeyType>,
     /// When the key was removed.
     pub deleted_at: Timestamp,
-    /// Hours until the key is purged. `None` if the key was merged into the current key with the same name.
+    /// Hours until the key is purged. `None` if the key was merged into the current key with the
+    /// same name.
     pub hours: Option<u64>,
-    /// For a key that was merged into the current key: the numbers of its disabled and removed versions, each with the
-    /// hours until it is erased, or `None` if it is only disabled.
+    /// For a key that was merged into the current key: the numbers of its disabled and removed
+    /// versions, each with the hours until it is erased, or `None` if it is only disabled.
     pub restorable_versions: Vec<(u32, Option<u64>)>,
 }
 

@@ -1,5 +1,5 @@
-//! Trait for keys that are held by an external service and wrap (encrypt) this server's secrets. Only that service can
-//! unwrap the secrets.
+//! Trait for keys that are held by an external service and wrap (encrypt) this server's secrets.
+//! Only that service can unwrap the secrets.
 
 use http::HeaderName;
 use keswick_base::secret::SecretBytes;
@@ -10,13 +10,14 @@ use keswick_wire::cluster::REQUIRED_ROOT_KEYS_HEADER;
 
 use crate::StoreFuture;
 
-/// Maximum number of root key IDs that are taken from an unseal service's list of the root keys that it needs.
+/// Maximum number of root key IDs that are taken from an unseal service's list of the root keys
+/// that it needs.
 const REQUIRED_ROOT_KEYS_MAX: usize = 32;
 
 /// A wrapping key that never leaves its service.
 ///
-/// Errors have the same meaning as for keystores: *unreachable*, *unavailable* and *overloaded* are transient, and all
-/// others are reported to the operator.
+/// Errors have the same meaning as for keystores: *unreachable*, *unavailable* and *overloaded* are
+/// transient, and all others are reported to the operator.
 pub trait WrappingKey: Send + Sync {
     /// Encrypts `secret`, which must be short.
     fn wrap<'a>(&'a self, secret: &'a [u8]) -> StoreFuture<'a, Vec<u8>>;
@@ -24,8 +25,8 @@ pub trait WrappingKey: Send + Sync {
     /// Decrypts a result of [`Self::wrap`].
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes>;
 
-    /// Returns the IDs of the root keys that the service needs in order to start, as reported by the last successful
-    /// [`Self::unwrap`]. Empty unless the service is a Keswick cluster.
+    /// Returns the IDs of the root keys that the service needs in order to start, as reported by
+    /// the last successful [`Self::unwrap`]. Empty unless the service is a Keswick cluster.
     fn required_root_keys(&self) -> Vec<RootKeyId> {
         Vec::new()
     }
@@ -46,7 +47,8 @@ impl Default for RequiredRootKeys {
 }
 
 impl RequiredRootKeys {
-    /// Adds the header that requests the root keys to `request`. Other services than Keswick ignore it.
+    /// Adds the header that requests the root keys to `request`. Other services than Keswick ignore
+    /// it.
     pub fn ask(request: Request) -> Result<Request, RemoteError> {
         request.header(HeaderName::from_static(REQUIRED_ROOT_KEYS_HEADER), "?")
     }

@@ -1,7 +1,8 @@
 //! Replaces the `:authority` of the HTTP/2 requests on a connection.
 //!
-//! Kubernetes 1.29 to 1.31 and other gRPC clients send the path of the socket as `:authority`, and the library h2 resets
-//! such a stream. The filter decodes each header block and encodes it again. All other frames pass unchanged.
+//! Kubernetes 1.29 to 1.31 and other gRPC clients send the path of the socket as `:authority`, and
+//! the library h2 resets such a stream. The filter decodes each header block and encodes it again.
+//! All other frames pass unchanged.
 
 use std::io::{self, ErrorKind};
 
@@ -22,7 +23,8 @@ const PAYLOAD_BYTES_MAX: usize = 16_384;
 const HEADERS_BYTES_MAX: usize = 16_000;
 /// Size that RFC 7541 adds to each header field when it counts the size of a list or table.
 const FIELD_OVERHEAD_BYTES: usize = 32;
-/// Maximum size of the client's header table. This is the default of HTTP/2, which the server doesn't raise.
+/// Maximum size of the client's header table. This is the default of HTTP/2, which the server
+/// doesn't raise.
 const TABLE_BYTES_MAX: usize = 4096;
 
 const TYPE_HEADERS: u8 = 0x1;
@@ -34,7 +36,8 @@ const FLAG_PRIORITY: u8 = 0x20;
 /// Length of the fields that `FLAG_PRIORITY` announces.
 const PRIORITY_BYTES: usize = 5;
 
-/// Returns the server's end of the filtered `connection`. A task forwards both directions until one side closes it.
+/// Returns the server's end of the filtered `connection`. A task forwards both directions until one
+/// side closes it.
 pub(crate) fn filtered(connection: UnixStream) -> DuplexStream {
     let (server_end, filter_end) = tokio::io::duplex(PAYLOAD_BYTES_MAX);
     drop(task::spawn_unsupervised(async move {
@@ -75,7 +78,8 @@ async fn forward_requests(
     }
 }
 
-/// Returns the header block that begins in the frame `first`. Reads its CONTINUATION frames from `client`.
+/// Returns the header block that begins in the frame `first`. Reads its CONTINUATION frames from
+/// `client`.
 async fn read_header_block(
     first: &Frame,
     client: &mut (impl AsyncRead + Unpin),
@@ -165,7 +169,8 @@ impl Frame {
         sink.write_all(&self.payload).await
     }
 
-    /// Returns the payload of a HEADERS frame without padding and priority, or `None` if it is too short for them.
+    /// Returns the payload of a HEADERS frame without padding and priority, or `None` if it is too
+    /// short for them.
     fn header_fragment(&self) -> Option<&[u8]> {
         let mut fragment = &self.payload[..];
         if self.flags & FLAG_PADDED != 0 {
@@ -188,7 +193,8 @@ mod tests {
 
     const TYPE_DATA: u8 = 0x0;
 
-    /// Sends `frames` of the given type, flags and payload through the filter. Returns its output and why it has stopped.
+    /// Sends `frames` of the given type, flags and payload through the filter. Returns its output
+    /// and why it has stopped.
     fn filter(frames: &[(u8, u8, Vec<u8>)]) -> (Vec<Frame>, ErrorKind) {
         let run = async {
             let (mut input, mut output) = (vec![0; PREFACE_BYTES], Vec::new());

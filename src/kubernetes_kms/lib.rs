@@ -1,5 +1,6 @@
-//! Kubernetes KMS v2 provider. The Kubernetes API server calls it over a Unix socket to encrypt and decrypt the data
-//! keys of its Secrets. The provider forwards these calls to a KES server or cluster.
+//! Kubernetes KMS v2 provider. The Kubernetes API server calls it over a Unix socket to encrypt and
+//! decrypt the data keys of its Secrets. The provider forwards these calls to a KES server or
+//! cluster.
 //!
 //! Start with [`Provider`].
 

@@ -1,5 +1,5 @@
-//! Encrypts and decrypts with one key on a KES server. The key ID reported to Kubernetes is derived from the key
-//! version in use.
+//! Encrypts and decrypts with one key on a KES server. The key ID reported to Kubernetes is derived
+//! from the key version in use.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,8 +20,8 @@ const PROBE: &[u8] = b"kes kubernetes-kms";
 /// Total timeout for trying all servers. The Kubernetes API server waits three seconds.
 const TIMEOUT: Duration = Duration::from_millis(2400);
 
-/// How long to wait for a lagging server to catch up with the key version last reported to Kubernetes. Also limits the
-/// check that the other servers can decrypt a ciphertext.
+/// How long to wait for a lagging server to catch up with the key version last reported to
+/// Kubernetes. Also limits the check that the other servers can decrypt a ciphertext.
 const LAGGING_SERVER_TIMEOUT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -49,8 +49,8 @@ pub struct Provider {
     told: Mutex<Option<Version>>,
 }
 
-/// Identifies a key version. The creation time is included because a cluster that lost its state can reuse a version
-/// number.
+/// Identifies a key version. The creation time is included because a cluster that lost its state
+/// can reuse a version number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Version {
     /// Creation time of the key, in RFC 3339 format.
@@ -71,7 +71,8 @@ impl Provider {
         }
     }
 
-    /// Checks that the key can encrypt and decrypt. Returns the Kubernetes key ID of the current key version.
+    /// Checks that the key can encrypt and decrypt. Returns the Kubernetes key ID of the current
+    /// key version.
     pub(crate) async fn check(&self) -> Result<String, ProviderError> {
         let checked = self.call_with_failover(|server| async {
             let (ciphertext, version) = self.encrypt_at(server, PROBE).await?;
@@ -107,8 +108,8 @@ impl Provider {
         decrypted.await
     }
 
-    /// Runs `call` on one server after another, starting with the one that last responded. Stops at the first success
-    /// or refusal, because other servers would refuse too.
+    /// Runs `call` on one server after another, starting with the one that last responded. Stops at
+    /// the first success or refusal, because other servers would refuse too.
     async fn call_with_failover<'a, T, F>(
         &'a self,
         call: impl Fn(&'a Client) -> F,
@@ -144,7 +145,8 @@ impl Provider {
         loop {
             let ciphertext = server.encrypt(&self.key, plaintext, CONTEXT).await?;
 
-            // Fetch the key metadata after encrypting, so that it includes the version that was used.
+            // Fetch the key metadata after encrypting, so that it includes the version that was
+            // used.
             let known = server.describe_key_with_versions(&self.key).await?;
             let number = version_of(&ciphertext);
             let version = known.versions.iter().find(|known| known.version == number);
@@ -156,7 +158,8 @@ impl Provider {
             };
 
             let is_behind = |told: &Version| told.key == version.key && told.number > number;
-            // Limit the wait: a server may never catch up if it was restored from a snapshot file or is partitioned.
+            // Limit the wait: a server may never catch up if it was restored from a snapshot file
+            // or is partitioned.
             if !self.last_reported_version().as_ref().is_some_and(is_behind)
                 || began.elapsed() >= LAGGING_SERVER_TIMEOUT
             {
@@ -167,8 +170,8 @@ impl Provider {
         }
     }
 
-    /// Checks that no server refuses to decrypt `ciphertext`. A stale server could otherwise encrypt with an already
-    /// deleted key, which would lose data.
+    /// Checks that no server refuses to decrypt `ciphertext`. A stale server could otherwise
+    /// encrypt with an already deleted key, which would lose data.
     async fn ensure_all_servers_decrypt(&self, ciphertext: &[u8]) -> Result<(), ProviderError> {
         let asked = self.servers.iter().map(|server| async {
             let decrypted = timeout(
@@ -188,7 +191,8 @@ impl Provider {
         }
     }
 
-    /// Returns the Kubernetes key ID for a key version, and remembers that version as the last one reported.
+    /// Returns the Kubernetes key ID for a key version, and remembers that version as the last one
+    /// reported.
     fn report_key_id(&self, version: Version) -> String {
         let name = format!("{}/{}/{}", self.key, version.created_at, version.number);
         *self.last_reported_version() = Some(version);

@@ -47,8 +47,8 @@ struct Service {
     refused: Mutex<String>,
 }
 
-/// Serves the Kubernetes KMS API on `socket` until `stop` completes. Calls `tell` with a message for the operator when
-/// an error appears, changes or clears.
+/// Serves the Kubernetes KMS API on `socket` until `stop` completes. Calls `tell` with a message
+/// for the operator when an error appears, changes or clears.
 ///
 /// # Errors
 ///
@@ -85,8 +85,8 @@ async fn accept(listener: &UnixListener) -> std::io::Result<DuplexStream> {
 }
 
 impl Service {
-    /// Converts `result` into a gRPC response, and reports new errors to the operator. Recovery is only reported after
-    /// a successful health check (`is_check`).
+    /// Converts `result` into a gRPC response, and reports new errors to the operator. Recovery is
+    /// only reported after a successful health check (`is_check`).
     fn to_grpc_response<T>(
         &self,
         result: Result<T, ProviderError>,
@@ -131,8 +131,8 @@ fn status(error: &ProviderError) -> Status {
 
 #[tonic::async_trait]
 impl KeyManagementService for Service {
-    /// Reports the provider's health. An unusable key yields a gRPC error, because the API server would keep writing if
-    /// only `healthz` showed the failure.
+    /// Reports the provider's health. An unusable key yields a gRPC error, because the API server
+    /// would keep writing if only `healthz` showed the failure.
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let checked = self.provider.check().await;
         self.to_grpc_response(

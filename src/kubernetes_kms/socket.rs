@@ -1,4 +1,5 @@
-//! Unix socket of the KMS provider. By default only its owner may open it, because any process that connects can decrypt.
+//! Unix socket of the KMS provider. By default only its owner may open it, because any process that
+//! connects can decrypt.
 
 use std::fs::Permissions;
 use std::io;
@@ -49,7 +50,8 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// Listens at `path`, replacing a socket that a previous process left behind. Must be called on a Tokio runtime.
+    /// Listens at `path`, replacing a socket that a previous process left behind. Must be called on
+    /// a Tokio runtime.
     ///
     /// # Errors
     ///
@@ -78,7 +80,8 @@ impl Socket {
             }
         }
 
-        // Bind under a temporary name, and listen and rename the socket only after its permissions are restricted.
+        // Bind under a temporary name, and listen and rename the socket only after its permissions
+        // are restricted.
         let mut hidden = path.as_os_str().to_owned();
         hidden.push(format!(".{}", std::process::id()));
         let hidden = PathBuf::from(hidden);

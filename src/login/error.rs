@@ -1,9 +1,11 @@
-//! Reasons why a login fails, or why its token is not accepted. No message contains a JWT or a token.
+//! Reasons why a login fails, or why its token is not accepted. No message contains a JWT or a
+//! token.
 
 /// Why a login failed. The message is for the server's log, not for the client.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LoginError {
-    /// The request lacks a field, or names no configured role. This message may be sent to the client.
+    /// The request lacks a field, or names no configured role. This message may be sent to the
+    /// client.
     #[error("{0}")]
     InvalidRequest(&'static str),
     /// The JWT has failed a check.

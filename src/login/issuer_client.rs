@@ -35,7 +35,8 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 ///
 /// # Errors
 ///
-/// A description of a valid URL, if `text` is malformed, has credentials, or names another machine without HTTPS.
+/// A description of a valid URL, if `text` is malformed, has credentials, or names another machine
+/// without HTTPS.
 pub fn parse_url(text: &str) -> Result<Url, &'static str> {
     let is_loopback = |host: &str| {
         host == "localhost"
@@ -104,7 +105,8 @@ impl IssuerClient {
         self.token.as_ref().map(Reloaded::current)
     }
 
-    /// Counts a login as waiting for the issuer until the permit is dropped. Fails if too many logins wait.
+    /// Counts a login as waiting for the issuer until the permit is dropped. Fails if too many
+    /// logins wait.
     pub(crate) fn begin_waiting(&self) -> Result<SemaphorePermit<'_>, LoginError> {
         let permit = self.waiting_logins.try_acquire();
         permit.map_err(|_| {
@@ -112,7 +114,8 @@ impl IssuerClient {
         })
     }
 
-    /// Sends `request` to `server` once, and parses a successful response. `if_denied` is the advice for 401 and 403.
+    /// Sends `request` to `server` once, and parses a successful response. `if_denied` is the
+    /// advice for 401 and 403.
     pub(crate) async fn call<T: DeserializeOwned>(
         &self,
         server: &Url,

@@ -74,7 +74,8 @@ impl JwtVerifier {
 
         let mut claims = self.decode(jwt, &header, &keys, role)?;
         if let Some(set) = self.remote_keys().filter(|_| claims.is_none()) {
-            // The issuer may have a new key, even under a known ID. Only a successful fetch proves that it doesn't.
+            // The issuer may have a new key, even under a known ID. Only a successful fetch proves
+            // that it doesn't.
             let refreshed = set.refresh_for_login().await;
             claims = self.decode(jwt, &header, &set.cached(), role)?;
             if claims.is_none() {
@@ -97,7 +98,8 @@ impl JwtVerifier {
         }
     }
 
-    /// Returns the claims of `jwt`, or `None` if none of `keys` has signed it. Fails if a registered claim is wrong.
+    /// Returns the claims of `jwt`, or `None` if none of `keys` has signed it. Fails if a
+    /// registered claim is wrong.
     fn decode(
         &self,
         jwt: &str,
@@ -142,7 +144,8 @@ impl JwtVerifier {
     }
 }
 
-/// Parses the header of `jwt`, and rejects what no key could make acceptable. Keys and URLs in the header are ignored.
+/// Parses the header of `jwt`, and rejects what no key could make acceptable. Keys and URLs in the
+/// header are ignored.
 fn parse_header(jwt: &str) -> Result<Header, LoginError> {
     Err(LoginError::rejected(
         match jsonwebtoken::decode_header(jwt) {

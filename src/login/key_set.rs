@@ -31,7 +31,8 @@ const IF_DENIED: &str = "the issuer requires a valid token in 'token_file'";
 /// The public keys that an issuer publishes.
 pub(crate) struct RemoteKeySet {
     pub(crate) client: IssuerClient,
-    /// Name of the issuer if the client's address is that of a discovery document, and `None` if it is that of the keys.
+    /// Name of the issuer if the client's address is that of a discovery document, and `None` if it
+    /// is that of the keys.
     discovered_issuer: Option<String>,
     /// The last valid keys, and when they were fetched.
     keys: ArcSwapOption<(Arc<[PublicKey]>, Instant)>,
@@ -51,7 +52,8 @@ impl RemoteKeySet {
         })
     }
 
-    /// Returns the cached keys, which are empty before the first fetch and after a long outage of the issuer.
+    /// Returns the cached keys, which are empty before the first fetch and after a long outage of
+    /// the issuer.
     pub(crate) fn cached(&self) -> Arc<[PublicKey]> {
         match self.keys.load().as_deref() {
             Some((keys, fetched_at)) if fetched_at.elapsed() < KEY_AGE_MAX => Arc::clone(keys),
@@ -59,7 +61,8 @@ impl RemoteKeySet {
         }
     }
 
-    /// Updates the cache for a JWT whose key it lacks. Fails if the issuer is unavailable or a limit is reached.
+    /// Updates the cache for a JWT whose key it lacks. Fails if the issuer is unavailable or a
+    /// limit is reached.
     pub(crate) async fn refresh_for_login(self: &Arc<Self>) -> Result<(), LoginError> {
         let _waiting = self.client.begin_waiting()?;
         let is_fetched = self.refresh(|| self.login_fetches.try_acquire()).await;
@@ -74,7 +77,8 @@ impl RemoteKeySet {
         }
     }
 
-    /// Waits for a fetch that begins after this call, and returns whether there was one. Concurrent callers share a fetch.
+    /// Waits for a fetch that begins after this call, and returns whether there was one. Concurrent
+    /// callers share a fetch.
     pub(crate) async fn refresh(self: &Arc<Self>, may_fetch: impl FnOnce() -> bool) -> bool {
         let called_at = Instant::now();
         let mut last_fetch = Arc::clone(&self.last_fetch).lock_owned().await;
@@ -86,7 +90,8 @@ impl RemoteKeySet {
         }
 
         let set = Arc::clone(self);
-        // Fetch in a task, so that a client that disconnects doesn't cancel the fetch for other clients.
+        // Fetch in a task, so that a client that disconnects doesn't cancel the fetch for other
+        // clients.
         let fetch = task::spawn_unsupervised(async move {
             let began = Instant::now();
             if let Ok(keys) = set.client.record(set.fetch().await) {

@@ -1,4 +1,5 @@
-//! The login method `kubernetes`: the API server reviews each JWT, and so rejects those of deleted pods.
+//! The login method `kubernetes`: the API server reviews each JWT, and so rejects those of deleted
+//! pods.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
@@ -16,7 +17,8 @@ use crate::issuer_client::IssuerClient;
 use crate::rate_limit::RateLimit;
 use crate::role::Role;
 
-/// Number of rate limits for failed reviews. Clients are spread over them by a hash, which bounds memory and the total rate.
+/// Number of rate limits for failed reviews. Clients are spread over them by a hash, which bounds
+/// memory and the total rate.
 const RATE_LIMITS: usize = 256;
 
 /// Number of failed or unfinished reviews that a client may cause at once.
@@ -28,7 +30,8 @@ const FAILURE_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of failed or unfinished reviews that one JWT may cause at once.
 const JWT_FAILURE_BURST: u32 = FAILURE_BURST / 2;
 
-/// Interval at which one JWT may cause further failed reviews. Other clients with the same address keep most of their rate.
+/// Interval at which one JWT may cause further failed reviews. Other clients with the same address
+/// keep most of their rate.
 const JWT_FAILURE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Maximum length of the API server's reason for a rejection in the log.
@@ -87,14 +90,16 @@ impl TokenReviewer {
 
     /// Returns the claims `sub` and `uid` of the user for whom the API server accepts `jwt`.
     ///
-    /// `client` is the client's address and the name of its role. Clients that have both in common share a rate limit.
+    /// `client` is the client's address and the name of its role. Clients that have both in common
+    /// share a rate limit.
     pub(crate) async fn verify(
         &self,
         jwt: &str,
         role: &Role,
         client: (Option<IpAddr>, &str),
     ) -> Result<Value, LoginError> {
-        // Skip the review if the JWT can't pass anyway. The unverified claims are used for nothing else.
+        // Skip the review if the JWT can't pass anyway. The unverified claims are used for nothing
+        // else.
         let claimed = insecure_decode_claims(jwt)
             .map_err(|_| LoginError::rejected("the JWT is malformed"))?;
         role.admit(&claimed)?;

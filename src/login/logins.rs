@@ -25,7 +25,8 @@ pub struct Logins {
 }
 
 impl Logins {
-    /// Reads the files of `mounts`, without contacting an issuer. The first of `secrets` signs tokens.
+    /// Reads the files of `mounts`, without contacting an issuer. The first of `secrets` signs
+    /// tokens.
     ///
     /// # Errors
     ///
@@ -60,8 +61,8 @@ impl Logins {
         })
     }
 
-    /// Takes over the cached keys of unchanged issuers from the `previous` configuration, so that logins continue if a
-    /// server is reloaded during an outage of an issuer.
+    /// Takes over the cached keys of unchanged issuers from the `previous` configuration, so that
+    /// logins continue if a server is reloaded during an outage of an issuer.
     pub fn inherit(&mut self, previous: &Self) {
         for mount in &mut self.mounts {
             if let Some(previous) = previous.mount(mount.name()) {
@@ -70,7 +71,8 @@ impl Logins {
         }
     }
 
-    /// Returns a warning for each role or secret of the `previous` configuration whose tokens this one rejects.
+    /// Returns a warning for each role or secret of the `previous` configuration whose tokens this
+    /// one rejects.
     pub fn ended_tokens(&self, previous: &Self) -> Vec<String> {
         let mut warnings = Vec::new();
         if !self.mounts.is_empty()
@@ -129,7 +131,8 @@ impl Logins {
         self.roles_digest
     }
 
-    /// Returns a digest of the roles and secrets. A result of [`Self::verify`] stays valid until this digest changes.
+    /// Returns a digest of the roles and secrets. A result of [`Self::verify`] stays valid until
+    /// this digest changes.
     pub fn digest(&self) -> u64 {
         self.digest
     }

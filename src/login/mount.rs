@@ -53,7 +53,8 @@ impl Mount {
         })
     }
 
-    /// Takes over the cached keys and the rate limits of `previous`, if that mount verifies JWTs in the same way.
+    /// Takes over the cached keys and the rate limits of `previous`, if that mount verifies JWTs in
+    /// the same way.
     pub(crate) fn inherit(&mut self, previous: &Self) {
         if self.method == previous.method {
             self.verifier = Arc::clone(&previous.verifier);
@@ -75,8 +76,8 @@ impl Mount {
         self.roles.contains_key(name)
     }
 
-    /// Verifies `jwt` for a role. Returns the content of a new token, and the `metadata` of Vault's response. `ip` is the
-    /// client's address.
+    /// Verifies `jwt` for a role. Returns the content of a new token, and the `metadata` of Vault's
+    /// response. `ip` is the client's address.
     ///
     /// # Errors
     ///
@@ -135,7 +136,8 @@ impl Mount {
         }
     }
 
-    /// Returns why the last request to the issuer failed, or `None` if it succeeded or there was no request.
+    /// Returns why the last request to the issuer failed, or `None` if it succeeded or there was no
+    /// request.
     pub fn issuer_problem(&self) -> Option<String> {
         match &*self.verifier {
             Verifier::Kubernetes(reviewer) => reviewer.client.problem(),

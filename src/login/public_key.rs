@@ -32,7 +32,8 @@ impl PublicKey {
             && self.algorithms.contains(&header.alg)
     }
 
-    /// Converts a JSON Web Key. Returns `None` if it is malformed, symmetric, unsupported or not for signatures.
+    /// Converts a JSON Web Key. Returns `None` if it is malformed, symmetric, unsupported or not
+    /// for signatures.
     pub(crate) fn from_jwk(jwk: &Value) -> Option<Self> {
         let mut algorithms = match (jwk["kty"].as_str()?, jwk["crv"].as_str()) {
             ("RSA", _) => AlgorithmFamily::Rsa.algorithms().to_vec(),
@@ -64,7 +65,8 @@ impl PublicKey {
         })
     }
 
-    /// Converts a public key or a certificate. Returns `None` for other blocks and for unsupported keys.
+    /// Converts a public key or a certificate. Returns `None` for other blocks and for unsupported
+    /// keys.
     fn from_pem(block: &PemBlock) -> Option<Self> {
         let info = match block.label.as_str() {
             "RSA PUBLIC KEY" => return Self::from_rsa(&block.der),
@@ -122,7 +124,8 @@ fn rsa_number(text: &str) -> Option<Vec<u8>> {
     Some(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
 }
 
-/// Reads all keys of the PEM files at `paths`. Fails if a file has no key, or anything but supported keys.
+/// Reads all keys of the PEM files at `paths`. Fails if a file has no key, or anything but
+/// supported keys.
 pub(crate) fn read_files(paths: &[PathBuf]) -> Result<Vec<PublicKey>, String> {
     let mut keys = Vec::new();
     for path in paths {

@@ -10,7 +10,8 @@ use sha2::{Digest as _, Sha256};
 use crate::error::LoginError;
 use crate::settings::Method;
 
-/// Maximum length of a subject, which becomes part of an identity. Kubernetes needs up to 339 bytes.
+/// Maximum length of a subject, which becomes part of an identity. Kubernetes needs up to 339
+/// bytes.
 const SUBJECT_BYTES_MAX: usize = 512;
 
 /// Maximum length of a claim, and of its accepted values, in the log.
@@ -46,7 +47,8 @@ pub enum Binding {
     Claims(BTreeMap<String, Patterns>),
 }
 
-/// Accepted values. A pattern that ends with `*` matches every text that starts with the rest of the pattern.
+/// Accepted values. A pattern that ends with `*` matches every text that starts with the rest of
+/// the pattern.
 #[derive(Clone, Default)]
 pub struct Patterns(pub BTreeSet<String>);
 
@@ -125,10 +127,11 @@ impl Role {
         }
     }
 
-    /// Returns the digest that ties a token to this role. The hashed fields must not change between releases, or an
-    /// upgrade would end all tokens.
+    /// Returns the digest that ties a token to this role. The hashed fields must not change between
+    /// releases, or an upgrade would end all tokens.
     ///
-    /// The lifetime, addresses and keys are left out, so that operators can change them without ending tokens.
+    /// The lifetime, addresses and keys are left out, so that operators can change them without
+    /// ending tokens.
     pub(crate) fn digest(&self, method: &Method) -> RoleDigest {
         let issuer = match method {
             Method::Kubernetes { .. } => None,
@@ -147,7 +150,8 @@ impl Role {
     }
 }
 
-/// Returns the namespace and the name of a service account, or `None` if `subject` is another kind of Kubernetes user.
+/// Returns the namespace and the name of a service account, or `None` if `subject` is another kind
+/// of Kubernetes user.
 pub(crate) fn service_account(subject: &str) -> Option<(&str, &str)> {
     let (namespace, name) = subject
         .strip_prefix("system:serviceaccount:")?

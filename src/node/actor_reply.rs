@@ -13,8 +13,8 @@ pub(crate) struct PendingReply {
 }
 
 impl PendingReply {
-    /// Waits for the reply, and fails if the actor dies. There is no timeout, because one could fire spuriously when
-    /// the machine resumes from suspend.
+    /// Waits for the reply, and fails if the actor dies. There is no timeout, because one could
+    /// fire spuriously when the machine resumes from suspend.
     pub(crate) async fn wait(self) -> Result<(), NodeError> {
         let died = |_| NodeError::ActorUnresponsive(self.actor);
         self.replied.await.map_err(died)
@@ -78,7 +78,8 @@ mod tests {
         }
     }
 
-    /// A reply has no timeout. Otherwise a node would exit needlessly after the machine was suspended.
+    /// A reply has no timeout. Otherwise a node would exit needlessly after the machine was
+    /// suspended.
     #[actix::test]
     async fn a_reply_has_no_timeout_and_fails_if_the_actor_dies() {
         tokio::time::pause();

@@ -20,12 +20,12 @@ use keswick_telemetry::metrics::Metrics;
 use super::error::NodeError;
 use super::startup::writable::check_directory;
 
-/// How long shutdown waits for key changes from disconnected clients to finish, so that they reach the audit log. This
-/// is half of the 10 s that Docker allows for the whole shutdown.
+/// How long shutdown waits for key changes from disconnected clients to finish, so that they reach
+/// the audit log. This is half of the 10 s that Docker allows for the whole shutdown.
 const SHUTDOWN_CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the audit log settings, or `None` if no audit log is configured. The log identifies the node by its cluster
-/// member name, falling back to the hostname.
+/// Returns the audit log settings, or `None` if no audit log is configured. The log identifies the
+/// node by its cluster member name, falling back to the hostname.
 pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
     let audit = config.audit.clone()?;
     let node = match &config.cluster {
@@ -49,8 +49,8 @@ pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
     })
 }
 
-/// Returns whether two paths are on the same device. For a path that doesn't exist yet, its nearest existing ancestor
-/// is used.
+/// Returns whether two paths are on the same device. For a path that doesn't exist yet, its nearest
+/// existing ancestor is used.
 pub(crate) fn is_on_same_device(path: &Path, other: &Path) -> bool {
     let device = |path: &Path| {
         // The ancestors of a relative path don't include the working directory.
@@ -61,8 +61,9 @@ pub(crate) fn is_on_same_device(path: &Path, other: &Path) -> bool {
     device(path).is_some_and(|disk| device(other) == Some(disk))
 }
 
-/// Checks that the audit log can be opened, without changing anything. `created` lists the directories that the server
-/// creates first at startup. Returns the transient error that would delay the startup, if any.
+/// Checks that the audit log can be opened, without changing anything. `created` lists the
+/// directories that the server creates first at startup. Returns the transient error that would
+/// delay the startup, if any.
 ///
 /// # Errors
 ///
@@ -99,8 +100,8 @@ pub(crate) fn check(
     }
 }
 
-/// Starts auditing requests. Audit events go to `console`, and also to the audit log if `trail` is set. `watch` creates
-/// the guards that stop the node if a component dies.
+/// Starts auditing requests. Audit events go to `console`, and also to the audit log if `trail` is
+/// set. `watch` creates the guards that stop the node if a component dies.
 ///
 /// # Errors
 ///

@@ -54,8 +54,8 @@ fn ids(keyring: &Keyring) -> Vec<RootKeyId> {
     keyring.keys().iter().map(RootKey::id).collect()
 }
 
-/// Converts the error from checking the root keys at startup. A missing key may be a former one, because the node only
-/// knows the state from before it stopped.
+/// Converts the error from checking the root keys at startup. A missing key may be a former one,
+/// because the node only knows the state from before it stopped.
 fn root_key_error(error: SealError) -> NodeError {
     NodeError::Cluster(match error {
         SealError::UnknownRootKey { .. } => format!(
@@ -106,7 +106,8 @@ async fn unseal(
 
     let keyring = given.keyring(None, &used, key_holders, UnwrapRetry::UntilSuccess);
     let keyring = tokio::select! {
-        // Poll `keyring` first: it registers the root keys that `fetch_root_keys_from_members` requests from other members.
+        // Poll `keyring` first: it registers the root keys that `fetch_root_keys_from_members`
+        // requests from other members.
         biased;
         keyring = keyring => keyring?,
         never = handed_back => match never {},
@@ -145,15 +146,16 @@ pub(crate) struct RunningCluster {
 }
 
 impl RunningCluster {
-    /// Opens the data directory, waits for the root keys, and starts the Raft node. Returns the running cluster and its
-    /// keystore.
+    /// Opens the data directory, waits for the root keys, and starts the Raft node. Returns the
+    /// running cluster and its keystore.
     ///
-    /// `key_holders` receives key shares, if the root keys need them. `watch` creates the guards that stop the node if
-    /// a component dies.
+    /// `key_holders` receives key shares, if the root keys need them. `watch` creates the guards
+    /// that stop the node if a component dies.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if the node can't start, for example because it lacks a root key of the cluster.
+    /// [`NodeError`] if the node can't start, for example because it lacks a root key of the
+    /// cluster.
     pub(crate) async fn start(
         prepared: PreparedCluster,
         key_holders: KeyShareCollector,
@@ -257,8 +259,8 @@ impl RunningCluster {
         running.monitor_secrets(&join_secrets);
         let external = running.serve_keystore_probes(external);
 
-        // Write `node.key` only after installing the request handlers, because other nodes may be waiting for a
-        // response.
+        // Write `node.key` only after installing the request handlers, because other nodes may be
+        // waiting for a response.
         running
             .update_node_key_file(&given, &join_secrets, running.seals.keyring())
             .await;
@@ -335,8 +337,9 @@ impl RunningCluster {
         )));
     }
 
-    /// Returns whether this node is the only member and is ready to create keys. If not, startup must not wait for the
-    /// cluster, because other nodes or a restore may be waiting for this node.
+    /// Returns whether this node is the only member and is ready to create keys. If not, startup
+    /// must not wait for the cluster, because other nodes or a restore may be waiting for this
+    /// node.
     pub(crate) fn is_ready_single_node(&self) -> bool {
         let raft = self.node.handle();
         let view = raft.local().view();
@@ -371,7 +374,8 @@ impl RunningCluster {
         .with_former_data(self.snapshots.former_data.clone())
     }
 
-    /// Applies the cluster's policies, now and whenever they change. Returns the interface for changing policies.
+    /// Applies the cluster's policies, now and whenever they change. Returns the interface for
+    /// changing policies.
     ///
     /// # Errors
     ///
@@ -398,7 +402,8 @@ impl RunningCluster {
 
     /// Stops the Raft node.
     pub(crate) async fn stop(self) {
-        // Break the reference cycle: the external keystore holds the Raft node, whose probe handler holds the keystore.
+        // Break the reference cycle: the external keystore holds the Raft node, whose probe handler
+        // holds the keystore.
         self.external.publish(None);
         drop(self.snapshots);
         self.node.stop().await;

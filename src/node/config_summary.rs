@@ -40,7 +40,8 @@ pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
     }
 }
 
-/// Returns the summary of a node that has reloaded its configuration. Settings that need a restart keep their values.
+/// Returns the summary of a node that has reloaded its configuration. Settings that need a restart
+/// keep their values.
 pub(crate) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> ConfigSummary {
     let kept = running.shared.clone().into_iter();
     next.shared
@@ -112,7 +113,8 @@ fn startup_settings(cluster: &ClusterConfig) -> Settings {
     ]
 }
 
-/// Returns a short digest of `policies` that doesn't depend on the order of policies, rules or identities.
+/// Returns a short digest of `policies` that doesn't depend on the order of policies, rules or
+/// identities.
 fn policy_digest(policies: &[PolicyConfig]) -> String {
     let mut entries = BTreeSet::new();
     for policy in policies {

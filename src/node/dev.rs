@@ -1,4 +1,5 @@
-//! The development server, which keeps keys in memory and generates its certificate and API key at startup.
+//! The development server, which keeps keys in memory and generates its certificate and API key at
+//! startup.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -56,8 +57,9 @@ impl DevCredentials {
     }
 }
 
-/// Returns the IP addresses at which a server that listens on `address` is reachable. For a wildcard address, these are
-/// the IPv4 addresses of all interfaces, or the IPv6 addresses if there are no IPv4 ones.
+/// Returns the IP addresses at which a server that listens on `address` is reachable. For a
+/// wildcard address, these are the IPv4 addresses of all interfaces, or the IPv6 addresses if there
+/// are no IPv4 ones.
 ///
 /// # Errors
 ///

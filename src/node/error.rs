@@ -31,7 +31,8 @@ pub enum NodeError {
     /// The listen address is not valid.
     #[error("{0}")]
     Address(String),
-    /// A file or a policy that `transit.login` or `transit.token_secrets` names is missing or invalid.
+    /// A file or a policy that `transit.login` or `transit.token_secrets` names is missing or
+    /// invalid.
     #[error("{0}")]
     Login(String),
     /// The address cannot be bound.
@@ -48,13 +49,15 @@ pub enum NodeError {
     /// The policies are not valid.
     #[error(transparent)]
     Policies(#[from] PolicySetError),
-    /// A reload has failed to open the unchanged keystore again, and has applied the other settings.
+    /// A reload has failed to open the unchanged keystore again, and has applied the other
+    /// settings.
     #[error(
         "{0}. The keystore, `keys`, the root keys, the join secrets and `cluster.migrate` stay as \
          they were; all other settings are applied"
     )]
     KeystoreNotReloaded(Box<Self>),
-    /// A start has failed, and this user can't write some of the node's files. The string names them and the remedy.
+    /// A start has failed, and this user can't write some of the node's files. The string names
+    /// them and the remedy.
     #[error("{0}; {1}")]
     InaccessibleFiles(Box<Self>, String),
     /// The keystore cannot be opened.
@@ -139,7 +142,8 @@ pub enum NodeError {
 }
 
 impl NodeError {
-    /// Returns the message for a client of the API, who may have no right to read the secrets in the server's files.
+    /// Returns the message for a client of the API, who may have no right to read the secrets in
+    /// the server's files.
     pub fn without_secrets(&self) -> String {
         let text = match self {
             Self::Config(error) => error.without_values(),

@@ -1,5 +1,5 @@
-//! Builds the settings for exporting traces and metrics from the `telemetry` section, adding the node's name and
-//! version.
+//! Builds the settings for exporting traces and metrics from the `telemetry` section, adding the
+//! node's name and version.
 
 use keswick_config::{ExportConfig, TelemetryConfig};
 use keswick_telemetry::metrics::{MetricExport, MetricExportSettings};
@@ -18,7 +18,8 @@ pub(crate) struct TelemetryExportSettings {
 }
 
 impl TelemetryExportSettings {
-    /// Returns a message for each setting that differs from the one in use, because changing it requires a restart.
+    /// Returns a message for each setting that differs from the one in use, because changing it
+    /// requires a restart.
     pub(crate) fn changes_needing_restart(
         &self,
         traces: &TracingState,
@@ -36,7 +37,8 @@ impl TelemetryExportSettings {
     }
 }
 
-/// Builds the export settings for the node named `node`. Checks that the files with CA certificates are readable.
+/// Builds the export settings for the node named `node`. Checks that the files with CA certificates
+/// are readable.
 ///
 /// # Errors
 ///

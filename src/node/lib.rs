@@ -1,7 +1,8 @@
 //! Builds a node from its configuration, layer by layer, reloads it, and shuts it down.
 //!
-//! Start with [`PreparedConfig`], which checks and loads all sections of the configuration, and [`Node`], which starts and
-//! reloads them in order. `offline` has the commands that work on the files of a stopped node.
+//! Start with [`PreparedConfig`], which checks and loads all sections of the configuration, and
+//! [`Node`], which starts and reloads them in order. `offline` has the commands that work on the
+//! files of a stopped node.
 
 mod actor_reply;
 mod audit_log;

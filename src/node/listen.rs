@@ -11,11 +11,13 @@ use super::error::NodeError;
 /// Listen address if none is configured.
 pub const DEFAULT_ADDRESS: &str = "0.0.0.0:7373";
 
-/// Parses a listen address of the form `[IP]:PORT`, where the IP is optional and the port may be a service name.
+/// Parses a listen address of the form `[IP]:PORT`, where the IP is optional and the port may be a
+/// service name.
 ///
 /// # Errors
 ///
-/// [`NodeError::Address`] if the address is invalid, with the wording that operators know from MinIO KES.
+/// [`NodeError::Address`] if the address is invalid, with the wording that operators know from
+/// MinIO KES.
 pub fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
     let Some((host, port)) = text.rsplit_once(':') else {
         return Err(NodeError::Address(format!(
@@ -37,7 +39,8 @@ pub fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
     Ok(SocketAddr::new(ip, listen_port(port)?))
 }
 
-/// Returns the wildcard address for all interfaces. It covers IPv4 and IPv6 if the host supports IPv6.
+/// Returns the wildcard address for all interfaces. It covers IPv4 and IPv6 if the host supports
+/// IPv6.
 fn unspecified() -> IpAddr {
     match TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)) {
         Ok(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),

@@ -13,7 +13,8 @@ use keswick_login::Logins;
 
 use super::error::NodeError;
 
-/// How often a server contacts each issuer. A key that an issuer has withdrawn is accepted for about this long.
+/// How often a server contacts each issuer. A key that an issuer has withdrawn is accepted for
+/// about this long.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reads the files of the logins in `config`. `root_keys` are the IDs of the cluster's root keys.

@@ -1,5 +1,5 @@
-//! Applies policies: those from the configuration, and those replicated in the cluster. Replicated policies can change
-//! through a proposal, a Raft snapshot or a restore.
+//! Applies policies: those from the configuration, and those replicated in the cluster. Replicated
+//! policies can change through a proposal, a Raft snapshot or a restore.
 
 use actix::Addr;
 use keswick_access::authz::actor::AuthzActor;
@@ -21,13 +21,13 @@ use super::actor_reply::send_with_reply;
 use super::error::NodeError;
 use super::logins;
 
-/// Builds the configured policies, with `started_at` as their creation time. An admin is only set if `admin.identity`
-/// is a valid identity (public key hash).
+/// Builds the configured policies, with `started_at` as their creation time. An admin is only set
+/// if `admin.identity` is a valid identity (public key hash).
 ///
 /// # Errors
 ///
-/// [`NodeError::Policies`] if the policies contradict each other, and [`NodeError::Login`] if a standalone server lacks
-/// the policy of a login role.
+/// [`NodeError::Policies`] if the policies contradict each other, and [`NodeError::Login`] if a
+/// standalone server lacks the policy of a login role.
 pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<PolicySet, NodeError> {
     let policies = config.policies.iter().map(|policy| {
         (
@@ -52,8 +52,8 @@ pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<Poli
     })
 }
 
-/// Returns a warning for each permission that the policies grant implicitly in a cluster, but not on a standalone
-/// server.
+/// Returns a warning for each permission that the policies grant implicitly in a cluster, but not
+/// on a standalone server.
 pub(crate) fn implied_rights_warnings<'a>(
     policies: impl Iterator<Item = (&'a str, &'a Policy)>,
 ) -> Vec<String> {
@@ -64,8 +64,8 @@ pub(crate) fn implied_rights_warnings<'a>(
     implied.collect()
 }
 
-/// Returns a warning for each configured rule that matches no route. Skips rules that look like glob patterns from
-/// older releases, because loading the configuration already warns about those.
+/// Returns a warning for each configured rule that matches no route. Skips rules that look like
+/// glob patterns from older releases, because loading the configuration already warns about those.
 pub(crate) fn unmatched_rule_warnings(policies: &PolicySet) -> Vec<String> {
     let void = policies.configured_policies().flat_map(|(name, policy)| {
         let rules = ineffective_rules(policy).into_iter();
@@ -76,8 +76,8 @@ pub(crate) fn unmatched_rule_warnings(policies: &PolicySet) -> Vec<String> {
     void.collect()
 }
 
-/// Logs the permissions that the cluster's policies grant implicitly. Operators may be unaware of them, because neither
-/// older releases nor a restore warn about them.
+/// Logs the permissions that the cluster's policies grant implicitly. Operators may be unaware of
+/// them, because neither older releases nor a restore warn about them.
 fn log_implied_rights(raft: &RaftHandle) {
     let replicated = replicated_policies(&raft.local().state());
     let policies = replicated.policies();
@@ -90,9 +90,11 @@ fn log_implied_rights(raft: &RaftHandle) {
     }
 }
 
-/// Applies the cluster's policies, now and after each change. Returns a receiver for the revision in force.
+/// Applies the cluster's policies, now and after each change. Returns a receiver for the revision
+/// in force.
 ///
-/// `watch` reports if the background task ends before the cluster does, because revoked rights must not stay in force.
+/// `watch` reports if the background task ends before the cluster does, because revoked rights must
+/// not stay in force.
 ///
 /// # Errors
 ///
@@ -102,8 +104,9 @@ pub(crate) async fn follow(
     authz: Addr<AuthzActor>,
     mut watch: ActorExitGuard,
 ) -> Result<watch::Receiver<u64>, NodeError> {
-    // Catch up first, so that changes made while this node was down apply from its first request. Without a quorum, use
-    // the local policies. A node that has never been in the cluster has missed nothing.
+    // Catch up first, so that changes made while this node was down apply from its first request.
+    // Without a quorum, use the local policies. A node that has never been in the cluster has
+    // missed nothing.
     let has_past = raft
         .local()
         .with_state(|state| state.cluster_id().is_some());
@@ -162,7 +165,8 @@ async fn catch_up(raft: &RaftHandle) -> Result<(), ClusterError> {
     }
 }
 
-/// Applies the policy changes made since revision `known`, or all policies if it is `None`. Returns the new revision.
+/// Applies the policy changes made since revision `known`, or all policies if it is `None`. Returns
+/// the new revision.
 async fn apply_policy_changes(
     raft: &RaftHandle,
     authz: &Addr<AuthzActor>,

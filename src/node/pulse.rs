@@ -1,4 +1,5 @@
-//! Liveness heartbeats for the threads that serve no requests: the actor thread and the runtime's workers.
+//! Liveness heartbeats for the threads that serve no requests: the actor thread and the runtime's
+//! workers.
 
 use std::time::Duration;
 

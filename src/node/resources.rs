@@ -1,4 +1,5 @@
-//! Lists and watches the certificate files and folders of a configuration, with the free space that each folder should have.
+//! Lists and watches the certificate files and folders of a configuration, with the free space that
+//! each folder should have.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -60,7 +61,8 @@ pub(crate) fn of(config: &Config) -> Resources {
     }
 }
 
-/// Keeps `results` up to date for the resources of `config`. Logs the warnings once a day, and when there are more.
+/// Keeps `results` up to date for the resources of `config`. Logs the warnings once a day, and when
+/// there are more.
 pub(crate) async fn monitor(
     config: Published<ConfigSummary>,
     results: Arc<PeriodicCheck<ResourceFacts>>,

@@ -31,8 +31,8 @@ pub(crate) fn table(config: &Config) -> RouteSettingsTable {
     RouteSettingsTable::new(&overrides.collect::<Vec<_>>(), transit, aws)
 }
 
-/// Yields the listen address of each enabled compatibility API (Vault transit, AWS KMS). Yields `None` for an API that
-/// shares the main port.
+/// Yields the listen address of each enabled compatibility API (Vault transit, AWS KMS). Yields
+/// `None` for an API that shares the main port.
 fn addresses(config: &Config) -> impl Iterator<Item = Option<&String>> {
     let transit = config.transit.as_ref();
     let transit = transit.map(|transit| transit.address.as_ref());
@@ -94,7 +94,8 @@ pub(crate) fn main_port_allows_anonymous(config: &Config) -> bool {
     table(config).is_any_open() || addresses(config).any(|address| address.is_none())
 }
 
-/// Returns a warning for each transit mount and each kind of token that works with the `previous` routes only.
+/// Returns a warning for each transit mount and each kind of token that works with the `previous`
+/// routes only.
 pub(crate) fn lost_access_warnings(
     previous: &RouteSettingsTable,
     next: &RouteSettingsTable,
@@ -112,8 +113,8 @@ pub(crate) fn lost_access_warnings(
     warnings
 }
 
-/// Returns a warning for each path in the `api` section that matches no route. The usual cause is a missing or extra
-/// trailing slash.
+/// Returns a warning for each path in the `api` section that matches no route. The usual cause is a
+/// missing or extra trailing slash.
 pub(crate) fn unmatched_path_warnings(config: &Config) -> Vec<String> {
     let paths = config.api.iter().map(|api| api.path.as_str());
     let unknown = paths.filter(|path| !RouteSettingsTable::has(path));

@@ -125,8 +125,8 @@ impl StartupSettings {
         }
     }
 
-    /// Returns a message for each configuration change that requires a restart. `is_member` is whether the node is a member
-    /// of a cluster.
+    /// Returns a message for each configuration change that requires a restart. `is_member` is
+    /// whether the node is a member of a cluster.
     fn changes_needing_restart(
         &self,
         prepared: &PreparedConfig,
@@ -182,13 +182,14 @@ impl Node {
 
     /// Applies a new configuration. Requests in flight finish with the old configuration.
     ///
-    /// Changes nothing if the configuration has another keystore that can't be used. If the unchanged keystore fails, the
-    /// other settings are applied, so that an outage doesn't prevent the withdrawal of a right.
+    /// Changes nothing if the configuration has another keystore that can't be used. If the
+    /// unchanged keystore fails, the other settings are applied, so that an outage doesn't prevent
+    /// the withdrawal of a right.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if clients would reject the new certificate, a new keystore can't be used, or an actor doesn't
-    /// respond.
+    /// [`NodeError`] if clients would reject the new certificate, a new keystore can't be used, or
+    /// an actor doesn't respond.
     pub async fn reload(&self, prepared: PreparedConfig) -> Result<AppliedReload, NodeError> {
         self.check_certificate(&prepared.tls)?;
         let needs_restart = self.changes_needing_restart(&prepared);
@@ -203,7 +204,8 @@ impl Node {
 
         let mut replies = Vec::new();
         let mut keystore_error = None;
-        // Send all messages before waiting for any reply, so that a slow actor doesn't delay the others.
+        // Send all messages before waiting for any reply, so that a slow actor doesn't delay the
+        // others.
         match next.await {
             Ok(NextKeystore {
                 store, migration, ..
@@ -232,7 +234,8 @@ impl Node {
             &routes,
         ));
 
-        // Publish the login roles before the policies, so that the token of a changed role never gets its new policy.
+        // Publish the login roles before the policies, so that the token of a changed role never
+        // gets its new policy.
         routes.logins.inherit(&self.routes.load().logins);
         self.routes.publish(routes);
 
@@ -294,8 +297,8 @@ impl Node {
         changes
     }
 
-    /// Checks that `keystore` can replace the current one, and switches to the new secrets of a cluster. A standalone
-    /// server also creates the predefined keys `names`.
+    /// Checks that `keystore` can replace the current one, and switches to the new secrets of a
+    /// cluster. A standalone server also creates the predefined keys `names`.
     async fn prepare_keystore(
         &self,
         keystore: PreparedKeystore,
@@ -315,7 +318,8 @@ impl Node {
         match (&self.cluster, &next.secrets) {
             (Some(cluster), Some(secrets)) => {
                 cluster.use_secrets(secrets)?;
-                // Create the keys only now, because this node may need the new root keys to reach the other nodes.
+                // Create the keys only now, because this node may need the new root keys to reach
+                // the other nodes.
                 self.gateway.create_keys_when_possible(
                     &next.store,
                     names.to_vec(),
@@ -328,7 +332,8 @@ impl Node {
         Ok(next)
     }
 
-    /// Checks that the new certificate is currently valid, so that switching to it won't lock clients out.
+    /// Checks that the new certificate is currently valid, so that switching to it won't lock
+    /// clients out.
     fn check_certificate(&self, next: &TlsState) -> Result<(), NodeError> {
         let current = self.tls.load();
         Ok(next
@@ -348,7 +353,8 @@ impl Node {
             }
         };
 
-        // Prefer reporting a storage failure, because it makes several components die in no fixed order.
+        // Prefer reporting a storage failure, because it makes several components die in no fixed
+        // order.
         let storage = self
             .cluster
             .as_ref()
@@ -356,8 +362,8 @@ impl Node {
         storage.map_or(failure, FatalFailure::Storage)
     }
 
-    /// Shuts the node down: stops accepting connections, gives active requests time to finish, closes the keystore and
-    /// flushes the logs.
+    /// Shuts the node down: stops accepting connections, gives active requests time to finish,
+    /// closes the keystore and flushes the logs.
     pub async fn shut_down(self) {
         self.draining.begin();
         let has_failed = self.deaths.borrow().is_some() || supervision::has_panicked();

@@ -1,4 +1,5 @@
-//! Sets up the threads: a multi-thread runtime for background work, and the actors on the main thread.
+//! Sets up the threads: a multi-thread runtime for background work, and the actors on the main
+//! thread.
 //!
 //! The HTTP workers start their own threads.
 
@@ -9,7 +10,8 @@ use tokio::runtime::Builder;
 
 use super::error::NodeError;
 
-/// Number of threads for background work, such as probes, keystore calls and creating predefined keys.
+/// Number of threads for background work, such as probes, keystore calls and creating predefined
+/// keys.
 const BACKGROUND_THREADS: usize = 2;
 
 /// Runs `main` to completion on an actix system with a multi-thread runtime.
@@ -38,8 +40,8 @@ pub fn run_system<T>(main: impl Future<Output = T>) -> Result<T, NodeError> {
     });
 
     let outcome = system.block_on(main);
-    // Leak the runtime, since the process is about to exit. Dropping it would wait for file operations, which never
-    // finish on a hung volume.
+    // Leak the runtime, since the process is about to exit. Dropping it would wait for file
+    // operations, which never finish on a hung volume.
     std::mem::forget(system);
     Ok(outcome)
 }

@@ -23,7 +23,8 @@ impl TlsSettings {
                 password: config.tls.password.clone(),
                 client_ca: config.tls.ca.clone(),
             },
-            // Routes without authentication require the handshake to accept clients that have no certificate.
+            // Routes without authentication require the handshake to accept clients that have no
+            // certificate.
             clients: ClientAuth {
                 required: !routes::main_port_allows_anonymous(config),
                 verified: config.tls.verify_clients,
@@ -37,8 +38,8 @@ impl TlsSettings {
         }
     }
 
-    /// Keeps admitting clients without a certificate at the ports where `applied` admits them. These clients have no
-    /// other port until a changed address takes effect at the next start.
+    /// Keeps admitting clients without a certificate at the ports where `applied` admits them.
+    /// These clients have no other port until a changed address takes effect at the next start.
     pub(crate) fn keep_ports_open(&mut self, applied: &Self) {
         self.clients.required &= applied.clients.required;
         self.clients.has_open_ports |= applied.clients.has_open_ports;

@@ -1,5 +1,5 @@
-//! Shared test for storage compatibility with MinIO KES. All keystores store the same values, but each uses its own
-//! envelope.
+//! Shared test for storage compatibility with MinIO KES. All keystores store the same values, but
+//! each uses its own envelope.
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
@@ -7,7 +7,8 @@ use keswick_base::text::base64;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::KeyStore;
 
-/// Returns the valid stored keys from the MinIO KES test vectors, including those in the legacy format.
+/// Returns the valid stored keys from the MinIO KES test vectors, including those in the legacy
+/// format.
 fn values() -> Vec<String> {
     let vectors = include_str!("../crypto/testdata/stored_keys.json");
     let vectors: Vec<serde_json::Value> = serde_json::from_str(vectors).expect("vectors");
@@ -19,8 +20,9 @@ fn values() -> Vec<String> {
     texts.filter_map(Result::ok).collect()
 }
 
-/// Checks that `store` reads what MinIO KES wrote, and writes what MinIO KES would write. `put` stores a value directly
-/// in the backend as MinIO KES does, and `stored` reads one from the backend.
+/// Checks that `store` reads what MinIO KES wrote, and writes what MinIO KES would write. `put`
+/// stores a value directly in the backend as MinIO KES does, and `stored` reads one from the
+/// backend.
 pub(crate) async fn check(
     store: &impl KeyStore,
     put: impl Fn(&str, &str),

@@ -1,7 +1,8 @@
 //! Keystores and unseal services of vendors, one module for each.
 //!
-//! A keystore, such as [`vault::VaultStore`], implements [`keswick_keystore::remote::RemoteStore`]. An unseal service
-//! implements [`keswick_keystore::wrapping::WrappingKey`]. Start with [`fortanix`], which is the smallest.
+//! A keystore, such as [`vault::VaultStore`], implements [`keswick_keystore::remote::RemoteStore`].
+//! An unseal service implements [`keswick_keystore::wrapping::WrappingKey`]. Start with
+//! [`fortanix`], which is the smallest.
 
 #[cfg(feature = "aws")]
 pub mod aws;

@@ -25,18 +25,20 @@ use crate::rejected_credentials::CredentialRecord;
 
 const STORE: &str = "pkcs11";
 
-/// Timeout for one wrap or unwrap. It is long because the module of a network HSM tries failed devices first.
+/// Timeout for one wrap or unwrap. It is long because the module of a network HSM tries failed
+/// devices first.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 const IV_BYTES: usize = 12;
 const TAG_BITS: u64 = 128;
 
-/// Digests of rejected PINs that are not recorded on disk. A rejected PIN is never sent again, because a few wrong PINs lock
-/// the token.
+/// Digests of rejected PINs that are not recorded on disk. A rejected PIN is never sent again,
+/// because a few wrong PINs lock the token.
 static WRONG_PINS: std::sync::Mutex<BTreeSet<String>> = std::sync::Mutex::new(BTreeSet::new());
 
-/// The loaded PKCS #11 modules. They are never unloaded, because some modules crash on that. The lock also serializes their
-/// use, because a process can't initialize a module twice at the same time.
+/// The loaded PKCS #11 modules. They are never unloaded, because some modules crash on that. The
+/// lock also serializes their use, because a process can't initialize a module twice at the same
+/// time.
 static MODULES: Mutex<BTreeMap<PathBuf, Pkcs11>> = Mutex::const_new(BTreeMap::new());
 
 /// Location of the HSM key, and the PIN to access it.

@@ -1,8 +1,9 @@
-//! Remembers on disk which credentials a service has rejected. A server that is restarted again and again would otherwise
-//! lock the account for all servers.
+//! Remembers on disk which credentials a service has rejected. A server that is restarted again and
+//! again would otherwise lock the account for all servers.
 //!
-//! Each rejection is a file whose name is a digest of the credentials. Corrected credentials have another digest, so they
-//! are sent immediately. The digest is short and is never logged, because a rejected PIN may be close to the right one.
+//! Each rejection is a file whose name is a digest of the credentials. Corrected credentials have
+//! another digest, so they are sent immediately. The digest is short and is never logged, because a
+//! rejected PIN may be close to the right one.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -49,7 +50,8 @@ pub(crate) struct CredentialRecord {
 }
 
 impl CredentialRecord {
-    /// Identifies a login by its `parts`: the service, the account and the secret. A rejection blocks it for `pause`.
+    /// Identifies a login by its `parts`: the service, the account and the secret. A rejection
+    /// blocks it for `pause`.
     pub(crate) fn of_login(parts: &[&[u8]], pause: Duration) -> Self {
         Self {
             file_name: format!("{LOGIN_PREFIX}{}", digest(parts)),
@@ -57,7 +59,8 @@ impl CredentialRecord {
         }
     }
 
-    /// Identifies a PIN by its `parts`: the device and the PIN. A rejection blocks it until its file is deleted.
+    /// Identifies a PIN by its `parts`: the device and the PIN. A rejection blocks it until its
+    /// file is deleted.
     #[cfg(feature = "pkcs11")]
     pub(crate) fn of_pin(parts: &[&[u8]]) -> Self {
         Self {
@@ -72,12 +75,14 @@ impl CredentialRecord {
         &self.file_name
     }
 
-    /// Returns an error message if the credentials must not be sent, because they have been rejected.
+    /// Returns an error message if the credentials must not be sent, because they have been
+    /// rejected.
     pub(crate) fn earlier_rejection(&self) -> Option<String> {
         self.rejection_in(DIRECTORY.get()?)
     }
 
-    /// Records that the credentials were rejected for `reason`. Returns whether the record was written.
+    /// Records that the credentials were rejected for `reason`. Returns whether the record was
+    /// written.
     pub(crate) fn record_rejection(&self, reason: &str) -> bool {
         let Some(directory) = DIRECTORY.get() else {
             return false;
@@ -106,7 +111,8 @@ impl CredentialRecord {
 
         let duration = match self.pause {
             Some(pause) => {
-                // A record from the future counts as expired, so that a wrong clock doesn't block logins for long.
+                // A record from the future counts as expired, so that a wrong clock doesn't block
+                // logins for long.
                 let left =
                     pause.checked_sub(path.metadata().ok()?.modified().ok()?.elapsed().ok()?)?;
                 format!(" for {} minutes", left.as_secs().div_ceil(60))
@@ -123,8 +129,8 @@ impl CredentialRecord {
     }
 }
 
-/// Returns a digest of 12 bits. It tells corrected credentials from rejected ones in all but one of 4096 cases, and many
-/// PINs have the same digest.
+/// Returns a digest of 12 bits. It tells corrected credentials from rejected ones in all but one of
+/// 4096 cases, and many PINs have the same digest.
 fn digest(parts: &[&[u8]]) -> String {
     let mut hash = Sha256::new();
     for part in parts {

@@ -20,7 +20,8 @@ use crate::status::StatusSources;
 #[derive(Clone)]
 pub struct RaftHandle(Arc<Components>);
 
-/// The components of a node. Each owns its state, and uses only components that are listed before it.
+/// The components of a node. Each owns its state, and uses only components that are listed before
+/// it.
 pub(crate) struct Components {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) members: Arc<Members>,

@@ -1,7 +1,8 @@
-//! Raises the cluster's feature level, which enables newer data formats, once all members support it.
+//! Raises the cluster's feature level, which enables newer data formats, once all members support
+//! it.
 //!
-//! After that, no node can be downgraded to a release without that level. The leader therefore first waits for
-//! `cluster.raise_level_after`, during which an upgrade can be rolled back.
+//! After that, no node can be downgraded to a release without that level. The leader therefore
+//! first waits for `cluster.raise_level_after`, during which an upgrade can be rolled back.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -27,10 +28,12 @@ use crate::view::MemberView;
 /// How often a leader checks whether the feature level can be raised.
 const LEVEL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Shorter interval between feature level checks right after startup, so that a new cluster doesn't have to wait.
+/// Shorter interval between feature level checks right after startup, so that a new cluster doesn't
+/// have to wait.
 const LEVEL_INTERVAL_AT_FIRST: Duration = Duration::from_millis(200);
 
-/// How long changes wait for the first feature level of a new cluster. A founder that has stopped prevents the level.
+/// How long changes wait for the first feature level of a new cluster. A founder that has stopped
+/// prevents the level.
 const FIRST_LEVEL_WAIT: Duration = Duration::from_secs(5);
 
 /// The delay that a node reports if only an operator may raise the level.
@@ -41,7 +44,8 @@ const NEVER: Duration = Duration::from_secs(u64::MAX);
 pub(crate) struct LevelSupport {
     /// Highest supported level.
     pub(crate) level: Level,
-    /// How long the node has supported this level. Longer than any delay if the node bootstrapped the cluster with it.
+    /// How long the node has supported this level. Longer than any delay if the node bootstrapped
+    /// the cluster with it.
     pub(crate) age: Duration,
     /// The node's `cluster.raise_level_after`, or [`NEVER`]. Zero if the node doesn't report it.
     pub(crate) delay: Duration,
@@ -52,8 +56,8 @@ pub(crate) struct LevelSupport {
 pub struct FeatureLevelStatus {
     /// The current level.
     pub level: Level,
-    /// The next feature level that this node supports, and why it is not active yet. `None` if there is no higher
-    /// level.
+    /// The next feature level that this node supports, and why it is not active yet. `None` if
+    /// there is no higher level.
     pub next: Option<(Level, LevelWaitReason)>,
 }
 
@@ -62,28 +66,32 @@ pub struct FeatureLevelStatus {
 pub enum LevelWaitReason {
     /// These members don't support the level, or don't respond.
     Members(Vec<String>),
-    /// Remaining waiting time before the level is raised. All members must support the level throughout.
+    /// Remaining waiting time before the level is raised. All members must support the level
+    /// throughout.
     Time(Duration),
     /// The configuration disables automatic raising, so an operator must raise the level.
     Order,
 }
 
-/// Tracks how long this node has supported its feature level, and when the cluster may raise its level.
+/// Tracks how long this node has supported its feature level, and when the cluster may raise its
+/// level.
 #[derive(Debug)]
 pub(crate) struct FeatureLevelTracker {
     since: Instant,
     age_at_start: Duration,
-    /// How long all members must support a feature level before it is raised automatically. `None` disables automatic
-    /// raising.
+    /// How long all members must support a feature level before it is raised automatically. `None`
+    /// disables automatic raising.
     after: Option<Duration>,
-    /// Whether this process took part in founding the cluster. If so, there is no upgrade that could be rolled back.
+    /// Whether this process took part in founding the cluster. If so, there is no upgrade that
+    /// could be rolled back.
     is_new: AtomicBool,
     /// End of the wait for the first feature level. Not set until this node knows its cluster.
     first_level_deadline: OnceLock<Instant>,
 }
 
 impl FeatureLevelTracker {
-    /// Creates the tracker. `age` is how long this node had already supported its feature level at startup.
+    /// Creates the tracker. `age` is how long this node had already supported its feature level at
+    /// startup.
     pub(crate) fn new(age: Duration, after: Option<Duration>) -> Self {
         Self {
             since: Instant::now(),
@@ -107,12 +115,14 @@ impl FeatureLevelTracker {
         }
     }
 
-    /// Records that this process took part in founding the cluster, so the level can be raised without a delay.
+    /// Records that this process took part in founding the cluster, so the level can be raised
+    /// without a delay.
     pub(crate) fn record_bootstrap(&self) {
         self.is_new.store(true, Ordering::Relaxed);
     }
 
-    /// Records that this node knows its cluster. If the node is a founder, the wait for the first feature level begins.
+    /// Records that this node knows its cluster. If the node is a founder, the wait for the first
+    /// feature level begins.
     pub(crate) fn record_cluster_known(&self) {
         let own = self.support();
         let wait = match own.age == Duration::MAX && own.level > 0 && self.after.is_some() {
@@ -124,8 +134,8 @@ impl FeatureLevelTracker {
             .get_or_init(|| Instant::now() + wait);
     }
 
-    /// Returns the longest delay that this node or one of the `others` demands, or `None` if one of them allows only an
-    /// operator to raise the level. A new cluster has no delay.
+    /// Returns the longest delay that this node or one of the `others` demands, or `None` if one of
+    /// them allows only an operator to raise the level. A new cluster has no delay.
     fn raise_delay(&self, others: &[(String, Option<LevelSupport>)]) -> Option<Duration> {
         let delays = others.iter().filter_map(|(_, support)| *support);
         let delays = delays.map(|support| support.delay);
@@ -146,8 +156,8 @@ enum RaiseTrigger {
     Command,
 }
 
-/// Returns the next feature level and the reason to wait for it. The reason is `None` if the level can be raised now.
-/// Returns `None` if this node supports nothing above `level`.
+/// Returns the next feature level and the reason to wait for it. The reason is `None` if the level
+/// can be raised now. Returns `None` if this node supports nothing above `level`.
 ///
 /// `others` lists each other member's name and, if it responded, its supported level.
 fn next_level(
@@ -239,9 +249,11 @@ impl FeatureLevels {
         })
     }
 
-    /// Waits until a cluster that has just been bootstrapped has its feature level. Returns immediately in other clusters.
+    /// Waits until a cluster that has just been bootstrapped has its feature level. Returns
+    /// immediately in other clusters.
     ///
-    /// Without the level, the cluster would reject rotations and restores, and deletions would be final.
+    /// Without the level, the cluster would reject rotations and restores, and deletions would be
+    /// final.
     ///
     /// # Errors
     ///
@@ -267,8 +279,8 @@ impl FeatureLevels {
             && deadline.is_none_or(|deadline| Instant::now() < *deadline)
     }
 
-    /// Returns the current feature level, and why the next one is not active yet. Queries the other members if this
-    /// node supports a higher level.
+    /// Returns the current feature level, and why the next one is not active yet. Queries the other
+    /// members if this node supports a higher level.
     pub async fn level_view(&self) -> FeatureLevelStatus {
         let (level, next) = self.next_level(RaiseTrigger::Time).await;
         // If the level is about to be raised, report a remaining time of zero.
@@ -299,7 +311,8 @@ impl FeatureLevels {
         (level, next_level(level, own, &others, after))
     }
 
-    /// Immediately raises the feature level to the highest one that all members support, and returns that level.
+    /// Immediately raises the feature level to the highest one that all members support, and
+    /// returns that level.
     ///
     /// # Errors
     ///
@@ -318,7 +331,8 @@ impl FeatureLevels {
         self.recovery.check_objections().await?;
         let mut ops = vec![Op::RaiseLevel { level: next }];
         if next >= MEMBER_RECORDS_LEVEL {
-            // Write the records in the same log entry, because a member without one stops serving soon after it loses the quorum.
+            // Write the records in the same log entry, because a member without one stops serving
+            // soon after it loses the quorum.
             let statuses = self
                 .members
                 .query_members()
@@ -358,7 +372,8 @@ impl FeatureLevels {
         self.write_test_level_record().await;
     }
 
-    /// Writes a record that requires the test-only feature level, once the cluster has reached that level.
+    /// Writes a record that requires the test-only feature level, once the cluster has reached that
+    /// level.
     #[cfg(debug_assertions)]
     async fn write_test_level_record(&self) {
         let is_due = |state: &keswick_state_machine::State| {
@@ -375,8 +390,8 @@ impl FeatureLevels {
 
 /// Background task that raises the feature level when it is due.
 ///
-/// If this release can't apply a committed entry, the task makes the node step down and stop campaigning, and then
-/// exits.
+/// If this release can't apply a committed entry, the task makes the node step down and stop
+/// campaigning, and then exits.
 pub(crate) async fn manage_feature_level(levels: Arc<FeatureLevels>) {
     let began = Instant::now();
     let storage = &levels.local.storage;

@@ -1,7 +1,8 @@
 //! Raft consensus: elections, committing changes, and communication between nodes.
 //!
-//! [`RaftHandle`] leads to the components of a node: [`LocalNode`] has the applied state, [`Writes`] proposes changes through
-//! an actor that batches them, [`Reads`] makes read barriers, and [`Membership`] changes the members.
+//! [`RaftHandle`] leads to the components of a node: [`LocalNode`] has the applied state,
+//! [`Writes`] proposes changes through an actor that batches them, [`Reads`] makes read barriers,
+//! and [`Membership`] changes the members.
 //!
 //! Start with [`ClusterNode::start`], which connects all parts and starts the background tasks.
 

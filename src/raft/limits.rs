@@ -5,14 +5,16 @@ use std::time::Duration;
 /// How long another node may take to confirm that it uses the same keystore as this node.
 pub(crate) const KEYSTORE_PROBE_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Delay before a follower with a nearly full disk rejects Raft log entries, which the leader then sends again. It is
-/// well below the heartbeat interval, because the leader sends no heartbeat while it waits.
+/// Delay before a follower with a nearly full disk rejects Raft log entries, which the leader then
+/// sends again. It is well below the heartbeat interval, because the leader sends no heartbeat
+/// while it waits.
 pub(crate) const DISK_FULL_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long a member may fail to respond to the leader before it is reported as unresponsive.
 pub(crate) const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// How long a leader keeps its role without a response from a majority. Slow disks extend this time.
+/// How long a leader keeps its role without a response from a majority. Slow disks extend this
+/// time.
 pub(crate) const LEADER_QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for sending a small Raft snapshot to another node. Larger snapshots get more time.
@@ -34,8 +36,9 @@ pub(crate) const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum interval between updates of a node's view of the cluster.
 pub(crate) const VIEW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum number of concurrent TLS handshakes on the cluster port. At the limit, a new handshake aborts the oldest.
-/// Legitimate nodes finish within a few round trips, so stalled connections can't lock them out.
+/// Maximum number of concurrent TLS handshakes on the cluster port. At the limit, a new handshake
+/// aborts the oldest. Legitimate nodes finish within a few round trips, so stalled connections
+/// can't lock them out.
 pub(crate) const CLUSTER_HANDSHAKES_MAX: usize = 128;
 
 /// Maximum size of one message between nodes.
@@ -44,36 +47,38 @@ pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Maximum HTTP/2 header list size for calls between nodes.
 pub(crate) const CLUSTER_HEADER_LIST_BYTES_MAX: u32 = 16 << 10;
 
-/// HTTP/2 per-stream flow-control window for calls between nodes. A ping waits behind this much data of a Raft
-/// snapshot, which at 5 Mbit/s must take less than [`CLUSTER_PING_TIMEOUT`].
+/// HTTP/2 per-stream flow-control window for calls between nodes. A ping waits behind this much
+/// data of a Raft snapshot, which at 5 Mbit/s must take less than [`CLUSTER_PING_TIMEOUT`].
 pub(crate) const CLUSTER_STREAM_WINDOW_BYTES: u32 = 512 << 10;
 
 /// HTTP/2 per-connection flow-control window for calls between nodes.
 pub(crate) const CLUSTER_CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-/// Timeout for connecting to another node, including the handshake. It is short so that, after a partition, a new
-/// connection doesn't wait for a TCP retransmission timer that has backed off.
+/// Timeout for connecting to another node, including the handshake. It is short so that, after a
+/// partition, a new connection doesn't wait for a TCP retransmission timer that has backed off.
 pub(crate) const CLUSTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval between pings on a connection between nodes.
 pub(crate) const CLUSTER_PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Timeout for the response to a ping, after which the connection is closed. This detects a peer that has lost power or
-/// network without closing the connection.
+/// Timeout for the response to a ping, after which the connection is closed. This detects a peer
+/// that has lost power or network without closing the connection.
 pub(crate) const CLUSTER_PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Initial pause before reconnecting to another node or retrying a Raft call. The pause doubles up to
-/// [`CLUSTER_REDIAL_PAUSE_MAX`].
+/// Initial pause before reconnecting to another node or retrying a Raft call. The pause doubles up
+/// to [`CLUSTER_REDIAL_PAUSE_MAX`].
 pub(crate) const CLUSTER_REDIAL_PAUSE_MIN: Duration = Duration::from_millis(20);
 
-/// Maximum pause before reconnecting to another node. After a partition ends, the cluster may stay without a leader for
-/// this much longer.
+/// Maximum pause before reconnecting to another node. After a partition ends, the cluster may stay
+/// without a leader for this much longer.
 pub(crate) const CLUSTER_REDIAL_PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Maximum age of a connection between nodes, so that a connection doesn't outlive its certificates for long.
+/// Maximum age of a connection between nodes, so that a connection doesn't outlive its certificates
+/// for long.
 pub(crate) const CLUSTER_CONNECTION_AGE_MAX: Duration = Duration::from_secs(2 * 24 * 3600);
 
-/// Maximum number of Raft snapshots received at the same time: one from the leader and one from a former leader.
+/// Maximum number of Raft snapshots received at the same time: one from the leader and one from a
+/// former leader.
 pub(crate) const SNAPSHOTS_RECEIVED_MAX: usize = 2;
 
 /// Upper bound on the timeout of a call between nodes, whatever the caller requests.

@@ -1,4 +1,5 @@
-//! What this node knows without asking another one: its settings, its applied state and its view of the cluster.
+//! What this node knows without asking another one: its settings, its applied state and its view of
+//! the cluster.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -24,8 +25,8 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
-    /// Returns this node's copy of the replicated state. The copy may lag behind the cluster, so call `read_barrier`
-    /// before concluding that a record doesn't exist.
+    /// Returns this node's copy of the replicated state. The copy may lag behind the cluster, so
+    /// call `read_barrier` before concluding that a record doesn't exist.
     pub fn state(&self) -> State {
         self.storage.applied().load().state.clone()
     }
@@ -44,12 +45,14 @@ impl LocalNode {
         self.storage.applied().load().index()
     }
 
-    /// Returns the ID of the last entry in this node's log, or `None` if the log is empty or Raft has not loaded it yet.
+    /// Returns the ID of the last entry in this node's log, or `None` if the log is empty or Raft
+    /// has not loaded it yet.
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
         self.raft.data_metrics().borrow().last_log
     }
 
-    /// Waits until this node has applied the entry at `index`. Returns false if that will never happen.
+    /// Waits until this node has applied the entry at `index`. Returns false if that will never
+    /// happen.
     pub async fn wait_for_applied(&self, index: u64) -> bool {
         self.storage.wait_applied(index).await.is_ok()
     }
@@ -91,8 +94,8 @@ impl LocalNode {
         self.storage.applied().load().versions.clone()
     }
 
-    /// Returns a receiver for the policy revision, which changes whenever this node applies a policy or identity
-    /// change.
+    /// Returns a receiver for the policy revision, which changes whenever this node applies a
+    /// policy or identity change.
     pub fn watch_policies(&self) -> watch::Receiver<u64> {
         self.storage.watch_policies()
     }
@@ -107,7 +110,8 @@ impl LocalNode {
         self.view.clone()
     }
 
-    /// Returns the openraft instance, so that the simulation can check its metrics and trigger snapshots.
+    /// Returns the openraft instance, so that the simulation can check its metrics and trigger
+    /// snapshots.
     pub fn consensus(&self) -> &openraft::Raft<TypeConfig> {
         &self.raft
     }
@@ -117,13 +121,14 @@ impl LocalNode {
         &self.settings
     }
 
-    /// Returns the time since this node last had contact with a quorum, or `None` if it has had none since it started.
+    /// Returns the time since this node last had contact with a quorum, or `None` if it has had
+    /// none since it started.
     pub fn contact_age(&self) -> Option<Duration> {
         self.contact.age()
     }
 
-    /// Returns whether the cluster has committed an entry that this release doesn't understand. The node then serves no
-    /// keys.
+    /// Returns whether the cluster has committed an entry that this release doesn't understand. The
+    /// node then serves no keys.
     pub fn is_outdated(&self) -> bool {
         self.storage.is_outdated()
     }
@@ -135,7 +140,8 @@ impl LocalNode {
         let is_alone = heard.is_none_or(|age| age > self.settings.election_timeout_max());
         match (&view.leader, is_alone) {
             (None, _) => ClusterError::NoLeader,
-            // A follower with a full disk accepts no entries, so it can't catch up even though there is a quorum.
+            // A follower with a full disk accepts no entries, so it can't catch up even though
+            // there is a quorum.
             (Some(_), true) if self.storage.is_nearly_full() && !view.is_leader() => {
                 ClusterError::DiskFull(self.settings.name.clone())
             }

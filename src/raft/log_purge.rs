@@ -1,8 +1,9 @@
 //! Purges the log after each Raft snapshot.
 //!
-//! openraft can do this itself, but then fails an assertion if a longer purge is still pending. That happens when
-//! `raft::root_keys::old_records` has requested a purge on a leader, which postpones it while a member is unreachable. Purges that
-//! are requested like the one here never shorten a pending one.
+//! openraft can do this itself, but then fails an assertion if a longer purge is still pending.
+//! That happens when `raft::root_keys::old_records` has requested a purge on a leader, which
+//! postpones it while a member is unreachable. Purges that are requested like the one here never
+//! shorten a pending one.
 
 use keswick_base::limits::SNAPSHOT_LOG_KEPT;
 use keswick_storage::LogId;
@@ -17,8 +18,9 @@ pub(crate) struct LogPurger {
 }
 
 impl LogPurger {
-    /// Requests a purge if the snapshot that ends at `snapshot` is new. The last [`SNAPSHOT_LOG_KEPT`] entries before
-    /// it stay, so that a member that lags a little needs no snapshot.
+    /// Requests a purge if the snapshot that ends at `snapshot` is new. The last
+    /// [`SNAPSHOT_LOG_KEPT`] entries before it stay, so that a member that lags a little needs no
+    /// snapshot.
     pub(crate) async fn purge_before(&mut self, raft: &Raft, snapshot: Option<LogId>) {
         let is_new = std::mem::replace(&mut self.handled, snapshot) != snapshot;
         let end = snapshot.and_then(|last| last.index.checked_sub(SNAPSHOT_LOG_KEPT));

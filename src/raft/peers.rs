@@ -1,5 +1,5 @@
-//! Trait for calling other nodes. The transport implements it over the network, and tests implement it with direct
-//! calls.
+//! Trait for calling other nodes. The transport implements it over the network, and tests implement
+//! it with direct calls.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -22,7 +22,8 @@ use crate::requests::messages::CommittedBatch;
 /// Future returned by a call to another node.
 pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Random number that tells a node's process from a process that runs on a copy of its data directory.
+/// Random number that tells a node's process from a process that runs on a copy of its data
+/// directory.
 pub(crate) type ProcessId = u64;
 
 /// A node's ID together with its name and addresses.
@@ -49,11 +50,13 @@ pub(crate) struct NodeDescription {
     pub is_fresh: bool,
     /// Whether the node has no log entries. False if not reported.
     pub has_empty_log: bool,
-    /// ID of the cluster whose log entries the node has applied, if those entries don't list the node as a member.
+    /// ID of the cluster whose log entries the node has applied, if those entries don't list the
+    /// node as a member.
     pub unlisted_cluster_id: Option<ClusterId>,
     /// Root keys that the node has loaded, in the order of its configuration.
     pub root_keys: Vec<RootKeyId>,
-    /// Root keys that the cluster has used, as far as the node knows. Empty if the node doesn't report them.
+    /// Root keys that the cluster has used, as far as the node knows. Empty if the node doesn't
+    /// report them.
     pub used_root_keys: Vec<RootKeyId>,
     /// Whether the node's disk is too full to accept changes.
     pub is_disk_full: bool,
@@ -63,25 +66,28 @@ pub(crate) struct NodeDescription {
     pub applied: Option<u64>,
     /// Version of the node's release. Empty if not reported.
     pub version: String,
-    /// Readiness of the node, as the name of a [`Phase`]. Empty if not reported. A newer release may report unknown
-    /// names.
+    /// Readiness of the node, as the name of a [`Phase`]. Empty if not reported. A newer release
+    /// may report unknown names.
     pub phase: String,
     /// Feature level that the node supports.
     pub support: LevelSupport,
-    /// The current root key epoch if the node's disk is clean, 0 if it isn't, or `None` if not reported. A clean disk
-    /// holds no purged keys and nothing encrypted with an old root key.
+    /// The current root key epoch if the node's disk is clean, 0 if it isn't, or `None` if not
+    /// reported. A clean disk holds no purged keys and nothing encrypted with an old root key.
     pub clean_epoch: Option<Epoch>,
     /// Whether the node is rewriting its database to erase obsolete records, or is about to.
     pub renews_database: bool,
     /// Names of peers that the node has found to belong to a second cluster with the same ID.
     pub duplicates: Vec<String>,
-    /// Whether the node's configuration names a cluster, so that no new cluster may be bootstrapped with it.
+    /// Whether the node's configuration names a cluster, so that no new cluster may be bootstrapped
+    /// with it.
     pub expects_cluster: bool,
-    /// Whether the node rejects the leader, because it has committed log entries that the leader lacks.
+    /// Whether the node rejects the leader, because it has committed log entries that the leader
+    /// lacks.
     pub rejects_leader: bool,
     /// Whether the node serves no keys because it knows that it was removed or excluded.
     pub has_left: bool,
-    /// Whether the node has had contact with a quorum within its election timeout. False for releases before 0.6.
+    /// Whether the node has had contact with a quorum within its election timeout. False for
+    /// releases before 0.6.
     pub has_quorum: bool,
     /// ID of the node's process, if reported.
     pub process_id: Option<ProcessId>,
@@ -96,8 +102,8 @@ pub(crate) struct NodeDescription {
 }
 
 impl NodeDescription {
-    /// Returns whether the node's data directory allows it to join `cluster`. An earlier attempt to join that was never
-    /// committed leaves a vote there, and possibly log entries of `cluster`.
+    /// Returns whether the node's data directory allows it to join `cluster`. An earlier attempt to
+    /// join that was never committed leaves a vote there, and possibly log entries of `cluster`.
     pub(crate) fn can_join(&self, cluster: Option<ClusterId>) -> bool {
         self.is_fresh
             || self.has_empty_log
@@ -129,8 +135,8 @@ pub(crate) trait PeerClient: Send + Sync + 'static {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>>;
 
-    /// Requests the facts about the member `node` for a diagnosis. Returns `None` if the member doesn't respond, is
-    /// starting or stopping, or runs an older release.
+    /// Requests the facts about the member `node` for a diagnosis. Returns `None` if the member
+    /// doesn't respond, is starting or stopping, or runs an older release.
     fn report<'a>(
         &'a self,
         node: NodeId,
@@ -148,8 +154,8 @@ pub(crate) trait PeerClient: Send + Sync + 'static {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<CommittedBatch, ProposeError>>;
 
-    /// Asks the leader for the read index: the log ID that a node must have applied before it can serve a linearizable
-    /// read.
+    /// Asks the leader for the read index: the log ID that a node must have applied before it can
+    /// serve a linearizable read.
     fn read_index<'a>(
         &'a self,
         leader: NodeId,
@@ -166,11 +172,13 @@ pub(crate) trait PeerClient: Send + Sync + 'static {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<PreVoteReply, ClusterError>>;
 
-    /// Waits until the process of `node` seems to have exited: a connection to it has closed, and its machine refuses a
-    /// new one. Timeouts and other errors don't count, because the network or a busy machine may cause them.
+    /// Waits until the process of `node` seems to have exited: a connection to it has closed, and
+    /// its machine refuses a new one. Timeouts and other errors don't count, because the network or
+    /// a busy machine may cause them.
     fn until_exited<'a>(&'a self, node: NodeId, member: &'a Member) -> PeerFuture<'a, ()>;
 
-    /// Asks the follower `node` to stop following its leader, so that it can vote for the next candidate.
+    /// Asks the follower `node` to stop following its leader, so that it can vote for the next
+    /// candidate.
     fn forget_leader<'a>(
         &'a self,
         node: NodeId,
@@ -178,7 +186,8 @@ pub(crate) trait PeerClient: Send + Sync + 'static {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>>;
 
-    /// Notifies `node` that it was removed from the cluster, and waits until it has handled the notification.
+    /// Notifies `node` that it was removed from the cluster, and waits until it has handled the
+    /// notification.
     fn notify_removal<'a>(
         &'a self,
         node: NodeId,

@@ -22,7 +22,8 @@ use crate::transport::serve::{ControlRpc, RpcFuture};
 impl ControlRpc for RaftHandle {
     fn describe(&self) -> RpcFuture<'_, NodeDescription> {
         Box::pin(async {
-            // On error, report the node as already initialized, so that no new cluster is bootstrapped by mistake.
+            // On error, report the node as already initialized, so that no new cluster is
+            // bootstrapped by mistake.
             let is_fresh = matches!(self.local().raft.is_initialized().await, Ok(false));
             let id = self.local().storage.node_id();
             let applied = self.local().storage.applied().load();

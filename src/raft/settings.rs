@@ -13,7 +13,8 @@ use crate::election::campaign::Timing;
 use crate::limits::SNAPSHOT_SEND_TIMEOUT;
 use crate::members::settings::MemberSettings;
 
-/// Maximum number of log entries per message. A follower catches up by at most this many entries per round trip.
+/// Maximum number of log entries per message. A follower catches up by at most this many entries
+/// per round trip.
 const APPEND_ENTRIES_MAX: u64 = 512;
 
 /// Settings of a node and its cluster.
@@ -25,9 +26,11 @@ pub struct Settings {
     pub cluster_address: String,
     /// URL at which clients reach this node. May be empty.
     pub api_address: String,
-    /// ID of the cluster that this node belongs to, if it is configured. No new cluster is then bootstrapped with this node.
+    /// ID of the cluster that this node belongs to, if it is configured. No new cluster is then
+    /// bootstrapped with this node.
     pub cluster_id: Option<ClusterId>,
-    /// A former data directory next to the current one. It prevents the founding of a new cluster, like `cluster_id`.
+    /// A former data directory next to the current one. It prevents the founding of a new cluster,
+    /// like `cluster_id`.
     pub former_directory: Option<PathBuf>,
     /// Names and addresses of the cluster's initial members.
     pub founders: Vec<(String, String)>,
@@ -49,8 +52,8 @@ pub struct Settings {
     pub rotate_every_hours: u32,
     /// How long this node had already supported its feature level at startup.
     pub level_age: Duration,
-    /// How long all members must support a feature level before it is raised automatically. `None` disables automatic
-    /// raising.
+    /// How long all members must support a feature level before it is raised automatically. `None`
+    /// disables automatic raising.
     pub raise_level_after: Option<Duration>,
 }
 
@@ -72,12 +75,14 @@ impl Settings {
         }
     }
 
-    /// Returns whether there is evidence of an existing cluster, so that only an operator may found one with this node.
+    /// Returns whether there is evidence of an existing cluster, so that only an operator may found
+    /// one with this node.
     pub fn expects_cluster(&self) -> bool {
         self.cluster_id.is_some() || self.former_directory.is_some()
     }
 
-    /// Returns the address of `member` in `cluster.members`, or `None` if it is not listed with another address than its stored one.
+    /// Returns the address of `member` in `cluster.members`, or `None` if it is not listed with
+    /// another address than its stored one.
     pub(crate) fn other_address_of(&self, member: &Member) -> Option<&String> {
         let (_, address) = self
             .founders
@@ -100,30 +105,33 @@ impl Settings {
         self.election_timeout * 2
     }
 
-    /// Returns an upper bound on how long an election takes, even with two rounds. A longer time without a majority
-    /// means that the quorum is lost.
+    /// Returns an upper bound on how long an election takes, even with two rounds. A longer time
+    /// without a majority means that the quorum is lost.
     pub(crate) fn election_duration_max(&self) -> Duration {
         self.election_timeout * 5
     }
 
-    /// Returns the leader lease: how long a node refuses to vote for others after it last heard from the leader.
+    /// Returns the leader lease: how long a node refuses to vote for others after it last heard
+    /// from the leader.
     pub(crate) fn leader_lease(&self) -> Duration {
         self.election_timeout / 2
     }
 
-    /// Returns the leader lease of older releases, which use openraft's election timer. During the lease, a node
-    /// refuses to vote for a new leader.
+    /// Returns the leader lease of older releases, which use openraft's election timer. During the
+    /// lease, a node refuses to vote for a new leader.
     pub(crate) fn old_leader_lease(&self) -> Duration {
         self.election_timeout
     }
 
     /// Returns the timeouts that decide when this node campaigns.
     ///
-    /// openraft fsyncs the log in the same loop that sends heartbeats. The timeouts therefore allow for several slow
-    /// fsyncs, so that a disk that sometimes takes 50 ms doesn't cause an election.
+    /// openraft fsyncs the log in the same loop that sends heartbeats. The timeouts therefore allow
+    /// for several slow fsyncs, so that a disk that sometimes takes 50 ms doesn't cause an
+    /// election.
     pub(crate) fn election_timing(&self) -> Timing {
         Timing {
-            // Add a margin, because openraft's lease starts slightly later than this node's own timer.
+            // Add a margin, because openraft's lease starts slightly later than this node's own
+            // timer.
             lease: self.leader_lease() + LEASE_MARGIN,
             election_timeout: self.election_timeout * 3 / 2,
         }

@@ -97,7 +97,8 @@ pub struct NodeEnvironment {
 }
 
 impl NodeEnvironment {
-    /// Returns the environment of a server. `listener` is the non-blocking socket of the cluster port.
+    /// Returns the environment of a server. `listener` is the non-blocking socket of the cluster
+    /// port.
     pub fn of_server(listener: std::net::TcpListener) -> Self {
         Self {
             listener: Box::new(listener),
@@ -115,8 +116,8 @@ pub struct RaftNodeParts {
     pub settings: Settings,
     /// The node's network and clock.
     pub environment: NodeEnvironment,
-    /// Seeds from which the certificate authorities (CAs) for TLS between nodes are derived. The preferred CA comes
-    /// first. Each seed comes from a join secret or root key.
+    /// Seeds from which the certificate authorities (CAs) for TLS between nodes are derived. The
+    /// preferred CA comes first. Each seed comes from a join secret or root key.
     pub authority_seeds: Vec<Key256>,
     /// Root keys that the node has loaded at the start.
     pub keyring: Arc<Keyring>,
@@ -129,15 +130,15 @@ pub struct RaftNodeParts {
 }
 
 impl ClusterNode {
-    /// Starts Raft on an open data directory, and serves the cluster port. Must run on an actix system whose background
-    /// runtime is `runtime`.
+    /// Starts Raft on an open data directory, and serves the cluster port. Must run on an actix
+    /// system whose background runtime is `runtime`.
     ///
     /// `watch` creates the guards that stop the node if a component dies.
     ///
     /// # Errors
     ///
-    /// [`StartError`] if the settings are invalid, the data directory belongs to another member, or Raft or TLS can't
-    /// start.
+    /// [`StartError`] if the settings are invalid, the data directory belongs to another member, or
+    /// Raft or TLS can't start.
     pub async fn start(
         parts: RaftNodeParts,
         runtime: &Handle,
@@ -208,8 +209,8 @@ impl ClusterNode {
         NodeAuthorities(self.tls.clone())
     }
 
-    /// Waits until the cluster has an ID and an up-to-date leader, for at most [`PROPOSE_TIMEOUT`]. A single-node
-    /// cluster gets both immediately, and is thus ready when it starts serving.
+    /// Waits until the cluster has an ID and an up-to-date leader, for at most [`PROPOSE_TIMEOUT`].
+    /// A single-node cluster gets both immediately, and is thus ready when it starts serving.
     pub async fn until_bootstrapped(&self) {
         let bootstrapped = async {
             while self.handle.local().view().leader.is_none()
@@ -232,8 +233,8 @@ impl ClusterNode {
         &self.handle
     }
 
-    /// Stops the node: finishes the proposals in flight, stops Raft and closes the database. Each step is limited to
-    /// [`RAFT_STOP_TIMEOUT`].
+    /// Stops the node: finishes the proposals in flight, stops Raft and closes the database. Each
+    /// step is limited to [`RAFT_STOP_TIMEOUT`].
     pub async fn stop(mut self) {
         let handle = &self.handle;
         if within_stop_timeout(handle.writes().proposer.stop())
@@ -284,8 +285,8 @@ fn spawn_failure_monitor(
     })
 }
 
-/// Checks that the data directory doesn't belong to a member with another name. A copy of another member's directory
-/// would duplicate that member.
+/// Checks that the data directory doesn't belong to a member with another name. A copy of another
+/// member's directory would duplicate that member.
 fn check_member(storage: &StorageHandle, settings: &Settings) -> Result<(), StartError> {
     let applied = storage.applied().load();
     match applied.membership.membership().get_node(&storage.node_id()) {
@@ -297,8 +298,8 @@ fn check_member(storage: &StorageHandle, settings: &Settings) -> Result<(), Star
     }
 }
 
-/// Returns the old and new address of each member whose configured address differs from the stored one. If all nodes
-/// have moved, only the configuration has the new addresses.
+/// Returns the old and new address of each member whose configured address differs from the stored
+/// one. If all nodes have moved, only the configuration has the new addresses.
 pub(crate) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec<(String, String)> {
     let applied = storage.applied().load();
     let mut moved = Vec::new();

@@ -37,8 +37,8 @@ impl RaftStats {
         }
     }
 
-    /// Updates the election and leader change counters. Returns the previous leader if a different node has taken over.
-    /// Re-electing the same leader doesn't count as a change.
+    /// Updates the election and leader change counters. Returns the previous leader if a different
+    /// node has taken over. Re-electing the same leader doesn't count as a change.
     pub(crate) fn record_view_change(
         &self,
         last_leader: &mut Option<(NodeId, Member)>,

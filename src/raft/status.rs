@@ -30,12 +30,14 @@ impl RaftHandle {
         let _ = self.status_sources().phase.set(Box::new(phase));
     }
 
-    /// Returns the readiness that this node reports to other nodes, or `None` before `set_phase_source` is called.
+    /// Returns the readiness that this node reports to other nodes, or `None` before
+    /// `set_phase_source` is called.
     pub fn phase(&self) -> Option<Phase> {
         self.status_sources().phase.get().map(|phase| phase())
     }
 
-    /// Sets the callback that provides this node's report to other members. Only the first call has an effect.
+    /// Sets the callback that provides this node's report to other members. Only the first call has
+    /// an effect.
     pub fn set_report_source(
         &self,
         source: impl Fn(ReportScope) -> Option<NodeReport> + Send + Sync + 'static,

@@ -10,8 +10,8 @@ use keswick_state_machine::level::Level;
 use keswick_storage::{Member, NodeId};
 use openraft::{RaftMetrics, ServerState};
 
-/// Longest gap after which a new message still proves that this node is in contact with a quorum. Heartbeats are more
-/// frequent, so a longer gap may mean that the process was suspended.
+/// Longest gap after which a new message still proves that this node is in contact with a quorum.
+/// Heartbeats are more frequent, so a longer gap may mean that the process was suspended.
 const CONTACT_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// Raft role of a node.
@@ -51,8 +51,8 @@ pub struct MemberView {
     pub member: Member,
     /// Whether the member votes.
     pub is_voter: bool,
-    /// Index of the last log entry replicated to the member. `None` unless this node is the leader and tracks the
-    /// member.
+    /// Index of the last log entry replicated to the member. `None` unless this node is the leader
+    /// and tracks the member.
     pub matched: Option<u64>,
 }
 
@@ -67,17 +67,18 @@ pub struct ReportedMemberStatus {
     pub applied: Option<u64>,
     /// Program version of the member; empty if not reported.
     pub version: String,
-    /// Readiness of the member, as the name of a [`Phase`]. Empty if not reported. A newer release may report unknown
-    /// names.
+    /// Readiness of the member, as the name of a [`Phase`]. Empty if not reported. A newer release
+    /// may report unknown names.
     ///
     /// [`Phase`]: keswick_base::phase::Phase
     pub phase: String,
     /// Highest feature level that the member supports.
     pub level: Level,
-    /// The current root key epoch if nothing on the member's disk is encrypted with an older root key, and 0 otherwise.
-    /// `None` if not reported.
+    /// The current root key epoch if nothing on the member's disk is encrypted with an older root
+    /// key, and 0 otherwise. `None` if not reported.
     pub clean_epoch: Option<Epoch>,
-    /// Whether the member rejects the leader, because it has committed log entries that the leader lacks.
+    /// Whether the member rejects the leader, because it has committed log entries that the leader
+    /// lacks.
     pub rejects_leader: bool,
 }
 
@@ -189,20 +190,21 @@ fn role(state: ServerState) -> Role {
     }
 }
 
-/// Tracks when this node last heard from a quorum and knew all committed entries. This bounds how stale its state can
-/// be.
+/// Tracks when this node last heard from a quorum and knew all committed entries. This bounds how
+/// stale its state can be.
 ///
 /// Hot path: a read costs one atomic load and one clock read.
 pub(crate) struct QuorumContactTracker<C = Arc<dyn Clock>> {
     clock: C,
     /// Time on `clock` at which this tracker was created.
     started: Duration,
-    /// When this node last heard from a quorum, in milliseconds on `clock`, plus one. Zero means never.
+    /// When this node last heard from a quorum, in milliseconds on `clock`, plus one. Zero means
+    /// never.
     last: AtomicU64,
     /// Whether [`Self::record_message`] was called.
     has_message: AtomicBool,
-    /// Whether this node must catch up with the leader before it counts as up to date. Set when a message is the first
-    /// one, or arrives after a long gap.
+    /// Whether this node must catch up with the leader before it counts as up to date. Set when a
+    /// message is the first one, or arrives after a long gap.
     needs_barrier: AtomicBool,
 }
 
@@ -228,17 +230,20 @@ impl<C: Clock> QuorumContactTracker<C> {
         self.clock.elapsed()
     }
 
-    /// Records that this node was confirmed to be in contact with a quorum. `ago` is the time elapsed since then.
+    /// Records that this node was confirmed to be in contact with a quorum. `ago` is the time
+    /// elapsed since then.
     pub(crate) fn record_confirmed(&self, ago: Duration) {
         let at = self.now().saturating_sub(ago);
         let millis = u64::try_from(at.as_millis()).unwrap_or(u64::MAX - 1) + 1;
         self.last.fetch_max(millis, Ordering::Relaxed);
     }
 
-    /// Records a message which shows that a quorum was reachable. `ago` is the time elapsed since then.
+    /// Records a message which shows that a quorum was reachable. `ago` is the time elapsed since
+    /// then.
     ///
-    /// The first message and a message after a long gap are not trusted, and a read barrier is requested instead. The
-    /// sender or this process may have been suspended while the message waited for a connection or in a socket.
+    /// The first message and a message after a long gap are not trusted, and a read barrier is
+    /// requested instead. The sender or this process may have been suspended while the message
+    /// waited for a connection or in a socket.
     pub(crate) fn record_message(&self, ago: Duration) {
         self.has_message.store(true, Ordering::Relaxed);
         match self.is_continuous() {
@@ -247,10 +252,11 @@ impl<C: Clock> QuorumContactTracker<C> {
         }
     }
 
-    /// Records that a quorum has responded to this node as its leader. `ago` is the time elapsed since then.
+    /// Records that a quorum has responded to this node as its leader. `ago` is the time elapsed
+    /// since then.
     ///
-    /// Unlike a message from a leader, a response can't be older than this process. The first response therefore proves
-    /// a contact at the start, at least.
+    /// Unlike a message from a leader, a response can't be older than this process. The first
+    /// response therefore proves a contact at the start, at least.
     pub(crate) fn record_quorum_response(&self, ago: Duration) {
         if self.age().is_none() {
             let running = self.now().saturating_sub(self.started);
@@ -269,18 +275,20 @@ impl<C: Clock> QuorumContactTracker<C> {
         self.age().is_some_and(|age| age <= CONTACT_GAP_MAX)
     }
 
-    /// Returns whether this node has matched its log with a leader's since startup, even if it is unknown how long ago
-    /// that leader had a quorum.
+    /// Returns whether this node has matched its log with a leader's since startup, even if it is
+    /// unknown how long ago that leader had a quorum.
     pub(crate) fn has_matched_leader(&self) -> bool {
         self.has_message.load(Ordering::Relaxed) || self.age().is_some()
     }
 
-    /// Returns whether a read barrier was requested to confirm that this node is up to date, and clears the request.
+    /// Returns whether a read barrier was requested to confirm that this node is up to date, and
+    /// clears the request.
     pub(crate) fn take_needs_barrier(&self) -> bool {
         self.needs_barrier.swap(false, Ordering::Relaxed)
     }
 
-    /// Returns the time since this node last heard from a quorum, or `None` if it hasn't since startup.
+    /// Returns the time since this node last heard from a quorum, or `None` if it hasn't since
+    /// startup.
     pub(crate) fn age(&self) -> Option<Duration> {
         match self.last.load(Ordering::Relaxed) {
             0 => None,

@@ -17,8 +17,8 @@ use crate::requests::query_batcher::QueryBatcher;
 use crate::stats::RaftStats;
 use crate::view::{ClusterView, QuorumContactTracker, Role};
 
-/// Background task that updates the cluster view from openraft's metrics, tracks when this node last heard from a
-/// quorum, and purges the log after snapshots.
+/// Background task that updates the cluster view from openraft's metrics, tracks when this node
+/// last heard from a quorum, and purges the log after snapshots.
 pub(crate) async fn follow_metrics(
     raft: Raft,
     elections: CampaignController,
@@ -30,8 +30,8 @@ pub(crate) async fn follow_metrics(
     let mut metrics = raft.metrics();
     let mut last_leader = None;
     let mut purger = LogPurger::default();
-    // Remember when the metrics arrived. Their durations are relative to that time, and openraft sends no updates while
-    // it waits for the disk.
+    // Remember when the metrics arrived. Their durations are relative to that time, and openraft
+    // sends no updates while it waits for the disk.
     let mut logged_at = Instant::now();
 
     loop {
@@ -59,8 +59,8 @@ pub(crate) async fn follow_metrics(
 
         if contact.take_needs_barrier() {
             let barriers = barriers.clone();
-            // Use a separate task, because the barrier waits for the view that is published below. If the barrier
-            // fails, the next contact with a quorum triggers another one.
+            // Use a separate task, because the barrier waits for the view that is published below.
+            // If the barrier fails, the next contact with a quorum triggers another one.
             drop(task::spawn(async move { drop(barriers.next().await) }));
         }
 
@@ -79,7 +79,8 @@ pub(crate) async fn follow_metrics(
             is_news
         });
 
-        // On a timeout, refresh the time-dependent parts of the view. An error means that Raft has stopped.
+        // On a timeout, refresh the time-dependent parts of the view. An error means that Raft has
+        // stopped.
         match tokio::time::timeout(VIEW_INTERVAL, metrics.changed()).await {
             Ok(Ok(())) => logged_at = Instant::now(),
             Ok(Err(_ended)) => return,
@@ -90,11 +91,12 @@ pub(crate) async fn follow_metrics(
 
 /// Returns whether this node is the leader, and has applied all entries of earlier leaders.
 ///
-/// A new leader doesn't know which of those entries are committed until it commits an entry itself. After a power cut,
-/// it may not even know that of entries that it had applied.
+/// A new leader doesn't know which of those entries are committed until it commits an entry itself.
+/// After a power cut, it may not even know that of entries that it had applied.
 fn is_up_to_date_leader(metrics: &RaftMetrics<NodeId, Member>) -> bool {
     let has_applied_all = |applied: LogId| {
-        // The leader's own first entry is blank, and can't be committed while the disks of the followers are full.
+        // The leader's own first entry is blank, and can't be committed while the disks of the
+        // followers are full.
         applied.leader_id == metrics.vote.leader_id
             || metrics.last_log_index == Some(applied.index + 1)
     };

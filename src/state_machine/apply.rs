@@ -1,5 +1,5 @@
-//! Applies commands to the state machine. Never fails or panics: an invalid operation is rejected and changes nothing,
-//! except that the rejection may be remembered.
+//! Applies commands to the state machine. Never fails or panics: an invalid operation is rejected
+//! and changes nothing, except that the rejection may be remembered.
 
 mod remembered;
 
@@ -31,10 +31,11 @@ const CLUSTER_ROOTS_MAX: usize = 8;
 const CLUSTER_EXCLUDED_MAX: usize = 1024;
 
 impl State {
-    /// Applies a command. Returns the outcome of each proposal, in order, and the record changes to persist.
+    /// Applies a command. Returns the outcome of each proposal, in order, and the record changes to
+    /// persist.
     ///
-    /// There is at most one change per record. If the command creates and then removes a record, only the removal is
-    /// returned, even though the record was never persisted.
+    /// There is at most one change per record. If the command creates and then removes a record,
+    /// only the removal is returned, even though the record was never persisted.
     pub fn apply(&mut self, command: &Command) -> (Vec<Outcome>, Vec<Change>) {
         let mut batch = Batch {
             state: self,
@@ -289,8 +290,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Checks the cluster-wide preconditions for `op`. These cover bootstrap, the feature level, a restore in progress,
-    /// where keys are stored, and a takeover.
+    /// Checks the cluster-wide preconditions for `op`. These cover bootstrap, the feature level, a
+    /// restore in progress, where keys are stored, and a takeover.
     fn admit(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let header = &self.state.header;
         match op {
@@ -387,8 +388,8 @@ impl Batch<'_> {
         self.drop_key(name)
     }
 
-    /// Deletes the key `name` with its versions, settings and usage times. Removed (restorable) keys with the same name
-    /// are not affected.
+    /// Deletes the key `name` with its versions, settings and usage times. Removed (restorable)
+    /// keys with the same name are not affected.
     pub(crate) fn drop_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let creation_request = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
 
@@ -473,8 +474,8 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Validates a record's re-encryption. Returns true if the new ciphertext `sealed` must replace `old`, and false if
-    /// it already has.
+    /// Validates a record's re-encryption. Returns true if the new ciphertext `sealed` must replace
+    /// `old`, and false if it already has.
     pub(crate) fn check_resealed(
         &self,
         old: &Sealed,
@@ -602,8 +603,8 @@ impl Batch<'_> {
         self.state.current_root().map(|root| root.epoch)
     }
 
-    /// Checks that `sealed` is encrypted with a root key that is still in use. Otherwise the record could never be
-    /// decrypted.
+    /// Checks that `sealed` is encrypted with a root key that is still in use. Otherwise the record
+    /// could never be decrypted.
     pub(crate) fn check_sealed(&self, sealed: &Sealed) -> Result<(), Rejection> {
         let epoch = sealed.epoch().ok_or(Rejection::InvalidRecord)?;
         match self.state.roots().iter().any(|root| root.epoch == epoch) {
@@ -670,7 +671,8 @@ impl Batch<'_> {
         self.set_header(header);
     }
 
-    /// Increments the purge counter, which makes all nodes wipe leftover data of purged keys from their disks.
+    /// Increments the purge counter, which makes all nodes wipe leftover data of purged keys from
+    /// their disks.
     pub(crate) fn count_purge(&mut self) {
         let mut header = Header::clone(&self.state.header);
         header.purges = header.purges.saturating_add(1);

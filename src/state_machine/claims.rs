@@ -1,5 +1,5 @@
-//! Applies the operations on claims. A claim is an exclusive lock on a key name in an external keystore: only its
-//! holder may change the key.
+//! Applies the operations on claims. A claim is an exclusive lock on a key name in an external
+//! keystore: only its holder may change the key.
 
 use crate::apply::Batch;
 use crate::command::RequestId;
@@ -42,8 +42,8 @@ impl Batch<'_> {
         }
 
         self.remove::<ClaimRecord>(name)?;
-        // Reject any retry of the request that acquired the lock. Only the external keystore knows whether the
-        // requested change took effect.
+        // Reject any retry of the request that acquired the lock. Only the external keystore knows
+        // whether the requested change took effect.
         self.remember_outcome(known.request_id, Outcome::Rejected(Rejection::Changed));
         if known.change == PendingKeyChange::Delete {
             self.count_deletion();

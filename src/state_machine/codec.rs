@@ -1,19 +1,20 @@
-//! Encoding of persisted data: a version byte, followed by bincode 2 in its standard configuration (little endian,
-//! variable-length integers). This is the only module that uses bincode.
+//! Encoding of persisted data: a version byte, followed by bincode 2 in its standard configuration
+//! (little endian, variable-length integers). This is the only module that uses bincode.
 //!
-//! The format is specified at <https://github.com/bincode-org/bincode/blob/v2.0.1/docs/spec.md>. Golden bytes in
-//! `testdata` pin the encoding of every persisted type.
+//! The format is specified at <https://github.com/bincode-org/bincode/blob/v2.0.1/docs/spec.md>.
+//! Golden bytes in `testdata` pin the encoding of every persisted type.
 
 use bincode::config;
 use keswick_base::limits::ENCODED_BYTES_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Version byte of the encoding that all releases can read. Types with a newer encoding define their own version.
+/// Version byte of the encoding that all releases can read. Types with a newer encoding define
+/// their own version.
 pub const VERSION: u8 = 1;
 
-/// Memory limit for the bincode decoder. It is large enough for any output of [`encode`]: bincode counts integers at
-/// their in-memory size, which is up to 16 times their encoded size.
+/// Memory limit for the bincode decoder. It is large enough for any output of [`encode`]: bincode
+/// counts integers at their in-memory size, which is up to 16 times their encoded size.
 const DECODER_MEMORY_MAX: usize = 16 * ENCODED_BYTES_MAX;
 
 /// Error from encoding or decoding.
@@ -55,8 +56,8 @@ pub enum CodecError {
 pub enum DecodeErrorCause {
     /// The version byte shows that a newer release wrote the data.
     Newer,
-    /// This release doesn't recognize part of the encoding. If the bytes are intact, a newer release may have written
-    /// them.
+    /// This release doesn't recognize part of the encoding. If the bytes are intact, a newer
+    /// release may have written them.
     Unknown,
     /// The data is corrupted.
     Damaged,
@@ -83,8 +84,8 @@ impl CodecError {
 ///
 /// # Errors
 ///
-/// [`CodecError::TooLarge`] if the encoding exceeds [`ENCODED_BYTES_MAX`]. [`CodecError::Encode`] if bincode can't
-/// encode `T`, for example a sequence of unknown length.
+/// [`CodecError::TooLarge`] if the encoding exceeds [`ENCODED_BYTES_MAX`]. [`CodecError::Encode`]
+/// if bincode can't encode `T`, for example a sequence of unknown length.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError> {
     encode_as(VERSION, value)
 }
@@ -93,7 +94,8 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError> {
 ///
 /// # Errors
 ///
-/// [`CodecError::TooLarge`] if the encoding exceeds the limit. [`CodecError::Encode`] if bincode can't encode `T`.
+/// [`CodecError::TooLarge`] if the encoding exceeds the limit. [`CodecError::Encode`] if bincode
+/// can't encode `T`.
 pub fn encode_as<T: Serialize + ?Sized>(version: u8, value: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![version];
     bincode::serde::encode_into_std_write(value, &mut bytes, config::standard())
@@ -102,8 +104,8 @@ pub fn encode_as<T: Serialize + ?Sized>(version: u8, value: &T) -> Result<Vec<u8
     Ok(bytes)
 }
 
-/// Decodes the output of [`encode`]. Safe for untrusted input, because memory use is bounded by a multiple of the size
-/// limit.
+/// Decodes the output of [`encode`]. Safe for untrusted input, because memory use is bounded by a
+/// multiple of the size limit.
 ///
 /// # Errors
 ///
@@ -116,7 +118,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
 ///
 /// # Errors
 ///
-/// [`CodecError`] if the format version differs from `version`, or `bytes` is not exactly one encoded `T`.
+/// [`CodecError`] if the format version differs from `version`, or `bytes` is not exactly one
+/// encoded `T`.
 pub fn decode_as<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, CodecError> {
     match decode_start(version, bytes)? {
         (value, []) => Ok(value),
@@ -133,8 +136,8 @@ pub fn version(bytes: &[u8]) -> Result<u8, CodecError> {
     bytes.first().copied().ok_or(CodecError::Empty)
 }
 
-/// Decodes the first value in a buffer with the given format version. Also returns the remaining bytes, for
-/// [`decode_rest`].
+/// Decodes the first value in a buffer with the given format version. Also returns the remaining
+/// bytes, for [`decode_rest`].
 pub(crate) fn decode_start<T: DeserializeOwned>(
     version: u8,
     bytes: &[u8],

@@ -1,5 +1,5 @@
-//! Serializes a complete state into an *image*, the content of Raft snapshots and snapshot files. Equal states produce
-//! equal bytes, so replicas can compare their images.
+//! Serializes a complete state into an *image*, the content of Raft snapshots and snapshot files.
+//! Equal states produce equal bytes, so replicas can compare their images.
 //!
 //! ```text
 //! magic "kes-imag" ‖ version (1) ‖ number of records of each of its kinds, in their order (8 each)
@@ -7,11 +7,12 @@
 //! ‖ SHA-256 of all before
 //! ```
 //!
-//! Each version adds record kinds or key types, and an image has the lowest version that can hold its records. Older releases must
-//! reject a later version: they would encrypt with the wrong key version, use a disabled one, or delete a protected key.
+//! Each version adds record kinds or key types, and an image has the lowest version that can hold
+//! its records. Older releases must reject a later version: they would encrypt with the wrong key
+//! version, use a disabled one, or delete a protected key.
 //!
-//! Integers are big endian. The digest detects corruption, not forgery. Authenticity comes from the transport or from
-//! the enclosing snapshot file.
+//! Integers are big endian. The digest detects corruption, not forgery. Authenticity comes from the
+//! transport or from the enclosing snapshot file.
 
 use std::io::{self, Read, Write};
 
@@ -51,7 +52,8 @@ const IMPORTED_KEYS_VERSION: u8 = 4;
 /// First image version of releases that can use signing keys.
 const SIGNING_KEYS_VERSION: u8 = 6;
 
-/// Returns the record kinds that an image format version supports, or `None` if the version is unknown.
+/// Returns the record kinds that an image format version supports, or `None` if the version is
+/// unknown.
 fn kinds(version: u8) -> Option<&'static [RecordKind]> {
     let (_, supported) = VERSIONS.into_iter().find(|(known, _)| *known == version)?;
     RecordKind::ALL.get(..supported)
@@ -205,11 +207,12 @@ pub fn read_counts<R: Read>(reader: &mut R) -> Result<RecordCounts, ImageError> 
     Ok(counts)
 }
 
-/// Encodes the prefix of a record in an image: two length fields and the record ID. The state digest uses the same
-/// encoding.
+/// Encodes the prefix of a record in an image: two length fields and the record ID. The state
+/// digest uses the same encoding.
 pub(crate) fn prefix(id: &RecordId, value: &[u8]) -> Vec<u8> {
     let id = id.to_bytes();
-    // Neither length can overflow, because a state only accepts valid names and records of at most `RECORD_BYTES_MAX`.
+    // Neither length can overflow, because a state only accepts valid names and records of at most
+    // `RECORD_BYTES_MAX`.
     let id_bytes = u8::try_from(id.len()).unwrap_or(u8::MAX);
     let value_bytes = u32::try_from(value.len()).unwrap_or(u32::MAX);
 

@@ -1,7 +1,8 @@
 //! Feature levels, which decide the formats that the nodes of a cluster may write.
 //!
-//! A release that adds formats has a new level. Until the cluster is raised to that level ([`crate::Op::RaiseLevel`]),
-//! its nodes only write formats that older releases can read, so they can still be downgraded.
+//! A release that adds formats has a new level. Until the cluster is raised to that level
+//! ([`crate::Op::RaiseLevel`]), its nodes only write formats that older releases can read, so they
+//! can still be downgraded.
 
 use std::fmt;
 #[cfg(debug_assertions)]
@@ -37,8 +38,9 @@ pub const KEY_MERGES_LEVEL: Level = 3;
 /// Feature level from which the state remembers the rejections of clients' requests.
 pub const FINAL_REJECTIONS_LEVEL: Level = 3;
 
-/// Feature level that introduced the current rules for removed keys: restorable removals, the order of removals, which
-/// key is purged at the limit, and changes to removed keys that are part of another key.
+/// Feature level that introduced the current rules for removed keys: restorable removals, the order
+/// of removals, which key is purged at the limit, and changes to removed keys that are part of
+/// another key.
 pub const REMOVED_KEY_RULES_LEVEL: Level = 3;
 
 /// Feature level from which a migration out of the cluster keeps the keys as removed keys.

@@ -1,11 +1,13 @@
-//! The replicated state machine. It is pure: it uses no clock, randomness or I/O, and never sees plaintext keys.
+//! The replicated state machine. It is pure: it uses no clock, randomness or I/O, and never sees
+//! plaintext keys.
 //!
-//! All replicas apply the same commands in the same order, and so reach the same state. The proposer decides everything
-//! that could differ between replicas (time, random bytes, encryption) and puts it into the command. The limits that
-//! decide whether a command is accepted are part of the format.
+//! All replicas apply the same commands in the same order, and so reach the same state. The
+//! proposer decides everything that could differ between replicas (time, random bytes, encryption)
+//! and puts it into the command. The limits that decide whether a command is accepted are part of
+//! the format.
 //!
-//! A [`Command`] carries operations ([`Op`]), and applying it to the [`State`] gives an [`Outcome`] for each. Start with
-//! `command.rs`, then read `apply.rs`.
+//! A [`Command`] carries operations ([`Op`]), and applying it to the [`State`] gives an [`Outcome`]
+//! for each. Start with `command.rs`, then read `apply.rs`.
 
 mod apply;
 mod claims;

@@ -5,8 +5,8 @@
 //! from 1 on     version 2: the required level and release ‖ the ids of the requests ‖ their operations
 //! ```
 //!
-//! With this layout, every release from feature level 1 on can report which release a newer command requires, and can
-//! store and forward a command that it can't apply.
+//! With this layout, every release from feature level 1 on can report which release a newer command
+//! requires, and can store and forward a command that it can't apply.
 
 use keswick_crypto::at_rest::Epoch;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -16,8 +16,8 @@ use crate::command::{Command, Op, Proposal, RequestId};
 use crate::level::{Level, MinimumRelease, supported};
 use crate::record::Sealed;
 
-/// Encoding version for commands at feature level 1 or above. Later releases keep this version, even if they encode the
-/// operations differently.
+/// Encoding version for commands at feature level 1 or above. Later releases keep this version,
+/// even if they encode the operations differently.
 const VERSION: u8 = 2;
 
 /// A command in the Raft log.
@@ -60,7 +60,8 @@ impl LoggedCommand {
         }
     }
 
-    /// Returns the feature level and release needed to apply this command, or `None` if every release can.
+    /// Returns the feature level and release needed to apply this command, or `None` if every
+    /// release can.
     pub fn requirement(&self) -> Option<MinimumRelease> {
         match self {
             Self::Known(command) => MinimumRelease::of(command.level()),
@@ -78,8 +79,8 @@ impl LoggedCommand {
         known.chain(newer.iter().copied())
     }
 
-    /// Returns the epoch of the oldest root key that this command's ciphertexts use. Returns `None` if the command has
-    /// no ciphertexts or is too new to decode.
+    /// Returns the epoch of the oldest root key that this command's ciphertexts use. Returns `None`
+    /// if the command has no ciphertexts or is too new to decode.
     pub fn oldest_epoch(&self) -> Option<Epoch> {
         let Self::Known(command) = self else {
             return None;
@@ -170,7 +171,8 @@ impl From<Command> for LoggedCommand {
     }
 }
 
-/// Serializes the command inline, which is the log entry format at feature level 0. Fails for higher levels.
+/// Serializes the command inline, which is the log entry format at feature level 0. Fails for
+/// higher levels.
 impl Serialize for LoggedCommand {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {

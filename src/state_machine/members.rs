@@ -1,5 +1,5 @@
-//! Records of the members, and of former members that still matter. They outlive restarts and removals, so that every node
-//! knows for how long an unreachable node may use a key.
+//! Records of the members, and of former members that still matter. They outlive restarts and
+//! removals, so that every node knows for how long an unreachable node may use a key.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ pub struct MemberRecord {
     pub name: String,
     /// Address at which other nodes reach the member.
     pub address: String,
-    /// The member's `cluster.stale_reads`. `None` for an excluded member that has stopped serving keys.
+    /// The member's `cluster.stale_reads`. `None` for an excluded member that has stopped serving
+    /// keys.
     pub stale_reads: Option<Duration>,
     /// The member's `cluster.keep_deleted`, in hours.
     pub keep_deleted_hours: u32,

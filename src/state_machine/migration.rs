@@ -1,8 +1,8 @@
-//! Applies migrations of all keys between the cluster and an external keystore. A single log entry switches all nodes
-//! to the other keystore.
+//! Applies migrations of all keys between the cluster and an external keystore. A single log entry
+//! switches all nodes to the other keystore.
 //!
-//! A migration starts and ends only when no claim (lock on a key name) is held, so no change to a key spans the switch.
-//! While the migration waits for that, new claims are rejected.
+//! A migration starts and ends only when no claim (lock on a key name) is held, so no change to a
+//! key spans the switch. While the migration waits for that, new claims are rejected.
 
 use keswick_base::clock::Timestamp;
 
@@ -17,12 +17,13 @@ use crate::outcome::{Outcome, Rejection};
 use crate::record::{Header, KeyLocation, KeyRecord, Migration, MigrationStep};
 use crate::state::State;
 
-/// Number of hours for which a key can be restored after it has been migrated out of the cluster. All members must use
-/// the same value, so a change needs a new feature level.
+/// Number of hours for which a key can be restored after it has been migrated out of the cluster.
+/// All members must use the same value, so a change needs a new feature level.
 const KEPT_AFTER_MIGRATION_HOURS: u32 = 30 * 24;
 
 impl State {
-    /// Returns whether a cut-over to the external keystore would keep all keys of the cluster as removed keys.
+    /// Returns whether a cut-over to the external keystore would keep all keys of the cluster as
+    /// removed keys.
     pub fn can_keep_keys_after_migration(&self) -> bool {
         // Each claim (lock on a key name) may still create a key before the migration ends.
         let counts = self.counts();
@@ -32,8 +33,8 @@ impl State {
 }
 
 impl Batch<'_> {
-    /// Checks that the current key location (cluster or external keystore) allows `op`. The keys may have been migrated
-    /// since the operation was proposed.
+    /// Checks that the current key location (cluster or external keystore) allows `op`. The keys
+    /// may have been migrated since the operation was proposed.
     pub(crate) fn check_key_location(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let place = self.state.key_location();
         // This is a retry of a creation that succeeded before the migration started.
@@ -63,7 +64,8 @@ impl Batch<'_> {
         is_admitted.then_some(()).ok_or(Rejection::OtherPlace)
     }
 
-    /// Returns whether new claims (locks on key names) are rejected because a migration is starting or ending.
+    /// Returns whether new claims (locks on key names) are rejected because a migration is starting
+    /// or ending.
     pub(crate) fn is_paused(&self) -> bool {
         match self.state.key_location() {
             KeyLocation::Migrating(migration) => migration.step.is_draining(),
@@ -138,8 +140,8 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Advances a waiting migration once all claims (locks on key names) have been released. `now` is recorded as the
-    /// time of removal of the keys that leave the cluster.
+    /// Advances a waiting migration once all claims (locks on key names) have been released. `now`
+    /// is recorded as the time of removal of the keys that leave the cluster.
     pub(crate) fn advance_migration_if_no_claims(&mut self, now: Timestamp) {
         let KeyLocation::Migrating(migration) = self.state.key_location() else {
             return;
@@ -160,7 +162,8 @@ impl Batch<'_> {
         if into_cluster {
             self.set_key_location(KeyLocation::InCluster);
         } else {
-            // A migration into the cluster that is rolled back leaves only copies, which need not be kept.
+            // A migration into the cluster that is rolled back leaves only copies, which need not
+            // be kept.
             if !migration.into_cluster && self.state.level() >= KEPT_AFTER_MIGRATION_LEVEL {
                 self.keep_all_keys_as_removed(now, KEPT_AFTER_MIGRATION_HOURS);
             }
@@ -184,8 +187,8 @@ impl Batch<'_> {
         self.set_key_location(KeyLocation::Migrating(Migration { step, ..migration }));
     }
 
-    /// Sets where the keys are stored. Also increments the delete epoch, which makes nodes reload any keys that are
-    /// cached or being loaded.
+    /// Sets where the keys are stored. Also increments the delete epoch, which makes nodes reload
+    /// any keys that are cached or being loaded.
     fn set_key_location(&mut self, place: KeyLocation) {
         let header = Header::clone(&self.state.header);
         self.set_header(Header {

@@ -1,4 +1,5 @@
-//! Properties that every operation must define: its effect on keys, its feature level, its ciphertexts and its size.
+//! Properties that every operation must define: its effect on keys, its feature level, its
+//! ciphertexts and its size.
 //!
 //! The matches have no wildcards, so a new operation doesn't compile until it is listed here.
 
@@ -14,13 +15,15 @@ use crate::level::{
 };
 use crate::record::{Sealed, SealedVersion};
 
-/// What an operation does to keys. This determines where the keys must be stored when it is applied.
+/// What an operation does to keys. This determines where the keys must be stored when it is
+/// applied.
 pub(crate) enum KeyEffect<'a> {
     /// Adds a key or a version to the cluster.
     Create,
     /// Changes a key that the cluster stores.
     Change,
-    /// Locks a name in an external keystore. `creates` is set if a key is about to be created there.
+    /// Locks a name in an external keystore. `creates` is set if a key is about to be created
+    /// there.
     Claim { name: &'a str, creates: bool },
     /// Changes the cluster's copy of a key during a migration, under the lock of `holder`.
     Copy { holder: RequestId, name: &'a str },
@@ -29,7 +32,8 @@ pub(crate) enum KeyEffect<'a> {
 }
 
 impl Op {
-    /// Returns whether this operation creates a key or a version, in the cluster or in an external keystore.
+    /// Returns whether this operation creates a key or a version, in the cluster or in an external
+    /// keystore.
     pub fn creates_key_or_version(&self) -> bool {
         matches!(
             self.key_effect(),
@@ -37,7 +41,8 @@ impl Op {
         )
     }
 
-    /// Returns the name of the key that this operation creates for the client's request `id`, or `None` if it creates none.
+    /// Returns the name of the key that this operation creates for the client's request `id`, or
+    /// `None` if it creates none.
     pub fn key_created_by(&self, id: RequestId) -> Option<&str> {
         let is_import = |key: &MergedKey| {
             let key = key.key();

@@ -2,11 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Outcomes of a command, one per proposal, in order. Empty for Raft log entries that are not commands.
+/// Outcomes of a command, one per proposal, in order. Empty for Raft log entries that are not
+/// commands.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Reply(pub Vec<Outcome>);
 
-/// Outcome of one proposal. Sent between nodes with [`crate::codec`], so new variants go at the end.
+/// Outcome of one proposal. Sent between nodes with [`crate::codec`], so new variants go at the
+/// end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
     /// The cluster is bootstrapped with the proposal's cluster ID and root key.
@@ -44,7 +46,8 @@ pub enum Rejection {
     /// The cluster is not bootstrapped yet.
     #[error("cluster is not bootstrapped yet")]
     NotBootstrapped,
-    /// The root key epoch is not valid for this operation. Encrypt the record again with the current root key.
+    /// The root key epoch is not valid for this operation. Encrypt the record again with the
+    /// current root key.
     #[error("the root key is not in use")]
     WrongEpoch,
     /// The record or claim (lock) is no longer in the state that the proposal expects.
@@ -77,8 +80,8 @@ pub enum Rejection {
     /// The record exceeds the size limit.
     #[error("the record is too large")]
     TooLarge,
-    /// The operation is not allowed while the keys are in their current location (cluster, external keystore, or
-    /// mid-migration).
+    /// The operation is not allowed while the keys are in their current location (cluster, external
+    /// keystore, or mid-migration).
     #[error("keys are stored elsewhere or are being migrated")]
     OtherPlace,
     /// A migration is starting or ending. Retry shortly.
@@ -87,19 +90,22 @@ pub enum Rejection {
     /// The operation needs a higher feature level than the cluster has. Exists since level 1.
     #[error("the feature level of the cluster is too low for this change")]
     LevelTooLow,
-    /// A key has several versions, but an external keystore holds only one value per key. Exists since level 2.
+    /// A key has several versions, but an external keystore holds only one value per key. Exists
+    /// since level 2.
     #[error("keys that have been rotated cannot be moved to an external keystore")]
     Rotated,
     /// The version can't be disabled because it encrypts new data. Exists since level 2.
     #[error("this version encrypts new data; rotate the key first")]
     Encrypts,
-    /// The version must be disabled first, which shows that no client still needs it. Exists since level 2.
+    /// The version must be disabled first, which shows that no client still needs it. Exists since
+    /// level 2.
     #[error("the version is not disabled")]
     NotDisabled,
     /// The version is not removed, so it can't be restored or erased. Exists since level 2.
     #[error("the version is not removed")]
     NotRemoved,
-    /// The removed key can't be renamed, because other removed keys have become part of it. Exists since level 2.
+    /// The removed key can't be renamed, because other removed keys have become part of it. Exists
+    /// since level 2.
     #[error(
         "the deleted key includes others, and can be restored under another name only from feature \
          level 3 on; run 'kes cluster upgrade'"
@@ -123,7 +129,8 @@ pub enum Rejection {
          first run 'kes cluster essential-key rm NAME'"
     )]
     Essential,
-    /// A site has taken over, and the keys of the other site may still be merged. Exists since level 4.
+    /// A site has taken over, and the keys of the other site may still be merged. Exists since
+    /// level 4.
     #[error(
         "a site has taken over and may lack the newest keys; merge the keys of the other site, \
          then run 'kes cluster site end-takeover'"

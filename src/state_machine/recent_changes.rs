@@ -1,4 +1,5 @@
-//! Tracks recently changed records, so that consumers can update incrementally instead of rereading all records.
+//! Tracks recently changed records, so that consumers can update incrementally instead of rereading
+//! all records.
 
 use std::collections::BTreeSet;
 use std::marker::PhantomData;
@@ -8,8 +9,8 @@ use rpds::RedBlackTreeMapSync;
 use crate::record::{RecordId, RecordKind};
 use crate::state::Change;
 
-/// Maximum number of changed records that a node remembers. Policies and key versions are counted separately. A
-/// consumer that falls further behind must reload all policies or all keys.
+/// Maximum number of changed records that a node remembers. Policies and key versions are counted
+/// separately. A consumer that falls further behind must reload all policies or all keys.
 const RECENT_CHANGES_MAX: usize = 1024;
 
 /// Recent changes to policies and their assignments.
@@ -34,8 +35,9 @@ impl TrackedKinds for Policies {
     }
 }
 
-/// Record kinds that affect how a key can be used: versions, settings and removed keys. Also includes the
-/// release of a claim (lock on a key name), which follows each change of a key in an external keystore.
+/// Record kinds that affect how a key can be used: versions, settings and removed keys. Also
+/// includes the release of a claim (lock on a key name), which follows each change of a key in an
+/// external keystore.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Versions;
 
@@ -67,8 +69,8 @@ pub struct RecentChanges<K> {
 }
 
 impl<K: TrackedKinds + Default> RecentChanges<K> {
-    /// Creates an empty history that starts at `revision`. Earlier changes are unknown. Used after a state is loaded,
-    /// and when a restore starts or ends.
+    /// Creates an empty history that starts at `revision`. Earlier changes are unknown. Used after
+    /// a state is loaded, and when a restore starts or ends.
     pub fn unknown_until(revision: u64) -> Self {
         Self {
             revision,
@@ -103,8 +105,8 @@ impl<K: TrackedKinds + Default> RecentChanges<K> {
         }
     }
 
-    /// Returns the records that changed after `revision`. Returns `None` if the history doesn't cover `revision`, in
-    /// which case any record may have changed.
+    /// Returns the records that changed after `revision`. Returns `None` if the history doesn't
+    /// cover `revision`, in which case any record may have changed.
     pub fn since(&self, revision: u64) -> Option<BTreeSet<&RecordId>> {
         if !(self.complete_after..=self.revision).contains(&revision) {
             return None;

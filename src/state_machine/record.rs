@@ -1,7 +1,7 @@
 //! Records of the replicated state. Each is identified by a kind and a name.
 //!
-//! All records are persisted with [`crate::codec`]. Never move, remove or retype a field. A new field needs a new codec
-//! version.
+//! All records are persisted with [`crate::codec`]. Never move, remove or retype a field. A new
+//! field needs a new codec version.
 
 mod key_kind;
 
@@ -28,18 +28,20 @@ use crate::outcome::Outcome;
 /// A SHA-256 digest.
 pub type Digest32 = [u8; 32];
 
-/// Data encrypted with a root key by [`keswick_crypto::at_rest`]. It is not secret, but doesn't belong in logs, so
-/// `Debug` shows only the length.
+/// Data encrypted with a root key by [`keswick_crypto::at_rest`]. It is not secret, but doesn't
+/// belong in logs, so `Debug` shows only the length.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Sealed(Vec<u8>);
 
 impl Sealed {
-    /// Returns the SHA-256 digest of the ciphertext. [`crate::Op::Reseal`] uses it to identify the value to replace.
+    /// Returns the SHA-256 digest of the ciphertext. [`crate::Op::Reseal`] uses it to identify the
+    /// value to replace.
     pub fn digest(&self) -> Digest32 {
         Sha256::digest(&self.0).into()
     }
 
-    /// Returns the epoch of the root key that encrypted this data, or `None` if the bytes are not a valid ciphertext.
+    /// Returns the epoch of the root key that encrypted this data, or `None` if the bytes are not a
+    /// valid ciphertext.
     pub fn epoch(&self) -> Option<Epoch> {
         at_rest::epoch_of(&self.0)
     }
@@ -73,7 +75,8 @@ impl Serialize for Sealed {
 
 impl<'de> Deserialize<'de> for Sealed {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // Serde would read a plain `Vec<u8>` byte by byte. This is faster, and the encoding is the same.
+        // Serde would read a plain `Vec<u8>` byte by byte. This is faster, and the encoding is the
+        // same.
         deserializer.deserialize_byte_buf(BytesVisitor).map(Self)
     }
 }
@@ -107,8 +110,9 @@ pub(crate) struct StoredTimestamp {
 /// Record of a key. Only the fields needed to find, list and re-encrypt the key are unencrypted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyRecord {
-    /// ID of the request that created the key. It distinguishes a retry from a new request, and this key from later
-    /// keys with the same name. The state machine sets it, ignoring the proposer's value.
+    /// ID of the request that created the key. It distinguishes a retry from a new request, and
+    /// this key from later keys with the same name. The state machine sets it, ignoring the
+    /// proposer's value.
     pub request_id: RequestId,
     /// Encrypted versions in ascending order, at least one.
     pub versions: Vec<SealedVersion>,
@@ -128,8 +132,8 @@ impl KeyRecord {
         }
     }
 
-    /// Returns the type of a signing key, or `None` for an encryption key. The mark is not encrypted, so signing and
-    /// encrypting rely on the encrypted versions instead.
+    /// Returns the type of a signing key, or `None` for an encryption key. The mark is not
+    /// encrypted, so signing and encrypting rely on the encrypted versions instead.
     pub fn signing_type(&self) -> Option<SigningKeyType> {
         match self.kind {
             KeyKind::Signing(key_type) => Some(key_type),
@@ -172,8 +176,8 @@ impl KeyRecord {
         self.versions.iter().find(|known| known.version == version)
     }
 
-    /// Returns the last version stored in this record. In practice this is the key's first version, because later
-    /// versions are stored as separate [`VersionRecord`]s.
+    /// Returns the last version stored in this record. In practice this is the key's first version,
+    /// because later versions are stored as separate [`VersionRecord`]s.
     pub fn latest(&self) -> Option<&SealedVersion> {
         self.versions.last()
     }
@@ -188,14 +192,16 @@ pub struct SealedVersion {
     pub sealed: Sealed,
 }
 
-/// A key version after the first. The first version is stored in the key record itself. Requires feature level 2.
+/// A key version after the first. The first version is stored in the key record itself. Requires
+/// feature level 2.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VersionRecord {
     /// Request ID of the proposal that added this version. Used like [`KeyRecord::request_id`].
     pub request_id: RequestId,
     /// Lifecycle stage of this version.
     pub stage: VersionStage,
-    /// The key as encoded by [`keswick_crypto::key_version`], encrypted with a root key and bound to this record's name.
+    /// The key as encoded by [`keswick_crypto::key_version`], encrypted with a root key and bound
+    /// to this record's name.
     pub sealed: Sealed,
     /// Creation time, by the proposer's clock.
     #[serde(with = "StoredTimestamp")]
@@ -264,18 +270,19 @@ pub struct RootKeyInfo {
     pub epoch: Epoch,
     /// ID of the root key. See [`keswick_crypto::at_rest::RootKeyId`].
     pub key_id: [u8; 8],
-    /// Check value that only a holder of the root key can compute. See [`keswick_crypto::at_rest::Sealer::check_value`].
+    /// Check value that only a holder of the root key can compute. See
+    /// [`keswick_crypto::at_rest::Sealer::check_value`].
     pub check: [u8; 32],
 }
 
-/// A claim: an exclusive lock on a key name in the external keystore. Only its holder may change that key. Another node
-/// can take the claim over and release it.
+/// A claim: an exclusive lock on a key name in the external keystore. Only its holder may change
+/// that key. Another node can take the claim over and release it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClaimRecord {
     /// ID of the request that first acquired this lock.
     pub request_id: RequestId,
-    /// Current lock holder, identified by the request ID that acquired or last took over the lock. Only the node that
-    /// sent that request may use the lock.
+    /// Current lock holder, identified by the request ID that acquired or last took over the lock.
+    /// Only the node that sent that request may use the lock.
     pub holder: RequestId,
     /// The change that the lock holder intends to make.
     pub change: PendingKeyChange,
@@ -305,8 +312,8 @@ impl ClaimRecord {
     }
 }
 
-/// Where the cluster's keys are stored. Older data has a `bool` here, so the first two variants are encoded like
-/// `false` and `true`.
+/// Where the cluster's keys are stored. Older data has a `bool` here, so the first two variants are
+/// encoded like `false` and `true`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum KeyLocation {
     /// In the cluster.
@@ -338,11 +345,11 @@ pub enum MigrationStep {
     Copying,
     /// Both keystores have the same keys, except for names that are currently claimed (locked).
     Complete,
-    /// Waiting for all claims (locks on key names) to be released before switching to the new keystore. New claims are
-    /// rejected.
+    /// Waiting for all claims (locks on key names) to be released before switching to the new
+    /// keystore. New claims are rejected.
     CuttingOver,
-    /// Waiting for all claims (locks on key names) to be released before abandoning the new keystore. New claims are
-    /// rejected.
+    /// Waiting for all claims (locks on key names) to be released before abandoning the new
+    /// keystore. New claims are rejected.
     RollingBack,
 }
 
@@ -359,10 +366,11 @@ pub(crate) struct Header {
     pub(crate) cluster_id: Option<ClusterId>,
     /// Root keys in use, with consecutive ascending epochs. The last one is current.
     pub(crate) roots: Vec<RootKeyInfo>,
-    /// Counts the events that invalidate cached keys: deletions (including those in an external keystore), restores and
-    /// migration steps.
+    /// Counts the events that invalidate cached keys: deletions (including those in an external
+    /// keystore), restores and migration steps.
     pub(crate) delete_epoch: u64,
-    /// Number of request outcomes stored so far for detecting duplicate requests, including those since dropped.
+    /// Number of request outcomes stored so far for detecting duplicate requests, including those
+    /// since dropped.
     pub(crate) answers: u64,
     /// ID of the restore in progress.
     pub(crate) restoring: Option<RestoreId>,
@@ -398,7 +406,8 @@ const HOURS_VERSION: u8 = 3;
 #[cfg(debug_assertions)]
 const NOTE_VERSION: u8 = 4;
 
-/// Fields that [`HOURS_VERSION`] appends: feature level, excluded nodes, cluster clock and purge counter.
+/// Fields that [`HOURS_VERSION`] appends: feature level, excluded nodes, cluster clock and purge
+/// counter.
 type HeaderExtension = (Level, Vec<u64>, u64, u64);
 
 impl Header {
@@ -492,9 +501,11 @@ pub enum RecordKind {
     Version,
     /// [`KeySettings`](crate::KeySettings), stored by key name.
     Settings,
-    /// The [`LastUse`](crate::LastUse) of a key version, stored by [`version_id`](crate::version_id).
+    /// The [`LastUse`](crate::LastUse) of a key version, stored by
+    /// [`version_id`](crate::version_id).
     Use,
-    /// A [`RemovedKeyRecord`](crate::RemovedKeyRecord), stored by [`removed_id`](crate::removed_id).
+    /// A [`RemovedKeyRecord`](crate::RemovedKeyRecord), stored by
+    /// [`removed_id`](crate::removed_id).
     Deleted,
     /// A version of a removed key, stored by `removed_id` and version number.
     RemovedVersion,
@@ -605,8 +616,8 @@ impl RecordId {
         }
     }
 
-    /// Encodes the ID as one byte for the kind (1 to 15), followed by the name. The encoding preserves the sort order.
-    /// The storage layer may use other first bytes for its own data.
+    /// Encodes the ID as one byte for the kind (1 to 15), followed by the name. The encoding
+    /// preserves the sort order. The storage layer may use other first bytes for its own data.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1 + self.name.len());
         bytes.push(self.kind.tag());

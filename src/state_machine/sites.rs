@@ -27,12 +27,13 @@ static NO_SITES: Sites = Sites {
 pub struct Sites {
     /// The setting `cluster.site` of each member that has one.
     pub labels: BTreeMap<u64, String>,
-    /// Members that stay learners if an interrupted membership change takes their vote. Other voters are removed.
+    /// Members that stay learners if an interrupted membership change takes their vote. Other
+    /// voters are removed.
     pub demoted: BTreeSet<u64>,
     /// Learners that the leader promotes once they are ready, because their site has taken over.
     pub future_voters: BTreeSet<u64>,
-    /// Names of the members that a takeover has excluded, until the operator ends the takeover. They may have keys that the
-    /// cluster lacks.
+    /// Names of the members that a takeover has excluded, until the operator ends the takeover.
+    /// They may have keys that the cluster lacks.
     pub takeover: Option<Vec<String>>,
 }
 
@@ -81,7 +82,8 @@ impl State {
         self.sites.get(RECORD_NAME).unwrap_or(&NO_SITES)
     }
 
-    /// Returns whether a takeover has not been ended yet, so that the cluster may lack keys and versions that are in use.
+    /// Returns whether a takeover has not been ended yet, so that the cluster may lack keys and
+    /// versions that are in use.
     pub fn awaits_merge(&self) -> bool {
         self.sites().takeover.is_some()
     }
@@ -121,7 +123,8 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Rejects operations that conflict with the keys that a merge may still add after a takeover. A merge uses other operations.
+    /// Rejects operations that conflict with the keys that a merge may still add after a takeover.
+    /// A merge uses other operations.
     pub(crate) fn check_takeover(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         if !self.state.awaits_merge() {
             return Ok(());
@@ -145,7 +148,8 @@ impl Batch<'_> {
             Op::ChangeVersion { name, number, .. } | Op::PurgeVersion { name, number, .. } => {
                 self.state.stage(name, *number).is_none()
             }
-            // The data of the excluded members needs the current root key, and a cluster that stores its keys itself.
+            // The data of the excluded members needs the current root key, and a cluster that
+            // stores its keys itself.
             Op::AddVersion { .. } | Op::BeginRootRotation { .. } | Op::BeginMigration { .. } => {
                 true
             }

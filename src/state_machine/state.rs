@@ -1,5 +1,5 @@
-//! The replicated state. Its maps share structure between clones, so cloning is cheap and a reader can keep an
-//! unchanging copy while commands are applied.
+//! The replicated state. Its maps share structure between clones, so cloning is cheap and a reader
+//! can keep an unchanging copy while commands are applied.
 
 use std::fmt;
 use std::ops::Bound;
@@ -42,7 +42,8 @@ pub struct State {
     pub(crate) header: Arc<Header>,
     pub(crate) policies: Map<PolicyRecord>,
     pub(crate) identities: Map<AssignmentRecord>,
-    /// Index of `identities` as (policy, identity) pairs, to look up the identities assigned to a policy.
+    /// Index of `identities` as (policy, identity) pairs, to look up the identities assigned to a
+    /// policy.
     pub(crate) assignees: RedBlackTreeSetSync<(String, String)>,
     pub(crate) keys: Map<KeyRecord>,
     pub(crate) claims: Map<ClaimRecord>,
@@ -89,8 +90,8 @@ pub struct RecordCounts {
     pub keys: usize,
     /// Number of claims (locks on key names in an external keystore).
     pub claims: usize,
-    /// Number of key version records. A key's first version only has such a record if it is disabled, removed or
-    /// erased.
+    /// Number of key version records. A key's first version only has such a record if it is
+    /// disabled, removed or erased.
     pub versions: usize,
     /// Number of removed keys, including those that have become part of another key.
     pub deleted: usize,
@@ -102,8 +103,8 @@ impl State {
         self.header.cluster_id
     }
 
-    /// Returns the root keys in use, oldest first. The last one encrypts new records. Empty until the cluster is
-    /// bootstrapped.
+    /// Returns the root keys in use, oldest first. The last one encrypts new records. Empty until
+    /// the cluster is bootstrapped.
     pub fn roots(&self) -> &[RootKeyInfo] {
         &self.header.roots
     }
@@ -113,14 +114,14 @@ impl State {
         self.header.roots.last()
     }
 
-    /// Returns a counter that increases with every key deletion and every restore. While the counter is unchanged,
-    /// every key name still refers to the same key.
+    /// Returns a counter that increases with every key deletion and every restore. While the
+    /// counter is unchanged, every key name still refers to the same key.
     pub fn delete_epoch(&self) -> u64 {
         self.header.delete_epoch
     }
 
-    /// Returns the ID of the restore in progress, if any. During a restore, the records are incomplete and must not be
-    /// served.
+    /// Returns the ID of the restore in progress, if any. During a restore, the records are
+    /// incomplete and must not be served.
     pub fn restore_in_progress(&self) -> Option<RestoreId> {
         self.header.restoring
     }
@@ -182,22 +183,22 @@ impl State {
             .map(|(name, record)| (name.as_str(), record))
     }
 
-    /// Returns whether a key was deleted, given the ID of the request that created it. Only recent deletions are
-    /// remembered.
+    /// Returns whether a key was deleted, given the ID of the request that created it. Only recent
+    /// deletions are remembered.
     pub fn has_deleted(&self, creation_request: RequestId) -> bool {
         let name = StoredRequestOutcome::name(creation_request);
         self.answers.contains_key(&name) && !self.has_rejected(creation_request)
     }
 
-    /// Returns whether the request `id` was rejected, so that a repetition of it is rejected too. Only recent
-    /// rejections are remembered.
+    /// Returns whether the request `id` was rejected, so that a repetition of it is rejected too.
+    /// Only recent rejections are remembered.
     pub fn has_rejected(&self, id: RequestId) -> bool {
         let remembered = self.answers.get(&StoredRequestOutcome::name(id));
         remembered.is_some_and(StoredRequestOutcome::is_rejection)
     }
 
-    /// Returns the newest timestamp on any key, version, removed key, policy or assignment, or `None` if there are
-    /// none. Timestamps come from the proposing node's clock.
+    /// Returns the newest timestamp on any key, version, removed key, policy or assignment, or
+    /// `None` if there are none. Timestamps come from the proposing node's clock.
     pub fn latest_timestamp(&self) -> Option<Timestamp> {
         let versions = self.versions.values().map(|version| version.created_at);
         let deleted = self.deleted.values().map(|deleted| deleted.deleted_at);
@@ -265,7 +266,8 @@ impl State {
         self.versions.size() + self.settings.size() + self.deleted.size() > 0
     }
 
-    /// Returns the feature level that a node needs to use the first versions of all current and removed keys. Reads all keys.
+    /// Returns the feature level that a node needs to use the first versions of all current and
+    /// removed keys. Reads all keys.
     pub(crate) fn level_of_key_types(&self) -> Level {
         let removed = self.deleted.values().map(|deleted| &deleted.key);
         self.keys
@@ -276,7 +278,8 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// Returns the lowest feature level that can store all current and removed keys. Reads all names.
+    /// Returns the lowest feature level that can store all current and removed keys. Reads all
+    /// names.
     pub fn level_of_keys(&self) -> Level {
         let names = self.key_names().into_iter().map(level_of_name);
         let stages = self.deleted.values().map(|deleted| deleted.stage.level());
@@ -292,8 +295,8 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// Returns the SHA-256 digest of all records, which is equal on all nodes that have applied the same commands.
-    /// Reads the whole state.
+    /// Returns the SHA-256 digest of all records, which is equal on all nodes that have applied the
+    /// same commands. Reads the whole state.
     ///
     /// Each record is hashed in the encoding of a snapshot image, see [`crate::image`].
     pub fn digest(&self) -> Digest32 {
@@ -305,10 +308,11 @@ impl State {
         hash.finalize().into()
     }
 
-    /// Returns the SHA-256 digest of the data that is restored from a snapshot file: cluster ID, root keys, policies,
-    /// identities, and keys with their versions.
+    /// Returns the SHA-256 digest of the data that is restored from a snapshot file: cluster ID,
+    /// root keys, policies, identities, and keys with their versions.
     ///
-    /// Claims (locks on key names) and remembered request outcomes are not included. Reads the whole state.
+    /// Claims (locks on key names) and remembered request outcomes are not included. Reads the
+    /// whole state.
     pub fn content_digest(&self) -> Digest32 {
         let header = Header {
             cluster_id: self.header.cluster_id,
@@ -318,8 +322,8 @@ impl State {
         self.content(header).digest()
     }
 
-    /// Returns a copy of the state with the given header, keeping only the records that are restored from a snapshot
-    /// file.
+    /// Returns a copy of the state with the given header, keeping only the records that are
+    /// restored from a snapshot file.
     fn content(&self, header: Header) -> Self {
         Self {
             header: Arc::new(header),
@@ -343,15 +347,16 @@ impl State {
         }
     }
 
-    /// Returns the state to save in a snapshot file. Keys are omitted during a migration into the cluster, because they
-    /// are only a copy of the external keystore and may be incomplete.
+    /// Returns the state to save in a snapshot file. Keys are omitted during a migration into the
+    /// cluster, because they are only a copy of the external keystore and may be incomplete.
     pub fn for_snapshot(&self) -> Self {
         let keys = match self.key_location() {
             KeyLocation::Migrating(migration) if migration.into_cluster => Map::default(),
             _ => self.keys.clone(),
         };
 
-        // Reset the header fields that older releases don't know, so that they can read the snapshot file.
+        // Reset the header fields that older releases don't know, so that they can read the
+        // snapshot file.
         let header = Header {
             level: 0,
             excluded: Vec::new(),
@@ -409,7 +414,8 @@ impl State {
             .chain(records_of(&self.sites))
     }
 
-    /// Returns whether the header is stored as a record. The default header is not, so an empty state has no records.
+    /// Returns whether the header is stored as a record. The default header is not, so an empty
+    /// state has no records.
     pub(crate) fn has_header(&self) -> bool {
         *self.header != Header::default()
     }
@@ -451,8 +457,8 @@ impl State {
     ///
     /// # Errors
     ///
-    /// [`CodecError::UnknownRecord`] if `id` is not a [`RecordId`], or another error if `value` is too large or can't
-    /// be decoded. The state is unchanged after an error.
+    /// [`CodecError::UnknownRecord`] if `id` is not a [`RecordId`], or another error if `value` is
+    /// too large or can't be decoded. The state is unchanged after an error.
     pub fn load(&mut self, id: &[u8], value: &[u8]) -> Result<RecordId, CodecError> {
         let id = RecordId::parse(id).ok_or(CodecError::UnknownRecord(id.len()))?;
         codec::check_length(value.len(), RECORD_BYTES_MAX)?;
@@ -509,7 +515,8 @@ pub(crate) trait Record: Serialize + DeserializeOwned + Clone {
 
     fn map(state: &mut State) -> &mut Map<Self>;
 
-    /// Updates secondary indexes. Called before the record `name` is set to `new`, or removed if `new` is `None`.
+    /// Updates secondary indexes. Called before the record `name` is set to `new`, or removed if
+    /// `new` is `None`.
     fn index(_state: &mut State, _name: &str, _new: Option<&Self>) {}
 }
 
@@ -628,8 +635,8 @@ fn records_of<T: Record>(map: &Map<T>) -> impl Iterator<Item = (RecordId, Vec<u8
     })
 }
 
-/// Unwraps an encoded record. Encoding can't fail here: the record is either already stored in a state, or is a small
-/// header or request outcome.
+/// Unwraps an encoded record. Encoding can't fail here: the record is either already stored in a
+/// state, or is a small header or request outcome.
 #[expect(clippy::expect_used, reason = "cannot fail, see below")]
 pub(crate) fn expect_encoded(record: Result<Vec<u8>, CodecError>) -> Vec<u8> {
     record.expect("only what was encoded or decoded before, or is bounded, comes here")

@@ -1,5 +1,5 @@
-//! Sample records and proposals for the state machine's tests. The value ranges are small, so that generated operations
-//! often collide.
+//! Sample records and proposals for the state machine's tests. The value ranges are small, so that
+//! generated operations often collide.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -140,7 +140,8 @@ pub(crate) fn new_version(key: RequestId, number: u32) -> Op {
     }
 }
 
-/// Returns a state at feature level 4 whose key `key` encrypts with its second version, and the ID of that key.
+/// Returns a state at feature level 4 whose key `key` encrypts with its second version, and the ID
+/// of that key.
 pub(crate) fn rotated_key() -> (State, RequestId) {
     let (mut state, level) = (State::default(), SITES_LEVEL);
     let start = [
@@ -182,7 +183,8 @@ pub(crate) fn raise_level_proposal() -> Proposal {
     proposal(u128::MAX - 1, Op::RaiseLevel { level })
 }
 
-/// Returns a proposal that bootstraps a cluster, with an external keystore if `keys_elsewhere` is set.
+/// Returns a proposal that bootstraps a cluster, with an external keystore if `keys_elsewhere` is
+/// set.
 pub(crate) fn bootstrap_proposal_with(keys_elsewhere: bool) -> Proposal {
     let (cluster_id, root) = (CLUSTER, root(1));
     let found = Op::Bootstrap {
@@ -193,15 +195,16 @@ pub(crate) fn bootstrap_proposal_with(keys_elsewhere: bool) -> Proposal {
     proposal(u128::MAX, found)
 }
 
-/// Inserts a claim (lock on a key name) directly into `state`, even if the cluster has no external keystore.
+/// Inserts a claim (lock on a key name) directly into `state`, even if the cluster has no external
+/// keystore.
 pub(crate) fn put_claim(state: &mut State, name: &str, claim: &ClaimRecord) {
     let id = RecordId::new(RecordKind::ClaimRecord, name);
     let value = codec::encode(claim).expect("an encoding");
     state.load(&id.to_bytes(), &value).expect("a claim");
 }
 
-/// Generates a sequence of proposals that usually starts by bootstrapping the cluster. Every request has its own ID,
-/// and some requests are repeated later.
+/// Generates a sequence of proposals that usually starts by bootstrapping the cluster. Every
+/// request has its own ID, and some requests are repeated later.
 pub(crate) fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
     let again = prop::option::weighted(0.2, any::<prop::sample::Index>());
     let many = prop::collection::vec((op(), again), 0..60);
@@ -224,8 +227,8 @@ pub(crate) fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
     })
 }
 
-/// Rewrites the IDs in `op` so that they usually refer to an earlier proposal: the latest matching lock, migration or
-/// key creation.
+/// Rewrites the IDs in `op` so that they usually refer to an earlier proposal: the latest matching
+/// lock, migration or key creation.
 fn link_to_earlier(op: &mut Op, earlier: &[Proposal]) {
     if let Op::CompleteMigration { id } | Op::EndMigration { id, .. } = op {
         let is_begin = |proposal: &&Proposal| matches!(proposal.op, Op::BeginMigration { .. });

@@ -1,7 +1,8 @@
 //! The keys and rights that a node may use while it has no quorum.
 //!
-//! After a power cut, a node doesn't know which entries at the end of its log are committed. It uses only its applied state,
-//! and leaves out everything that one of the later entries removes or restricts.
+//! After a power cut, a node doesn't know which entries at the end of its log are committed. It
+//! uses only its applied state, and leaves out everything that one of the later entries removes or
+//! restricts.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,8 @@ pub struct UnconfirmedState {
     later: State,
     /// Keys, marks of essential keys, policies and identities that must not be used.
     withdrawn: BTreeSet<RecordId>,
-    /// Whether the cluster stores its keys itself and restores no snapshot file, in all of these states.
+    /// Whether the cluster stores its keys itself and restores no snapshot file, in all of these
+    /// states.
     is_usable: bool,
 }
 
@@ -33,7 +35,8 @@ impl UnconfirmedState {
         }
     }
 
-    /// Takes the next unapplied command into account. A later command doesn't undo a restriction, because it may be uncommitted.
+    /// Takes the next unapplied command into account. A later command doesn't undo a restriction,
+    /// because it may be uncommitted.
     pub fn add_unapplied(&mut self, command: &Command) {
         let (_, changes) = self.later.apply(command);
         self.is_usable &= has_all_keys(&self.later);
@@ -109,7 +112,8 @@ impl UnconfirmedState {
         (!is_kept).then(|| id.clone())
     }
 
-    /// Returns whether the key `name` of the applied state, or one of its versions, is disabled or removed in the later state.
+    /// Returns whether the key `name` of the applied state, or one of its versions, is disabled or
+    /// removed in the later state.
     fn is_restricted(&self, name: &str) -> bool {
         let before = &self.applied;
         let after = &self.later;

@@ -13,9 +13,9 @@
 //! <dir>/recovery/, <dir>/before-recovery/    see `storage::repair::working_copy` and `storage::repair::renewal`
 //! ```
 //!
-//! The node ID belongs to the disk and is generated once, at first use. It must never be used with a directory that has
-//! lost the votes or entries that the node acknowledged. A directory with data but no node ID, or the other way round,
-//! is therefore rejected.
+//! The node ID belongs to the disk and is generated once, at first use. It must never be used with
+//! a directory that has lost the votes or entries that the node acknowledged. A directory with data
+//! but no node ID, or the other way round, is therefore rejected.
 
 pub(crate) mod departure;
 pub(crate) mod prepared_takeover;
@@ -44,7 +44,8 @@ pub(crate) const WITNESS: &str = "witness";
 pub(crate) const DATABASE: &str = "db";
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 pub(crate) const QUARANTINE: &str = "quarantine";
-/// Name of a scratch file until it is unlinked. Directory checks ignore files with the `.tmp` suffix.
+/// Name of a scratch file until it is unlinked. Directory checks ignore files with the `.tmp`
+/// suffix.
 const SCRATCH: &str = "scratch.tmp";
 
 /// Format version of `node.json`.
@@ -173,8 +174,8 @@ struct NodeIdFile {
 }
 
 impl DataDir {
-    /// Opens and locks the data directory at `path`. At first use, creates the directory, readable only by its owner,
-    /// and generates the node ID. Blocks.
+    /// Opens and locks the data directory at `path`. At first use, creates the directory, readable
+    /// only by its owner, and generates the node ID. Blocks.
     ///
     /// # Errors
     ///
@@ -195,8 +196,9 @@ impl DataDir {
         })
     }
 
-    /// Checks that [`Self::open`] would accept the directory at `path`. A missing or empty directory passes. Changes
-    /// nothing and takes no lock, so another process may be using the directory.
+    /// Checks that [`Self::open`] would accept the directory at `path`. A missing or empty
+    /// directory passes. Changes nothing and takes no lock, so another process may be using the
+    /// directory.
     ///
     /// # Errors
     ///
@@ -213,7 +215,8 @@ impl DataDir {
         read_node_id(path, &found).map(drop)
     }
 
-    /// Returns the node ID in the directory at `path`, or `None` if it has none that can be read. Takes no lock.
+    /// Returns the node ID in the directory at `path`, or `None` if it has none that can be read.
+    /// Takes no lock.
     pub fn node_id_in(path: &Path) -> Option<NodeId> {
         read_node_id(path, &entries(path).ok()?).ok()?
     }
@@ -233,8 +236,8 @@ impl DataDir {
         self.level.load(Ordering::Acquire) < required.level
     }
 
-    /// Durably raises the feature level in `VERSION` to `required`, so that older programs reject the directory.
-    /// Blocks.
+    /// Durably raises the feature level in `VERSION` to `required`, so that older programs reject
+    /// the directory. Blocks.
     pub(crate) fn raise_level(&self, required: &MinimumRelease) -> Result<(), DirError> {
         if self.is_below_level(required) {
             self.version_file.write(required)?;
@@ -259,8 +262,8 @@ impl DataDir {
         self.path.join(WITNESS)
     }
 
-    /// Creates a temporary file that only its owner can read. The file is unlinked, so it disappears when its last
-    /// handle is closed, even after a crash.
+    /// Creates a temporary file that only its owner can read. The file is unlinked, so it
+    /// disappears when its last handle is closed, even after a crash.
     pub(crate) fn scratch_file(&self) -> io::Result<File> {
         let path = self.path.join(SCRATCH);
         // The file exists if a process was killed between creating and unlinking it.
@@ -276,7 +279,8 @@ impl DataDir {
         Ok(file)
     }
 
-    /// Durably moves corrupted files into `quarantine/`. The server never reads or removes them again.
+    /// Durably moves corrupted files into `quarantine/`. The server never reads or removes them
+    /// again.
     pub(crate) fn move_to_quarantine(&self, files: &[PathBuf]) -> Result<(), DirError> {
         let quarantine = self.quarantine();
         create_directory(&quarantine)?;
@@ -298,8 +302,8 @@ impl DataDir {
     }
 }
 
-/// Replaces `VERSION` and `node.json` in the data directory at `path` if they are unreadable. The node may then have
-/// another ID, so this is only for a copy whose data is read.
+/// Replaces `VERSION` and `node.json` in the data directory at `path` if they are unreadable. The
+/// node may then have another ID, so this is only for a copy whose data is read.
 pub(crate) fn replace_unreadable_files(path: &Path) -> Result<(), DirError> {
     let found = entries(path)?;
     if read_feature_level(path, &found).is_err() {
@@ -385,8 +389,8 @@ pub(crate) struct DirectoryLock(File);
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
-        // Unlock explicitly, because a child process that is starting may have a copy of the descriptor.
-        // Ignore the error: the lock then ends when the last copy is closed.
+        // Unlock explicitly, because a child process that is starting may have a copy of the
+        // descriptor. Ignore the error: the lock then ends when the last copy is closed.
         let _ = self.0.unlock();
     }
 }

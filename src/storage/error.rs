@@ -14,13 +14,14 @@ use openraft::{AnyError, StorageIOError};
 use crate::dir::{DirError, RECOVERY_ADVICE};
 use crate::types::StorageError;
 
-/// Advice in error messages about a corrupted database, for a node that has the only copy of the keys.
+/// Advice in error messages about a corrupted database, for a node that has the only copy of the
+/// keys.
 const LAST_COPY_ADVICE: &str = "If no other members have the keys, keep the directory instead: \
                                 'kes cluster recover' saves the readable data with '--save FILE', \
                                 or continues with it with '--alone'";
 
-/// A failed read or write. Except for [`Self::Closed`] and a rejected Raft snapshot, every error is fatal: the node
-/// must stop. Only acknowledged writes are guaranteed to be on disk.
+/// A failed read or write. Except for [`Self::Closed`] and a rejected Raft snapshot, every error is
+/// fatal: the node must stop. Only acknowledged writes are guaranteed to be on disk.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DbError {
     /// The storage was closed.

@@ -1,4 +1,5 @@
-//! Runs the storage's blocking work: on threads in a server, and as tasks of a single thread in the simulation.
+//! Runs the storage's blocking work: on threads in a server, and as tasks of a single thread in the
+//! simulation.
 
 use std::io;
 use std::sync::Arc;
@@ -17,8 +18,8 @@ pub enum JobKind {
     Pooled,
     /// Work that no request waits for. It gets a thread with low priority.
     LowPriority,
-    /// A long sled operation. It gets a thread with normal priority: all sled instances in a process share a lock, so a
-    /// low-priority thread that holds it could stall them.
+    /// A long sled operation. It gets a thread with normal priority: all sled instances in a
+    /// process share a lock, so a low-priority thread that holds it could stall them.
     LongDatabaseAccess,
 }
 
@@ -47,8 +48,8 @@ pub trait DiskExecutor: Send + Sync + 'static {
     /// The operating system's error if it can't create a thread.
     fn start_job(&self, kind: JobKind, job: Box<dyn FnOnce() + Send>) -> io::Result<()>;
 
-    /// Returns a future that a worker awaits before `operation`. A simulated disk spends its latency here, because it
-    /// must not block its thread.
+    /// Returns a future that a worker awaits before `operation`. A simulated disk spends its
+    /// latency here, because it must not block its thread.
     fn before(&self, operation: DiskOperation) -> BoxFuture<'static, ()>;
 }
 
@@ -81,7 +82,8 @@ fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<
     builder.spawn(|| supervise(work)).map(drop)
 }
 
-/// Handle for running blocking jobs and waiting for their results. The default runs them on threads.
+/// Handle for running blocking jobs and waiting for their results. The default runs them on
+/// threads.
 #[derive(Clone)]
 pub struct BlockingJobs(pub(crate) Arc<dyn DiskExecutor>);
 
@@ -96,7 +98,8 @@ impl BlockingJobs {
     ///
     /// # Errors
     ///
-    /// The error of `work`, [`DbError::Panicked`] if it panics, or [`DbError::Closed`] if the runtime is shutting down.
+    /// The error of `work`, [`DbError::Panicked`] if it panics, or [`DbError::Closed`] if the
+    /// runtime is shutting down.
     pub async fn run<T: Send + 'static>(
         &self,
         action: &'static str,

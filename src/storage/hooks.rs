@@ -1,4 +1,5 @@
-//! Hooks that let tests simulate a slow, full or broken disk or a reboot, or stop between two steps.
+//! Hooks that let tests simulate a slow, full or broken disk or a reboot, or stop between two
+//! steps.
 //!
 //! The server uses [`NoopDiskHooks`], whose hooks do nothing.
 
@@ -67,8 +68,9 @@ pub trait DiskHooks: Send + Sync + 'static {
         actual
     }
 
-    /// Returns an ID that changes whenever the machine is restarted, or `None` if the system provides none. As long as
-    /// the ID is the same, the files have all writes, even those that were not synced.
+    /// Returns an ID that changes whenever the machine is restarted, or `None` if the system
+    /// provides none. As long as the ID is the same, the files have all writes, even those that
+    /// were not synced.
     fn boot_id(&self) -> Option<String> {
         keswick_base::os::system::boot_id()
     }

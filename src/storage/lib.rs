@@ -1,11 +1,13 @@
-//! Persistent storage of a cluster node: the Raft log, the vote, the applied state and Raft snapshots.
+//! Persistent storage of a cluster node: the Raft log, the vote, the applied state and Raft
+//! snapshots.
 //!
-//! A write is acknowledged only after an explicit fsync, so it survives a killed process and a power loss. If the disk
-//! fails, the node stops. It rebuilds a corrupted database at its next start if nothing is lost. Otherwise it refuses
-//! to start and tells the operator what to do: it never continues without data that it has acknowledged.
+//! A write is acknowledged only after an explicit fsync, so it survives a killed process and a
+//! power loss. If the disk fails, the node stops. It rebuilds a corrupted database at its next
+//! start if nothing is lost. Otherwise it refuses to start and tells the operator what to do: it
+//! never continues without data that it has acknowledged.
 //!
-//! [`Storage::open`] returns the log store and the state store, which Raft owns, and a [`StorageHandle`] for the rest
-//! of the server.
+//! [`Storage::open`] returns the log store and the state store, which Raft owns, and a
+//! [`StorageHandle`] for the rest of the server.
 //!
 //! Start with `db/disk.rs`, which decides when a write is acknowledged.
 
@@ -102,8 +104,8 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Opens or creates the data directory at `path` and verifies its content. Blocks until everything has been read.
-    /// Needs no Tokio runtime.
+    /// Opens or creates the data directory at `path` and verifies its content. Blocks until
+    /// everything has been read. Needs no Tokio runtime.
     ///
     /// # Errors
     ///
@@ -112,10 +114,12 @@ impl Storage {
         Self::open_in(path, DiskEnvironment::of_server(hooks))
     }
 
-    /// Opens the data directory like [`Self::open`], but continues with the readable data of a corrupted database.
-    /// Also returns a description of the corruption and of what is missing, or `None` if the database is intact.
+    /// Opens the data directory like [`Self::open`], but continues with the readable data of a
+    /// corrupted database. Also returns a description of the corruption and of what is missing, or
+    /// `None` if the database is intact.
     ///
-    /// Only for a recovery: the node may have lost votes and log entries, so it must never rejoin its former cluster.
+    /// Only for a recovery: the node may have lost votes and log entries, so it must never rejoin
+    /// its former cluster.
     ///
     /// # Errors
     ///
@@ -125,8 +129,8 @@ impl Storage {
         Self::open_with(path, environment, OnDataLoss::Continue)
     }
 
-    /// Opens the data directory like [`Self::open`], but with the given engine and executor instead of sled and
-    /// threads.
+    /// Opens the data directory like [`Self::open`], but with the given engine and executor instead
+    /// of sled and threads.
     ///
     /// # Errors
     ///
@@ -192,8 +196,8 @@ impl Storage {
             was_used_by_older_release,
         };
 
-        // Measure the free space before the first write needs the value. Ignore the error: the measurement is repeated
-        // later.
+        // Measure the free space before the first write needs the value. Ignore the error: the
+        // measurement is repeated later.
         let _ = handle.measure_free_space();
 
         let log = LogStore::new(
@@ -247,14 +251,14 @@ impl StorageHandle {
         &self.traced
     }
 
-    /// Returns whether a release without a log mirror has written to the data directory since this release last did.
-    /// Also true for a new or a rebuilt database.
+    /// Returns whether a release without a log mirror has written to the data directory since this
+    /// release last did. Also true for a new or a rebuilt database.
     pub fn was_used_by_older_release(&self) -> bool {
         self.was_used_by_older_release
     }
 
-    /// Returns whether this node belongs to the membership of the first log entry, and no later entry that it has
-    /// applied has changed the members.
+    /// Returns whether this node belongs to the membership of the first log entry, and no later
+    /// entry that it has applied has changed the members.
     pub fn is_initial_member(&self) -> bool {
         let applied = self.applied().load();
         let members = &applied.membership;
@@ -277,14 +281,14 @@ impl StorageHandle {
         self.node_id
     }
 
-    /// Returns the applied state. Updates are visible before Raft responds, but are written to disk later. Until then,
-    /// the changes are persisted in the log.
+    /// Returns the applied state. Updates are visible before Raft responds, but are written to disk
+    /// later. Until then, the changes are persisted in the log.
     pub fn applied(&self) -> &Published<AppliedState> {
         &self.applied
     }
 
-    /// Returns a receiver for the revision of [`AppliedState::policies`]. It is notified once the new state is visible,
-    /// and is closed when Raft stops.
+    /// Returns a receiver for the revision of [`AppliedState::policies`]. It is notified once the
+    /// new state is visible, and is closed when Raft stops.
     pub fn watch_policies(&self) -> watch::Receiver<u64> {
         self.policies.clone()
     }
@@ -293,18 +297,20 @@ impl StorageHandle {
     ///
     /// # Errors
     ///
-    /// [`DbError::Failed`] if the storage failed, [`DbError::Closed`] if Raft was stopped. No further entry will be
-    /// applied in either case.
+    /// [`DbError::Failed`] if the storage failed, [`DbError::Closed`] if Raft was stopped. No
+    /// further entry will be applied in either case.
     pub async fn wait_applied(&self, index: u64) -> Result<(), DbError> {
         self.watch.wait(index).await
     }
 
-    /// Returns the release that this node needs to apply the next committed entry, or `None` if it needs no update.
+    /// Returns the release that this node needs to apply the next committed entry, or `None` if it
+    /// needs no update.
     pub fn required_update(&self) -> Option<MinimumRelease> {
         self.watch.required_update()
     }
 
-    /// Returns whether this node must be updated before it can apply further entries. Takes one briefly held lock.
+    /// Returns whether this node must be updated before it can apply further entries. Takes one
+    /// briefly held lock.
     pub fn is_outdated(&self) -> bool {
         self.watch.is_halted()
     }
@@ -332,15 +338,17 @@ impl StorageHandle {
     }
 
     /// Returns whether the disk is so full that optional writes must be rejected. The threshold is
-    /// [`DISK_FREE_BYTES_MIN`] plus space for a second copy of the database. Uses the last result of
-    /// [`Self::measure_free_space`]. A [lost data directory](Self::is_directory_lost) counts as a full disk.
+    /// [`DISK_FREE_BYTES_MIN`] plus space for a second copy of the database. Uses the last result
+    /// of [`Self::measure_free_space`]. A [lost data directory](Self::is_directory_lost) counts as
+    /// a full disk.
     ///
     /// [`DISK_FREE_BYTES_MIN`]: keswick_base::limits::DISK_FREE_BYTES_MIN
     pub fn is_nearly_full(&self) -> bool {
         self.disk.space().is_nearly_full()
     }
 
-    /// Returns whether the data directory was missing at the last fsync or the last [`Self::measure_free_space`].
+    /// Returns whether the data directory was missing at the last fsync or the last
+    /// [`Self::measure_free_space`].
     pub fn is_directory_lost(&self) -> bool {
         self.disk.space().is_directory_lost()
     }
@@ -365,8 +373,8 @@ impl StorageHandle {
         Ok(())
     }
 
-    /// Returns the storage metrics. File sizes are from the last [`Self::measure_free_space`], so this never waits for the
-    /// disk.
+    /// Returns the storage metrics. File sizes are from the last [`Self::measure_free_space`], so
+    /// this never waits for the disk.
     pub fn metrics(&self) -> StorageStats {
         let seen = self.disk.space().last_measurement();
         let counted = self.disk.figures();
@@ -388,7 +396,8 @@ impl StorageHandle {
         self.clean.directory()
     }
 
-    /// Returns where the disk may still hold purged keys, or records encrypted with an old root key.
+    /// Returns where the disk may still hold purged keys, or records encrypted with an old root
+    /// key.
     pub fn old_records(&self, state: &State) -> OldRecordLocation {
         match state.roots() {
             [root] => self.clean.old_records(root, state.purge_count()),
@@ -402,8 +411,9 @@ impl StorageHandle {
         self.clean.prune_leftover_paths();
     }
 
-    /// Creates a file for receiving a Raft snapshot with [`RaftSnapshotFile::append`] and [`RaftSnapshotFile::verify`]. The
-    /// file is removed on drop, unless Raft has installed it. Blocks.
+    /// Creates a file for receiving a Raft snapshot with [`RaftSnapshotFile::append`] and
+    /// [`RaftSnapshotFile::verify`]. The file is removed on drop, unless Raft has installed it.
+    /// Blocks.
     ///
     /// # Errors
     ///
@@ -412,8 +422,8 @@ impl StorageHandle {
         self.images.receive()
     }
 
-    /// Creates a temporary file in the data directory that only its owner can read. The file disappears when its last
-    /// handle is closed, even after a crash. Blocks.
+    /// Creates a temporary file in the data directory that only its owner can read. The file
+    /// disappears when its last handle is closed, even after a crash. Blocks.
     ///
     /// # Errors
     ///
@@ -446,8 +456,8 @@ impl StorageHandle {
         })
     }
 
-    /// Makes all writes durable, closes the database and unlocks the directory, even if the log store and the state
-    /// store still exist. Raft should be stopped first.
+    /// Makes all writes durable, closes the database and unlocks the directory, even if the log
+    /// store and the state store still exist. Raft should be stopped first.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! Limits and timeouts that several files of this crate use.
 
-/// Maximum size of one value in a node's database. Larger values are split. sled writes up to 17 adjacent values as one
-/// page, and stores a page above 128 KiB outside of the file that it syncs.
+/// Maximum size of one value in a node's database. Larger values are split. sled writes up to 17
+/// adjacent values as one page, and stores a page above 128 KiB outside of the file that it syncs.
 pub(crate) const DB_VALUE_BYTES_MAX: usize = 4096;
 
 /// Approximate size of each database batch when the Raft state machine is written to disk.

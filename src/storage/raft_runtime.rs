@@ -1,8 +1,10 @@
-//! The runtime that openraft uses: tokio, with longer timeouts, and with tasks whose panics stop the server.
+//! The runtime that openraft uses: tokio, with longer timeouts, and with tasks whose panics stop
+//! the server.
 //!
-//! openraft 0.9 cancels a call with log entries after one heartbeat interval, and a request for a vote within the
-//! leader's lease. Over a slow link, or with a slow disk, no call would ever complete. Neither limit can be configured
-//! without also delaying heartbeats and elections, so this runtime extends them.
+//! openraft 0.9 cancels a call with log entries after one heartbeat interval, and a request for a
+//! vote within the leader's lease. Over a slow link, or with a slow disk, no call would ever
+//! complete. Neither limit can be configured without also delaying heartbeats and elections, so
+//! this runtime extends them.
 
 use std::time::Duration;
 
@@ -10,10 +12,12 @@ use keswick_base::limits::RAFT_CALL_TIMEOUT;
 use keswick_base::tasks::supervision::supervise_future;
 use openraft::{AsyncRuntime, TokioRuntime};
 
-/// Shortest timeout that openraft gets. It exceeds [`RAFT_CALL_TIMEOUT`], so that the transport ends each call.
+/// Shortest timeout that openraft gets. It exceeds [`RAFT_CALL_TIMEOUT`], so that the transport
+/// ends each call.
 const TIMEOUT_MIN: Duration = RAFT_CALL_TIMEOUT.saturating_add(Duration::from_millis(100));
 
-/// Implements openraft's runtime like [`TokioRuntime`], except that timeouts last at least as long as a Raft call.
+/// Implements openraft's runtime like [`TokioRuntime`], except that timeouts last at least as long
+/// as a Raft call.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RaftRuntime;
 

@@ -1,8 +1,9 @@
 //! Tracks whether the disk is nearly full, and whether the data directory still exists.
 //!
-//! A write that runs out of space stops the node, so optional writes are rejected early. The remaining space is for
-//! writes that can't be rejected: votes, membership changes, entries that the leader sends before it learns of the full
-//! disk, and a Raft snapshot with a second copy of the state.
+//! A write that runs out of space stops the node, so optional writes are rejected early. The
+//! remaining space is for writes that can't be rejected: votes, membership changes, entries that
+//! the leader sends before it learns of the full disk, and a Raft snapshot with a second copy of
+//! the state.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,7 +68,8 @@ impl DiskSpace {
         Ok(())
     }
 
-    /// Stores a measurement of the disk with `directory`, and logs when the disk becomes nearly full or recovers.
+    /// Stores a measurement of the disk with `directory`, and logs when the disk becomes nearly
+    /// full or recovers.
     pub(crate) fn record_measurement(&self, directory: &Path, figures: DiskStats) {
         self.seen.publish(figures);
 

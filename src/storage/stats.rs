@@ -74,8 +74,9 @@ impl DiskMetrics {
         &self.snapshot_times
     }
 
-    /// Returns the number of slow fsyncs among the last 64, or 0 if none was slow within [`RECENT_PERIOD`]. A node that
-    /// only serves reads makes few fsyncs, so slow ones would otherwise count for days.
+    /// Returns the number of slow fsyncs among the last 64, or 0 if none was slow within
+    /// [`RECENT_PERIOD`]. A node that only serves reads makes few fsyncs, so slow ones would
+    /// otherwise count for days.
     pub(crate) fn slow_syncs(&self) -> u32 {
         self.recent_slow_syncs().count_ones()
     }

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::raft_runtime::RaftRuntime;
 use crate::raft_snapshot::file::RaftSnapshotFile;
 
-/// ID of a node. Generated at the first use of its data directory (`storage::dir`), never 0, and never reused.
+/// ID of a node. Generated at the first use of its data directory (`storage::dir`), never 0, and
+/// never reused.
 pub type NodeId = u64;
 
 /// Name and addresses of a member. Part of the replicated membership.

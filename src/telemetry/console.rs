@@ -1,4 +1,5 @@
-//! Writes console output on a separate thread, so that a slow terminal or pipe never blocks a request.
+//! Writes console output on a separate thread, so that a slow terminal or pipe never blocks a
+//! request.
 //!
 //! The queue is bounded. Lines that don't fit are dropped, and their number is reported.
 

@@ -1,7 +1,7 @@
 //! The error log: writes `tracing` events to the console and to the subscribers of `/v1/log/error`.
 //!
-//! The error log must never contain key material. It writes the fields that callers pass, so no caller may pass a
-//! secret.
+//! The error log must never contain key material. It writes the fields that callers pass, so no
+//! caller may pass a secret.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -64,8 +64,8 @@ impl ErrorLog {
         }))
     }
 
-    /// Installs the global `tracing` subscriber, which sends events to this log and spans to `traces`. Only the first
-    /// call in a process has an effect.
+    /// Installs the global `tracing` subscriber, which sends events to this log and spans to
+    /// `traces`. Only the first call in a process has an effect.
     pub fn install(&self, traces: &TracingState) {
         let layer = EventLayer {
             log: self.clone(),
@@ -86,7 +86,8 @@ impl ErrorLog {
         self.0.console.set_format(format);
     }
 
-    /// Temporarily changes a module's log level. Replaces any earlier temporary level for that module.
+    /// Temporarily changes a module's log level. Replaces any earlier temporary level for that
+    /// module.
     pub fn change_level(&self, change: TemporaryLevel) {
         self.replace_levels(|levels| levels.with_change(change));
     }
@@ -149,7 +150,8 @@ impl ErrorLog {
     }
 }
 
-/// Layer that turns `tracing` events into log records, and decides which events and spans are enabled.
+/// Layer that turns `tracing` events into log records, and decides which events and spans are
+/// enabled.
 struct EventLayer {
     log: ErrorLog,
     traces: TracingState,
@@ -161,15 +163,16 @@ impl EventLayer {
     }
 }
 
-/// Returns whether an event is eligible for the error log. Events from libraries are eligible only if they are errors.
+/// Returns whether an event is eligible for the error log. Events from libraries are eligible only
+/// if they are errors.
 fn is_loggable(metadata: &Metadata<'_>) -> bool {
     metadata.is_event()
         && (metadata.target().starts_with("keswick") && *metadata.level() <= Level::DEBUG
             || *metadata.level() <= Level::ERROR && !is_routine(metadata.target()))
 }
 
-/// Returns whether errors from `target` are routine noise. openraft repeatedly logs an error for every unreachable
-/// node; its callers log the failures that matter.
+/// Returns whether errors from `target` are routine noise. openraft repeatedly logs an error for
+/// every unreachable node; its callers log the failures that matter.
 fn is_routine(target: &str) -> bool {
     target.starts_with("openraft")
 }

@@ -1,6 +1,7 @@
 //! Metrics of the keystore and its cache. MinIO KES has none of them.
 //!
-//! Most metrics have no labels, because the MinIO KES client rejects a family with more than one metric.
+//! Most metrics have no labels, because the MinIO KES client rejects a family with more than one
+//! metric.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub struct KeystoreStats {
     pub cache_age: Duration,
     /// Retry and circuit breaker statistics, or `None` if the keystore is local.
     pub remote: Option<RemoteKeystoreStats>,
-    /// Time until the cache drops its keys because the keystore is offline. `None` while the keystore is online.
+    /// Time until the cache drops its keys because the keystore is offline. `None` while the
+    /// keystore is online.
     pub offline_left: Option<Duration>,
 }
 

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use crate::slog::Severity;
 
-/// Modules that have their own log level, named after source folders. The names appear in the configuration.
+/// Modules that have their own log level, named after source folders. The names appear in the
+/// configuration.
 const MODULES: [&str; 18] = [
     "api",
     "audit",
@@ -26,8 +27,8 @@ const MODULES: [&str; 18] = [
     "wire",
 ];
 
-/// Returns the module whose log level applies to a top-level `folder` of the crate `keswick_NAME`. Some crates and folders
-/// share the level of another.
+/// Returns the module whose log level applies to a top-level `folder` of the crate `keswick_NAME`.
+/// Some crates and folders share the level of another.
 fn module_of<'a>(name: &'a str, folder: &'a str) -> &'a str {
     match (name, folder) {
         ("access", "audit" | "authz") | ("api", "ingress") | ("keys", "cache" | "gateway") => {
@@ -54,7 +55,8 @@ impl Module {
         MODULES.into_iter().find(|known| *known == name).map(Self)
     }
 
-    /// Maps a `tracing` target (a Rust module path) to its log module. Returns `None` for third-party crates.
+    /// Maps a `tracing` target (a Rust module path) to its log module. Returns `None` for
+    /// third-party crates.
     pub(crate) fn of_target(target: &str) -> Option<Self> {
         let mut path = target.split("::");
         Self::parse(module_of(
@@ -138,8 +140,8 @@ impl EffectiveLevels {
         own.map_or(self.configured.default, |(_, severity)| *severity)
     }
 
-    /// Returns a copy with the temporary level `change` added. Drops expired changes and any earlier change for the
-    /// same module.
+    /// Returns a copy with the temporary level `change` added. Drops expired changes and any
+    /// earlier change for the same module.
     pub(crate) fn with_change(&self, change: TemporaryLevel) -> Self {
         let others = self
             .temporary

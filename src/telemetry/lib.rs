@@ -1,6 +1,7 @@
 //! Observability: error log, console, metrics and traces.
 //!
-//! The main types are [`error_log::ErrorLog`], [`metrics::Metrics`] and [`traces::TracingState`]. Start with [`error_log`].
+//! The main types are [`error_log::ErrorLog`], [`metrics::Metrics`] and [`traces::TracingState`].
+//! Start with [`error_log`].
 
 pub mod audit;
 pub mod console;

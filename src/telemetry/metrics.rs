@@ -1,7 +1,8 @@
-//! Metrics of a node: those of MinIO KES and additional ones, in the formats that clients understand.
+//! Metrics of a node: those of MinIO KES and additional ones, in the formats that clients
+//! understand.
 //!
-//! This module counts requests and connections. Other parts of the node keep their own counts, which are passed in as
-//! [`NodeStats`] at each scrape.
+//! This module counts requests and connections. Other parts of the node keep their own counts,
+//! which are passed in as [`NodeStats`] at each scrape.
 //!
 //! Hot path: counting a request is a few atomic operations.
 
@@ -94,7 +95,8 @@ pub struct NodeStats {
     pub audit_file_queue: Option<u64>,
     /// Cluster statistics, or `None` if this node is not part of a cluster.
     pub cluster: Option<ClusterStats>,
-    /// Number of restarts in the last 15 minutes that followed a crash. Only cluster nodes record their restarts.
+    /// Number of restarts in the last 15 minutes that followed a crash. Only cluster nodes record
+    /// their restarts.
     pub recent_crashes: usize,
     /// Whether the last reload of the configuration has failed.
     pub has_failed_reload: bool,
@@ -130,8 +132,8 @@ impl Metrics {
         }
     }
 
-    /// Counts a request as active until [`Self::request_ended`]. Only call this for routes covered by the MinIO KES
-    /// metrics.
+    /// Counts a request as active until [`Self::request_ended`]. Only call this for routes covered
+    /// by the MinIO KES metrics.
     pub fn request_started(&self) {
         self.active.fetch_add(1, Ordering::Relaxed);
     }
@@ -144,8 +146,8 @@ impl Metrics {
         }
     }
 
-    /// Records a response's status and latency. `route` is the route index, and may refer to a route that the MinIO KES
-    /// metrics exclude.
+    /// Records a response's status and latency. `route` is the route index, and may refer to a
+    /// route that the MinIO KES metrics exclude.
     pub fn record_response(&self, route: usize, status: u16, time: Duration) {
         self.requests.record_response(route, status, time);
     }

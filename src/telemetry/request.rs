@@ -1,7 +1,7 @@
 //! Tracks the request that the current task works on, so that log records can name it.
 //!
-//! Hot path: entering a request copies its IDs into a task-local variable without allocating. The variable is only read
-//! when a record is written.
+//! Hot path: entering a request copies its IDs into a task-local variable without allocating. The
+//! variable is only read when a record is written.
 
 use std::future::Future;
 

@@ -1,7 +1,7 @@
 //! Formats log records as `key=value` pairs, like the text handler of Go's slog.
 //!
-//! Scripts parse this format: `time=… level=INFO msg="…" req.method=PUT …`. The JSON format has the same fields, with
-//! dotted names as nested objects.
+//! Scripts parse this format: `time=… level=INFO msg="…" req.method=PUT …`. The JSON format has the
+//! same fields, with dotted names as nested objects.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -26,7 +26,8 @@ impl Severity {
     /// A request failed for a reason other than a client error.
     pub const ERROR: Self = Self(8);
 
-    /// Parses a severity such as `WARN` or `ERROR+1`, ignoring case. Returns `None` if `text` is invalid.
+    /// Parses a severity such as `WARN` or `ERROR+1`, ignoring case. Returns `None` if `text` is
+    /// invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let names = [
             ("DEBUG", Self::DEBUG),

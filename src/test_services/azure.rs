@@ -1,5 +1,5 @@
-//! Fake Azure Key Vault for tests, with the login and metadata services on the same server. It imitates the known
-//! behavior of the real services, which can't be run locally.
+//! Fake Azure Key Vault for tests, with the login and metadata services on the same server. It
+//! imitates the known behavior of the real services, which can't be run locally.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -51,7 +51,8 @@ pub struct State {
     pub other_quota: Quota,
     /// Time for which a deleted secret can't be purged.
     pub deletions: Delay,
-    /// Start time by the system's clock and by Tokio's, so that the times in responses follow a paused clock.
+    /// Start time by the system's clock and by Tokio's, so that the times in responses follow a
+    /// paused clock.
     started: (Timestamp, tokio::time::Instant),
     busy: BTreeMap<String, usize>,
     wrapped: WrappedSecrets,
@@ -106,8 +107,8 @@ impl Service for State {
 }
 
 impl State {
-    /// Applies the quotas of a vault: 300 writes and 4,000 other requests in 10 seconds. Also makes a deletion take 10 seconds,
-    /// which is our assumption.
+    /// Applies the quotas of a vault: 300 writes and 4,000 other requests in 10 seconds. Also makes
+    /// a deletion take 10 seconds, which is our assumption.
     pub fn apply_limits(&mut self) {
         self.write_quota = Quota::new(300, 10);
         self.other_quota = Quota::new(4000, 10);
@@ -270,8 +271,8 @@ impl State {
         FakeResponse::json(200, &json!({ "value": page, "nextLink": next }))
     }
 
-    /// Lists secrets. The first page is always empty, because the real service may return an empty page before further
-    /// pages.
+    /// Lists secrets. The first page is always empty, because the real service may return an empty
+    /// page before further pages.
     fn list(&self, request: &FakeRequest, base: &str) -> FakeResponse {
         if request.parameter("skiptoken").is_none() {
             let host = self.link_host.as_deref().unwrap_or(base);

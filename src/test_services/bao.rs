@@ -20,7 +20,8 @@ impl<T: AsRef<Path> + Send + Sync + 'static> Directory for T {}
 /// An OpenBao server. Killed when dropped.
 pub struct Bao {
     pub program: PathBuf,
-    /// Whether the server uses only one processor. With more, Go's scheduler spends processor time on looking for work.
+    /// Whether the server uses only one processor. With more, Go's scheduler spends processor time
+    /// on looking for work.
     pub is_single_threaded: bool,
     directory: Arc<dyn Directory>,
     config: String,
@@ -59,8 +60,9 @@ impl Bao {
         self.config.replace_range(end.., seal);
     }
 
-    /// Adds a TLS listener, effective from the next start, and returns its port. The arguments are names of files in the
-    /// directory. With `clients`, the listener requires a certificate that this file verifies.
+    /// Adds a TLS listener, effective from the next start, and returns its port. The arguments are
+    /// names of files in the directory. With `clients`, the listener requires a certificate that
+    /// this file verifies.
     pub fn add_tls_listener(&mut self, certificate: &str, key: &str, clients: Option<&str>) -> u16 {
         let mut tls = format!("tls_cert_file = {certificate:?}\ntls_key_file = {key:?}");
         if let Some(clients) = clients {
@@ -201,7 +203,8 @@ impl Bao {
         });
     }
 
-    /// Unseals a member of a cluster and waits until it serves, as the active server or as a standby.
+    /// Unseals a member of a cluster and waits until it serves, as the active server or as a
+    /// standby.
     pub fn unseal_member(&self) {
         self.put("sys/unseal", &json!({ "key": self.unseal_key }));
         // The member accepts the token only after it has replicated the data.
@@ -211,8 +214,8 @@ impl Bao {
         });
     }
 
-    /// Waits until the cluster has `count` voters. Shortens the default delay of 10 s before a new member becomes a
-    /// voter.
+    /// Waits until the cluster has `count` voters. Shortens the default delay of 10 s before a new
+    /// member becomes a voter.
     pub fn wait_for_voters(&self, count: usize) {
         let settings = json!({ "server_stabilization_time": "1s" });
         self.put("sys/storage/raft/autopilot/configuration", &settings);
@@ -232,7 +235,8 @@ impl Bao {
         leader.is_some_and(|leader| leader["is_self"] == true)
     }
 
-    /// Runs `bao operator raft snapshot COMMAND FILE` against this server. Returns whether it succeeded.
+    /// Runs `bao operator raft snapshot COMMAND FILE` against this server. Returns whether it
+    /// succeeded.
     pub fn snapshot(&self, command: &str, file: &str) -> bool {
         // The command has a time limit of its own.
         self.command()
@@ -270,7 +274,8 @@ impl Bao {
         });
     }
 
-    /// Creates an AppRole with `policy` and the settings `role`. Returns its role ID and a secret ID.
+    /// Creates an AppRole with `policy` and the settings `role`. Returns its role ID and a secret
+    /// ID.
     pub fn app_role(&self, policy: &str, role: &Value) -> (String, String) {
         self.put("sys/policies/acl/kes", &json!({ "policy": policy }));
         let _ = self.try_root_request("PUT", "sys/auth/approle", &json!({ "type": "approle" }));
@@ -282,7 +287,8 @@ impl Bao {
         (text(&id, "role_id"), text(&secret, "secret_id"))
     }
 
-    /// Waits until this server knows a newly created role, and then logs in. Polling with logins would lock the role.
+    /// Waits until this server knows a newly created role, and then logs in. Polling with logins
+    /// would lock the role.
     pub fn wait_for_role(&self, (id, secret): &(String, String)) {
         wait_for("the role's secret to be known", WAIT_TIMEOUT, || {
             let path = "auth/approle/role/kes/secret-id?list=true";
@@ -307,8 +313,8 @@ impl Bao {
         serde_json::from_str(&answer).unwrap_or_default()
     }
 
-    /// Sends a request and returns the status and body, or `None` if there is no response. Uses HTTP/1.0, so that the
-    /// body ends with the connection.
+    /// Sends a request and returns the status and body, or `None` if there is no response. Uses
+    /// HTTP/1.0, so that the body ends with the connection.
     pub fn try_root_request(
         &self,
         method: &str,

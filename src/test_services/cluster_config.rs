@@ -1,6 +1,7 @@
 //! The section `cluster` of nodes that run on this machine.
 
-/// Returns the entries of `cluster.members` for nodes with these cluster `ports`. Their names are numbered from `first`.
+/// Returns the entries of `cluster.members` for nodes with these cluster `ports`. Their names are
+/// numbered from `first`.
 pub fn members(first: usize, ports: &[u16]) -> String {
     (first..)
         .zip(ports)
@@ -8,8 +9,8 @@ pub fn members(first: usize, ports: &[u16]) -> String {
         .collect()
 }
 
-/// Returns the section of the node `name`. `directory` has its folder `data` and the file `root.key`. Without [`members`],
-/// the node waits until it is added to a cluster.
+/// Returns the section of the node `name`. `directory` has its folder `data` and the file
+/// `root.key`. Without [`members`], the node waits until it is added to a cluster.
 pub fn section(name: &str, port: u16, directory: &str, data: &str, members: &str) -> String {
     let title = if members.is_empty() {
         ""

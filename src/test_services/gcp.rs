@@ -1,5 +1,5 @@
-//! Fake GCP Secret Manager, Cloud KMS and token endpoints for tests. No emulator is available, so the responses follow
-//! Google's documentation.
+//! Fake GCP Secret Manager, Cloud KMS and token endpoints for tests. No emulator is available, so
+//! the responses follow Google's documentation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,7 +55,8 @@ pub struct State {
     pub quota_project: Option<String>,
     /// Whether every token is accepted.
     pub takes_any_token: bool,
-    /// Payload that a simulated concurrent client adds as a version just before the next `addVersion` call.
+    /// Payload that a simulated concurrent client adds as a version just before the next
+    /// `addVersion` call.
     pub races: Option<&'static str>,
     /// Quota for reading payloads.
     pub access_quota: Quota,
@@ -89,7 +90,8 @@ pub fn error(status: u16, name: &str, message: &str) -> FakeResponse {
     FakeResponse::json(status, &json!({ "error": details }))
 }
 
-/// Returns whether `token` is a JWT that names `ACCOUNT` as its issuer. Doesn't verify the signature.
+/// Returns whether `token` is a JWT that names `ACCOUNT` as its issuer. Doesn't verify the
+/// signature.
 fn is_issued_by_account(token: &str) -> bool {
     let claims = token.split('.').nth(1).unwrap_or_default();
     let claims = URL_SAFE_NO_PAD.decode(claims).unwrap_or_default();
@@ -152,8 +154,8 @@ impl Service for State {
 }
 
 impl State {
-    /// Applies the quotas per minute of <https://cloud.google.com/secret-manager/quotas>, and delays the listing of new secrets
-    /// by `listing_lag`.
+    /// Applies the quotas per minute of <https://cloud.google.com/secret-manager/quotas>, and
+    /// delays the listing of new secrets by `listing_lag`.
     pub fn apply_limits(&mut self, listing_lag: Duration) {
         self.access_quota = Quota::new(90_000, 60);
         self.read_quota = Quota::new(600, 60);
@@ -185,7 +187,8 @@ impl State {
         self.secrets.insert(name.to_owned(), secret);
     }
 
-    /// Returns the payload of the first version of a secret, or `None` if it is missing or disabled.
+    /// Returns the payload of the first version of a secret, or `None` if it is missing or
+    /// disabled.
     pub fn first_payload(&self, name: &str) -> Option<String> {
         let encoded = self.secrets.get(name)?.versions.first()?.clone()?;
         let bytes = BASE64.decode(encoded).expect("base64");
@@ -346,8 +349,8 @@ impl State {
         }
     }
 
-    /// Lists secrets. The real service doesn't sort by name and may return an empty page before further pages, so the
-    /// order is reversed and the first page is always empty.
+    /// Lists secrets. The real service doesn't sort by name and may return an empty page before
+    /// further pages, so the order is reversed and the first page is always empty.
     fn list(&self, request: &FakeRequest) -> FakeResponse {
         let number = |name| request.parameter(name).filter(|text| !text.is_empty());
         let Some(mark) = number("pageToken") else {

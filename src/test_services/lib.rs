@@ -1,7 +1,8 @@
-//! Services for tests and benchmarks: a real OpenBao ([`bao`]), and fakes of the services that can't run locally.
+//! Services for tests and benchmarks: a real OpenBao ([`bao`]), and fakes of the services that
+//! can't run locally.
 //!
-//! A [`RunningFake`] serves one [`Service`]. Start with [`server`], which injects faults. This crate uses no other crate of
-//! the workspace, because the black-box tests depend on it.
+//! A [`RunningFake`] serves one [`Service`]. Start with [`server`], which injects faults. This
+//! crate uses no other crate of the workspace, because the black-box tests depend on it.
 
 #![expect(
     missing_docs,
@@ -65,8 +66,8 @@ impl<S> RunningFake<S> {
     }
 }
 
-/// Simulates key wrapping. Stores each secret with the name of its wrapping key and returns only an index, so the
-/// wrapped value reveals nothing.
+/// Simulates key wrapping. Stores each secret with the name of its wrapping key and returns only an
+/// index, so the wrapped value reveals nothing.
 #[derive(Default)]
 pub struct WrappedSecrets(Vec<(String, String)>);
 

@@ -8,10 +8,12 @@ use tokio::time::Instant;
 /// Step of the scaled clock. A request and its response take about two steps.
 const TICK: Duration = Duration::from_millis(10);
 
-/// Makes the paused clock of a test (`start_paused`) advance in small steps whenever all tasks are idle.
+/// Makes the paused clock of a test (`start_paused`) advance in small steps whenever all tasks are
+/// idle.
 ///
-/// Without the steps, the clock would jump to a request's timeout while the request is in a socket. With them, a minute
-/// passes in milliseconds, and a busy machine stops the clock together with the test.
+/// Without the steps, the clock would jump to a request's timeout while the request is in a socket.
+/// With them, a minute passes in milliseconds, and a busy machine stops the clock together with the
+/// test.
 pub fn scale_time() {
     tokio::spawn(async {
         loop {
@@ -20,7 +22,8 @@ pub fn scale_time() {
     });
 }
 
-/// Number of requests that a service accepts per period. Rejected requests don't count. The default has no limit.
+/// Number of requests that a service accepts per period. Rejected requests don't count. The default
+/// has no limit.
 #[derive(Default)]
 pub struct Quota {
     /// Number of requests and length of the period.
@@ -40,7 +43,8 @@ impl Quota {
         }
     }
 
-    /// Counts a request. If the quota is used up, returns the seconds until the next period as the error.
+    /// Counts a request. If the quota is used up, returns the seconds until the next period as the
+    /// error.
     pub fn take(&mut self) -> Result<(), u64> {
         let Some((requests, period)) = self.limit else {
             return Ok(());
@@ -57,7 +61,8 @@ impl Quota {
     }
 }
 
-/// Delay until a change of a secret is complete, such as its appearance in listings. The default has no delay.
+/// Delay until a change of a secret is complete, such as its appearance in listings. The default
+/// has no delay.
 #[derive(Default)]
 pub struct Delay {
     time: Duration,

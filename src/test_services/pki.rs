@@ -11,7 +11,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use tempfile::TempDir;
 
-/// Temporary directory with `ca.pem`, `server.pem`, `server.key`, `client.pem` and `client.key`. Removed on drop.
+/// Temporary directory with `ca.pem`, `server.pem`, `server.key`, `client.pem` and `client.key`.
+/// Removed on drop.
 pub struct TempCertificateDirectory {
     dir: TempDir,
 }
@@ -50,7 +51,8 @@ impl TempCertificateDirectory {
         std::fs::write(self.path(name), text).expect("written");
     }
 
-    /// Returns the server's TLS config, which requires a client certificate if `wants_client` is true.
+    /// Returns the server's TLS config, which requires a client certificate if `wants_client` is
+    /// true.
     pub fn server(&self, wants_client: bool) -> rustls::ServerConfig {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let certificate =

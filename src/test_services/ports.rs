@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use socket2::{Domain, Socket, Type};
 
-/// Ports outside the kernel's ephemeral range. A client could take an ephemeral port while its server restarts.
+/// Ports outside the kernel's ephemeral range. A client could take an ephemeral port while its
+/// server restarts.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
 static NEXT_PORT: LazyLock<AtomicU16> = LazyLock::new(|| {
@@ -33,8 +34,9 @@ pub fn free_ports(count: u16) -> u16 {
 
 /// Binds a socket to `port`. Returns `None` if a server listens there.
 ///
-/// The socket doesn't listen, so it can't keep a server from using the port. This matters because the socket can
-/// outlive its handle: a child process that another thread spawns holds a copy until it calls `exec`.
+/// The socket doesn't listen, so it can't keep a server from using the port. This matters because
+/// the socket can outlive its handle: a child process that another thread spawns holds a copy until
+/// it calls `exec`.
 pub fn probe(port: u16) -> Option<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).ok()?;
     socket.set_reuse_address(true).ok()?;

@@ -1,5 +1,5 @@
-//! Small HTTP/1.1 test server that can inject network and service faults. Each fake service is a function from
-//! [`FakeRequest`] to [`FakeResponse`].
+//! Small HTTP/1.1 test server that can inject network and service faults. Each fake service is a
+//! function from [`FakeRequest`] to [`FakeResponse`].
 
 use std::collections::VecDeque;
 use std::io;
@@ -118,7 +118,8 @@ pub enum Fault {
     Answer(FakeResponse),
     /// Handles the request, and responds after this delay.
     Delay(Duration),
-    /// Neither handles the request nor responds, and keeps the connection open. The client sees a half-open connection.
+    /// Neither handles the request nor responds, and keeps the connection open. The client sees a
+    /// half-open connection.
     Hang,
     /// Handles the request but never responds.
     HangAfter,
@@ -159,8 +160,8 @@ impl Drop for InFlightGuard<'_> {
     }
 }
 
-/// Sockets that reserve the ports of recently stopped servers, so that a late client can't reach another test's server
-/// there.
+/// Sockets that reserve the ports of recently stopped servers, so that a late client can't reach
+/// another test's server there.
 static STOPPED_SERVER_SOCKETS: Mutex<VecDeque<TcpSocket>> = Mutex::new(VecDeque::new());
 
 /// Maximum number of sockets in `STOPPED_SERVER_SOCKETS`. Each uses a file descriptor.
@@ -198,8 +199,8 @@ impl FakeServer {
         server
     }
 
-    /// Reserves an address for [`Self::start_at`]. Until the socket is dropped, the port is not assigned to another
-    /// test, even while no server listens on it.
+    /// Reserves an address for [`Self::start_at`]. Until the socket is dropped, the port is not
+    /// assigned to another test, even while no server listens on it.
     pub fn reserve_address() -> (TcpSocket, SocketAddr) {
         let socket = bind((Ipv4Addr::LOCALHOST, 0).into());
         let address = socket.local_addr().expect("an address");
@@ -299,7 +300,8 @@ impl Drop for FakeServer {
     }
 }
 
-/// Binds a socket without listening. With `SO_REUSEADDR`, several such sockets can share an address until one listens.
+/// Binds a socket without listening. With `SO_REUSEADDR`, several such sockets can share an address
+/// until one listens.
 fn bind(address: SocketAddr) -> TcpSocket {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.set_reuseaddr(true).expect("reusable");

@@ -1,12 +1,13 @@
-//! Polling with timeouts. This is the only test module that may sleep, which `scripts/tidy/main.rs` enforces.
+//! Polling with timeouts. This is the only test module that may sleep, which `scripts/tidy/main.rs`
+//! enforces.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 /// Timeout for events that must eventually happen.
 ///
-/// It is generous because machines can be busy, and a passing test never waits that long. Use a shorter timeout only
-/// where the duration distinguishes two outcomes.
+/// It is generous because machines can be busy, and a passing test never waits that long. Use a
+/// shorter timeout only where the duration distinguishes two outcomes.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 const PAUSE: Duration = Duration::from_millis(10);
@@ -34,9 +35,11 @@ pub fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Option<
     }
 }
 
-/// Time limit and pause of a polling loop in async code, where [`wait_for`] would block the runtime.
+/// Time limit and pause of a polling loop in async code, where [`wait_for`] would block the
+/// runtime.
 ///
-/// The loop calls [`Wait::retry`] after each failed attempt. Loops that use the same `Wait` share its time limit.
+/// The loop calls [`Wait::retry`] after each failed attempt. Loops that use the same `Wait` share
+/// its time limit.
 #[derive(Clone, Copy, Debug)]
 #[must_use]
 pub struct Wait {
@@ -60,14 +63,16 @@ impl Wait {
         Self { pause, ..self }
     }
 
-    /// Pauses before the next attempt. Panics with `problem`, the result of the last attempt, after the time limit.
+    /// Pauses before the next attempt. Panics with `problem`, the result of the last attempt, after
+    /// the time limit.
     #[track_caller]
     pub fn retry(&self, problem: impl Display) -> tokio::time::Sleep {
         self.assert_time_left(problem);
         self.pause()
     }
 
-    /// Panics with `problem` after the time limit. Doesn't pause, so a loop that generates load keeps its speed.
+    /// Panics with `problem` after the time limit. Doesn't pause, so a loop that generates load
+    /// keeps its speed.
     #[track_caller]
     pub fn assert_time_left(&self, problem: impl Display) {
         let limit = self.limit;

@@ -65,7 +65,8 @@ pub struct SearchedServer {
     pub node_id: String,
     /// Names of the members by their IDs.
     pub members: BTreeMap<String, String>,
-    /// Random ID of the open log, which shows whether two addresses lead to one server. Empty without a log.
+    /// Random ID of the open log, which shows whether two addresses lead to one server. Empty
+    /// without a log.
     pub log_id: String,
     /// Path of the log. Empty without a log.
     pub file: String,

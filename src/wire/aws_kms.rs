@@ -102,7 +102,8 @@ pub struct AwsTag {
 }
 
 impl AwsRequest {
-    /// Returns an error message if the request needs a feature that this server lacks, and `None` otherwise.
+    /// Returns an error message if the request needs a feature that this server lacks, and `None`
+    /// otherwise.
     pub fn unsupported_feature(&self) -> Option<&'static str> {
         let is_set = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
         let algorithms = [
@@ -162,7 +163,8 @@ pub struct AwsCryptoResponse<'a> {
 }
 
 impl AwsCryptoResponse<'_> {
-    /// Encodes the response into a preallocated buffer, so that no reallocation leaves a copy of the plaintext behind.
+    /// Encodes the response into a preallocated buffer, so that no reallocation leaves a copy of
+    /// the plaintext behind.
     pub fn to_json(&self) -> Vec<u8> {
         let encoded = |bytes: Option<&[u8]>| bytes.map_or(0, |bytes| bytes.len().div_ceil(3) * 4);
         let names = self.key.len() + self.source_key.map_or(0, str::len);
@@ -198,7 +200,8 @@ impl AwsCryptoResponse<'_> {
     }
 }
 
-/// Encodes the response of `GenerateRandom` into a preallocated buffer, so that no reallocation leaves a copy behind.
+/// Encodes the response of `GenerateRandom` into a preallocated buffer, so that no reallocation
+/// leaves a copy behind.
 pub fn random_response(bytes: &[u8]) -> Vec<u8> {
     let mut text = String::with_capacity(32 + bytes.len().div_ceil(3) * 4);
     text.push_str(r#"{"Plaintext":""#);

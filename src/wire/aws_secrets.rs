@@ -7,10 +7,12 @@ use crate::status::reader;
 /// Path of the route.
 pub const AWS_SECRETS_PATH: &str = "/v1/identity/aws-secrets";
 
-/// Start of the optional query that names the expected `aws_kms.clients_key`. Servers that don't know the query ignore it.
+/// Start of the optional query that names the expected `aws_kms.clients_key`. Servers that don't
+/// know the query ignore it.
 pub const CLIENTS_KEY_QUERY: &str = "clients_key=";
 
-/// Request body. Unknown fields are rejected, because a misspelled field could end the secrets of all clients.
+/// Request body. Unknown fields are rejected, because a misspelled field could end the secrets of
+/// all clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]

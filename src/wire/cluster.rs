@@ -11,13 +11,14 @@ use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 use crate::status::reader;
 
-/// Header with which an edge server names the cluster that has its keys. A cluster that stores its keys itself rejects a
-/// request with another ID. If the header is empty, the response to `/v1/ready` has the cluster's ID in the same header.
+/// Header with which an edge server names the cluster that has its keys. A cluster that stores its
+/// keys itself rejects a request with another ID. If the header is empty, the response to
+/// `/v1/ready` has the cluster's ID in the same header.
 pub const CLUSTER_ID_HEADER: &str = "kes-cluster-id";
 
-/// Header with which a node finds out whether its unseal service depends on the node's own cluster. If a request has the
-/// header, a successful response of a cluster has it too, with the IDs of the root keys that this cluster needs in order to
-/// start, separated by commas.
+/// Header with which a node finds out whether its unseal service depends on the node's own cluster.
+/// If a request has the header, a successful response of a cluster has it too, with the IDs of the
+/// root keys that this cluster needs in order to start, separated by commas.
 pub const REQUIRED_ROOT_KEYS_HEADER: &str = "kes-required-root-keys";
 
 /// Path prefixes of the routes that only cluster nodes serve.
@@ -84,7 +85,8 @@ pub struct ClusterStatus {
         deserialize_with = "Option::deserialize"
     )]
     pub level: Option<u64>,
-    /// The next feature level and what is blocking it. Omitted if the node supports no higher level.
+    /// The next feature level and what is blocking it. Omitted if the node supports no higher
+    /// level.
     #[serde(skip_serializing_if = "PendingFeatureLevel::is_none")]
     pub next_level: PendingFeatureLevel,
     /// Operator action needed to make the cluster fully functional; omitted if there is none.
@@ -93,17 +95,20 @@ pub struct ClusterStatus {
     /// Names of the essential keys; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub essential_keys: Vec<String>,
-    /// Names of the keys whose mark as essential has ended, but not all members have confirmed that; omitted if there are none.
+    /// Names of the keys whose mark as essential has ended, but not all members have confirmed
+    /// that; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ending_essential_keys: Vec<String>,
-    /// How far each other site is behind the node; omitted if there is no other site, or the node has no quorum.
+    /// How far each other site is behind the node; omitted if there is no other site, or the node
+    /// has no quorum.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub site_lags: BTreeMap<String, SiteLag>,
-    /// Time up to which the node has all changes, in RFC 3339. Only a node with a site reports it, and only after it has lost the
-    /// quorum.
+    /// Time up to which the node has all changes, in RFC 3339. Only a node with a site reports it,
+    /// and only after it has lost the quorum.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub complete_as_of: String,
-    /// Names of the members that a takeover has excluded; omitted unless the takeover has yet to be ended.
+    /// Names of the members that a takeover has excluded; omitted unless the takeover has yet to be
+    /// ended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub takeover_excluded: Vec<String>,
 }
@@ -113,7 +118,8 @@ pub struct ClusterStatus {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SiteLag {
-    /// Number of log entries that the site lacks. `None` if it has not responded since the node started.
+    /// Number of log entries that the site lacks. `None` if it has not responded since the node
+    /// started.
     pub entries: Option<u64>,
     /// Seconds for which the site has lacked one of these entries.
     pub seconds: u64,
@@ -167,8 +173,8 @@ impl PendingFeatureLevel {
 pub enum ClusterHealth {
     /// All members are reachable and up to date.
     Healthy,
-    /// The cluster has a quorum but needs attention. A member is unreachable, unable to serve or lagging, or the
-    /// `problem` field is set.
+    /// The cluster has a quorum but needs attention. A member is unreachable, unable to serve or
+    /// lagging, or the `problem` field is set.
     Degraded,
     /// The disk of a member is nearly full. If that member is the leader, writes fail.
     #[serde(rename = "disk full")]
@@ -211,8 +217,8 @@ pub struct MigrationStatus {
     pub to: String,
     /// Current step: `starting`, `copying`, `complete`, `cutting over` or `rolling back`.
     pub step: String,
-    /// Number of key names examined so far. Only the leader, which does the copying, reports `seen`, `copied`,
-    /// `conflicts` and `problem`.
+    /// Number of key names examined so far. Only the leader, which does the copying, reports
+    /// `seen`, `copied`, `conflicts` and `problem`.
     pub seen: u64,
     /// Number of examined keys that had to be copied.
     pub copied: u64,
@@ -238,13 +244,15 @@ pub struct RootKeyStatus {
     pub epoch: u32,
     /// ID of the root key in hex. It reveals nothing about the key.
     pub key_id: String,
-    /// Whether a rotation is in progress, so that some keys are still encrypted with an older root key.
+    /// Whether a rotation is in progress, so that some keys are still encrypted with an older root
+    /// key.
     pub rotating: bool,
-    /// Explains why an unavailable root key would prevent this node from restarting. Omitted if all root keys are
-    /// available.
+    /// Explains why an unavailable root key would prevent this node from restarting. Omitted if all
+    /// root keys are available.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
-    /// Members that may still have records on disk encrypted with an older root key; omitted if empty.
+    /// Members that may still have records on disk encrypted with an older root key; omitted if
+    /// empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub old_records: Vec<String>,
 }
@@ -272,7 +280,8 @@ pub struct MemberStatus {
         deserialize_with = "Option::deserialize"
     )]
     pub applied: Option<u64>,
-    /// Replication lag in log entries, relative to the newest entry known to the responding node. Omitted if unknown.
+    /// Replication lag in log entries, relative to the newest entry known to the responding node.
+    /// Omitted if unknown.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "Option::deserialize"
@@ -285,7 +294,8 @@ pub struct MemberStatus {
     pub error: String,
     /// Whether the member's disk is too full for writes.
     pub disk_full: bool,
-    /// Whether the member rejects the leader, because it has changes that the leader lacks; omitted if it doesn't.
+    /// Whether the member rejects the leader, because it has changes that the leader lacks; omitted
+    /// if it doesn't.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub rejects_leader: bool,
     /// Program version of the member; empty if it doesn't respond.
@@ -402,14 +412,14 @@ pub fn member_change(change: &MemberChangeRequest) -> Vec<u8> {
     go_json::to_go_json(change)
 }
 
-/// Parses the request body of a membership change. An invalid body yields the default, for compatibility with releases
-/// that ignored the body.
+/// Parses the request body of a membership change. An invalid body yields the default, for
+/// compatibility with releases that ignored the body.
 pub fn parse_member_change(body: &[u8]) -> MemberChangeRequest {
     object::parse(body).unwrap_or_default()
 }
 
-/// Response body of `/v1/cluster/unseal`, which accepts a key share as text. The node has recovered the root key once
-/// `shares` equals `required`.
+/// Response body of `/v1/cluster/unseal`, which accepts a key share as text. The node has recovered
+/// the root key once `shares` equals `required`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -447,8 +457,8 @@ pub struct RestoreSummary {
     pub identities: u64,
 }
 
-/// Response body of `/v1/cluster/merge/compare/` and `/v1/cluster/merge/commit/`. Compares a snapshot file's keys with
-/// the cluster's.
+/// Response body of `/v1/cluster/merge/compare/` and `/v1/cluster/merge/commit/`. Compares a
+/// snapshot file's keys with the cluster's.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -457,7 +467,8 @@ pub struct MergeSummary {
     pub missing: TruncatedKeyList,
     /// Keys that were deleted in the cluster and stay deleted.
     pub deleted: TruncatedKeyList,
-    /// Keys that can't be fully merged, for example because the cluster has a different key with the same name.
+    /// Keys that can't be fully merged, for example because the cluster has a different key with
+    /// the same name.
     pub conflicts: TruncatedKeyList,
     /// Number of keys that both the snapshot file and the cluster have.
     pub same: u64,
@@ -465,11 +476,12 @@ pub struct MergeSummary {
     pub removed: TruncatedKeyList,
     /// The reasons for the conflicts. Empty if the server does not report them.
     pub reasons: Vec<String>,
-    /// Whether the snapshot file uses keys or versions that the cluster had lost, as opposed to deleted.
+    /// Whether the snapshot file uses keys or versions that the cluster had lost, as opposed to
+    /// deleted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
-    /// Whether the snapshot file may hold the only copy of a key or of its settings, even if `lost` is not set. `None`
-    /// after a merge, or if the server does not report it.
+    /// Whether the snapshot file may hold the only copy of a key or of its settings, even if `lost`
+    /// is not set. `None` after a merge, or if the server does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub needed: Option<bool>,
 }
@@ -513,7 +525,8 @@ pub struct SnapshotSummary {
     pub policies: u64,
     /// Number of identities.
     pub identities: u64,
-    /// Whether the snapshot file comes from this cluster and the cluster keeps its keys in an external keystore.
+    /// Whether the snapshot file comes from this cluster and the cluster keeps its keys in an
+    /// external keystore.
     pub keys_elsewhere: bool,
     /// Reason why restoring the snapshot file may fail; omitted if none is known.
     #[serde(skip_serializing_if = "String::is_empty")]

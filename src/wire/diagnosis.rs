@@ -1,6 +1,7 @@
 //! Response body of `/v1/diagnose`: the facts from which `kes diagnose` derives its findings.
 //!
-//! Nodes of different releases exchange [`NodeReport`], so the default of each field must mean that nothing is wrong.
+//! Nodes of different releases exchange [`NodeReport`], so the default of each field must mean that
+//! nothing is wrong.
 
 mod former_data;
 mod resources;
@@ -63,7 +64,8 @@ pub struct SurveyedMember {
     pub report: Option<NodeReport>,
     /// Why the member didn't respond.
     pub error: String,
-    /// Why the member can't connect to the server that has queried it. Empty if it can, or if that is unknown.
+    /// Why the member can't connect to the server that has queried it. Empty if it can, or if that
+    /// is unknown.
     pub call_back_error: String,
     /// [`NodeReport::paused_seconds`] of the member's last response to a periodic probe.
     pub paused_seconds: u64,
@@ -88,7 +90,8 @@ pub struct NodeReport {
     pub not_ready: BTreeMap<String, String>,
     /// Unix time at which the server certificate expires, if known.
     pub certificate_expires: Option<i64>,
-    /// The other certificates that the server depends on. Of clients, only the first that are due are listed.
+    /// The other certificates that the server depends on. Of clients, only the first that are due
+    /// are listed.
     pub certificates: Vec<CertificateFacts>,
     /// The folders that the server writes to, other than its data directory.
     pub folders: Vec<FolderFacts>,
@@ -116,7 +119,8 @@ pub struct NodeReport {
     pub more_clients: usize,
     /// Earlier runs of a cluster node.
     pub restarts: RestartHistory,
-    /// Facts about a cluster node. `None` for a single server, and for a node whose startup is blocked.
+    /// Facts about a cluster node. `None` for a single server, and for a node whose startup is
+    /// blocked.
     pub cluster: Option<MemberFacts>,
     /// The server's part of a support bundle, if requested.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -156,9 +160,11 @@ pub struct Usage {
 pub struct AuditFacts {
     /// Why the audit log can't be written, or `None` if it can.
     pub error: Option<String>,
-    /// How often another process has changed, replaced or deleted the audit log in the last 24 hours.
+    /// How often another process has changed, replaced or deleted the audit log in the last 24
+    /// hours.
     pub foreign_changes: usize,
-    /// Where the server writes its audit log instead, if another server has used the configured file.
+    /// Where the server writes its audit log instead, if another server has used the configured
+    /// file.
     pub path_conflict: Option<String>,
 }
 
@@ -171,8 +177,8 @@ pub struct RestartHistory {
     pub times: Vec<i64>,
     /// Whether the previous run ended without a shutdown.
     pub crashed: bool,
-    /// Unix times of the restarts that followed a shutdown. If a server doesn't report them, all its restarts
-    /// count as crashes.
+    /// Unix times of the restarts that followed a shutdown. If a server doesn't report them, all
+    /// its restarts count as crashes.
     pub after_shutdown: Vec<i64>,
 }
 
@@ -182,8 +188,8 @@ impl RestartHistory {
         count_recent(&self.times, now)
     }
 
-    /// Returns the number of restarts within [`RECENT_PERIOD`] of the Unix time `now` that followed a run without a
-    /// shutdown.
+    /// Returns the number of restarts within [`RECENT_PERIOD`] of the Unix time `now` that followed
+    /// a run without a shutdown.
     pub fn recent_crashes(&self, now: i64) -> usize {
         let shutdowns = count_recent(&self.after_shutdown, now);
         self.recent_restarts(now).saturating_sub(shutdowns)
@@ -208,11 +214,13 @@ pub struct MemberFacts {
     pub leader: Option<String>,
     /// Whether the node rejects the leader, because it has changes that the leader lacks.
     pub rejects_leader: bool,
-    /// Names of the nodes that have lost leadership in the last 15 minutes, one for each leader change.
+    /// Names of the nodes that have lost leadership in the last 15 minutes, one for each leader
+    /// change.
     pub former_leaders: Vec<String>,
     /// Replication lag of each other member in log entries. Only the leader reports it.
     pub lags: BTreeMap<String, u64>,
-    /// Seconds until the node stops serving keys. `None` if it has a quorum, or needs none to serve keys.
+    /// Seconds until the node stops serving keys. `None` if it has a quorum, or needs none to serve
+    /// keys.
     pub reads_left: Option<u64>,
     /// Shortest recent round-trip time to each other member, in milliseconds.
     pub round_trips_ms: BTreeMap<String, u64>,
@@ -240,7 +248,8 @@ pub struct MemberFacts {
     pub restart_problem: Option<String>,
     /// Errors of the unseal services at their last test.
     pub unseal_errors: Vec<String>,
-    /// The node's root keys and join secrets. `None` if it is not part of a cluster yet, or does not report them.
+    /// The node's root keys and join secrets. `None` if it is not part of a cluster yet, or does
+    /// not report them.
     pub secrets: Option<SecretFacts>,
     /// Number of key versions besides the first of each key.
     pub versions: Usage,
@@ -252,14 +261,14 @@ pub struct MemberFacts {
     pub copied_members: Vec<String>,
     /// State of the scheduled snapshots, or `None` if the node has no schedule.
     pub snapshots: Option<ScheduledSnapshots>,
-    /// Unix time of the last download of a snapshot from this node since it started, if any. The client may have failed to
-    /// store the file.
+    /// Unix time of the last download of a snapshot from this node since it started, if any. The
+    /// client may have failed to store the file.
     pub snapshot_downloaded: Option<i64>,
-    /// Number of `keys` whose newest version is in the node's latest scheduled snapshot. `None` if the node
-    /// runs a release that doesn't count them.
+    /// Number of `keys` whose newest version is in the node's latest scheduled snapshot. `None` if
+    /// the node runs a release that doesn't count them.
     pub keys_with_backup: Option<u64>,
-    /// Number of other `keys` whose newest version is in the node's latest downloaded snapshot. `None` if the node runs a
-    /// release that includes them in `keys_with_backup`.
+    /// Number of other `keys` whose newest version is in the node's latest downloaded snapshot.
+    /// `None` if the node runs a release that includes them in `keys_with_backup`.
     pub keys_only_downloaded: Option<u64>,
     /// Whether the node has the setting `cluster.without_quorum: decrypt`.
     pub decrypts_without_quorum: bool,
@@ -267,11 +276,14 @@ pub struct MemberFacts {
     pub essential_keys: Vec<String>,
     /// How far each other site is behind the node.
     pub site_lags: BTreeMap<String, crate::cluster::SiteLag>,
-    /// Unix time up to which the node has all changes. `None` unless the node has a site and has lost the quorum.
+    /// Unix time up to which the node has all changes. `None` unless the node has a site and has
+    /// lost the quorum.
     pub complete_as_of: Option<i64>,
-    /// Names of the members that a takeover has excluded. Empty unless the takeover has yet to be ended.
+    /// Names of the members that a takeover has excluded. Empty unless the takeover has yet to be
+    /// ended.
     pub takeover_excluded: Vec<String>,
-    /// Value of `cluster.site`. Empty if the node has none, or runs a release that doesn't report it.
+    /// Value of `cluster.site`. Empty if the node has none, or runs a release that doesn't report
+    /// it.
     pub site: String,
     /// The node's data from before it rejoined the cluster. `None` if `site` is empty.
     pub former_data: Option<FormerData>,

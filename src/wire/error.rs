@@ -1,6 +1,7 @@
 //! Body of an error response, and the error messages that are part of the protocol.
 //!
-//! Released servers report some causes only as text. Each text on which a client decides is in this file, and must not change.
+//! Released servers report some causes only as text. Each text on which a client decides is in this
+//! file, and must not change.
 
 use keswick_base::text::redaction::redact_keys;
 use serde::Deserialize;
@@ -29,7 +30,8 @@ pub const VERSION_NOT_FOUND: &str = "key version does not exist";
 pub const VERSION_DISABLED: &str = "key version is disabled or removed";
 /// Message for a signing algorithm that is for another type of key.
 pub const UNFIT_ALGORITHM: &str = "the signing algorithm does not fit the type of the key";
-/// Start of the message for signing with an encryption key, or encrypting with a signing key. The key's algorithm follows.
+/// Start of the message for signing with an encryption key, or encrypting with a signing key. The
+/// key's algorithm follows.
 pub const WRONG_PURPOSE: &str =
     "a key either encrypts or signs, and this operation is not supported for the type ";
 /// Error message (404) when the policy doesn't exist.
@@ -61,7 +63,8 @@ const CERTIFICATE_PHRASES: [&str; 2] = [
 /// Plain-text 404 body for an unknown route.
 pub const ROUTE_NOT_FOUND: &str = "404 page not found\n";
 
-/// Returns the error message (400) for an invalid name. `what` describes the name, such as "key name".
+/// Returns the error message (400) for an invalid name. `what` describes the name, such as "key
+/// name".
 pub fn invalid_name(what: &str, name: &str) -> String {
     let name = redact_keys(name);
     format!("{what} '{name}{INVALID_NAME_END}")
@@ -97,7 +100,8 @@ impl AbsenceCause {
     /// Returns the cause that a node has reported as `text`, or `None` for any other cause.
     pub fn of(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
-        // Released nodes mention the clock in several ways, and the operating system words the last cause.
+        // Released nodes mention the clock in several ways, and the operating system words the last
+        // cause.
         let parts = [
             ("clock", Self::Clock),
             (NODE_IS_SEALED, Self::Sealed),
@@ -117,8 +121,8 @@ pub fn invalid_pattern(pattern: &str) -> String {
     format!("listing pattern '{pattern}' is empty, too long or is invalid")
 }
 
-/// Encodes the body of an error response as `{"message":"…"⏎}`. The line break is before the closing brace, not after
-/// it.
+/// Encodes the body of an error response as `{"message":"…"⏎}`. The line break is before the
+/// closing brace, not after it.
 pub fn error_body(message: &str) -> Vec<u8> {
     let quoted = go_json::string(message);
     let mut body = Vec::with_capacity(quoted.len() + 13);
@@ -130,8 +134,8 @@ pub fn error_body(message: &str) -> Vec<u8> {
 
 /// Extracts the message from an error response, in either the current or a legacy format.
 ///
-/// A non-JSON body is returned unchanged. Messages from pre-2022 servers are translated to match this module's
-/// constants.
+/// A non-JSON body is returned unchanged. Messages from pre-2022 servers are translated to match
+/// this module's constants.
 pub fn error_message(status: u16, content_type: &str, body: &[u8]) -> String {
     #[derive(Deserialize)]
     struct Refusal {

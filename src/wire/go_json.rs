@@ -1,7 +1,7 @@
 //! Encodes JSON like Go's encoder: compact, and safe to embed in HTML.
 //!
-//! `<`, `>` and `&` become `\u003c`, `\u003e` and `\u0026`, and U+2028 and U+2029 are escaped too. The output must
-//! match Go's exactly, because clients compare it byte by byte.
+//! `<`, `>` and `&` become `\u003c`, `\u003e` and `\u0026`, and U+2028 and U+2029 are escaped too.
+//! The output must match Go's exactly, because clients compare it byte by byte.
 
 use std::io::{self, Write};
 

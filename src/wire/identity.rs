@@ -1,4 +1,5 @@
-//! Response bodies of `/v1/identity/describe/`, `/v1/identity/self/describe` and `/v1/identity/list/`.
+//! Response bodies of `/v1/identity/describe/`, `/v1/identity/self/describe` and
+//! `/v1/identity/list/`.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -26,8 +27,8 @@ pub struct IdentityDescription {
 
 /// Response body of `/v1/identity/self/describe`.
 ///
-/// The parser also accepts two formats of other servers. Instead of the fields `policy`, `allow` and `deny`, they send
-/// the policy as an object, with or without its name.
+/// The parser also accepts two formats of other servers. Instead of the fields `policy`, `allow`
+/// and `deny`, they send the policy as an object, with or without its name.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schemas", schemars(!from))]

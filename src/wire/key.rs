@@ -10,8 +10,8 @@ use crate::signing::VersionPublicKey;
 use crate::status::reader;
 use crate::transit::VaultOrigin;
 
-/// Response body of `/v1/key/describe/`. The fields from `versions` on are only present if the request has the query
-/// `versions`.
+/// Response body of `/v1/key/describe/`. The fields from `versions` on are only present if the
+/// request has the query `versions`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct KeyDescription {
@@ -92,7 +92,8 @@ pub struct KeyEditRequest {
 pub struct KeyLastUse {
     /// Start of the hour of the last use, in RFC 3339 format.
     pub at: String,
-    /// Operations performed in that hour: `encrypt`, `decrypt`, `generate`, `hmac`, `rewrap`, `sign`, `verify`.
+    /// Operations performed in that hour: `encrypt`, `decrypt`, `generate`, `hmac`, `rewrap`,
+    /// `sign`, `verify`.
     #[serde(default)]
     pub operations: Vec<String>,
 }
@@ -100,7 +101,8 @@ pub struct KeyLastUse {
 /// Query string that asks the server to include key versions in the description.
 pub const WITH_VERSIONS: &str = "?versions";
 
-/// Query with which an edge server asks for an [`AliasResolution`] instead of the description of a key.
+/// Query with which an edge server asks for an [`AliasResolution`] instead of the description of a
+/// key.
 pub const ALIAS_QUERY: &str = "alias";
 
 /// Like [`ALIAS_QUERY`], but the result must include every acknowledged change of the alias.
@@ -109,12 +111,13 @@ pub const CONFIRMED_ALIAS_QUERY: &str = "alias=confirmed";
 /// Response to [`ALIAS_QUERY`].
 #[derive(Serialize, Deserialize)]
 pub struct AliasResolution {
-    /// Name of the key that the alias refers to, or empty if it refers to no key. `None` if the server doesn't know the
-    /// query, and has described a key instead.
+    /// Name of the key that the alias refers to, or empty if it refers to no key. `None` if the
+    /// server doesn't know the query, and has described a key instead.
     pub alias_of: Option<String>,
 }
 
-/// Request header with which an edge server asks its central server to treat names with dots like all other names.
+/// Request header with which an edge server asks its central server to treat names with dots like
+/// all other names.
 pub const DOTTED_NAMES_HEADER: &str = "kes-dotted-names";
 
 /// One key version in a [`KeyDescription`].
@@ -160,15 +163,16 @@ pub struct KeyVersionChangeRequest {
     pub version: Option<u32>,
 }
 
-/// Request body of `/v1/key/restore/` and `/v1/key/purge/`. Selects a removed version or a removed key.
+/// Request body of `/v1/key/restore/` and `/v1/key/purge/`. Selects a removed version or a removed
+/// key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct RestoreOrPurgeRequest {
     /// Number of the removed version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
-    /// ID of the removed key, as listed by `/v1/key/deleted/`. Together with `version`, it selects a version of a removed
-    /// key that is part of the current key.
+    /// ID of the removed key, as listed by `/v1/key/deleted/`. Together with `version`, it selects
+    /// a version of a removed key that is part of the current key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// New name under which to restore the key.
@@ -180,8 +184,8 @@ pub struct RestoreOrPurgeRequest {
     /// Whether to compute HMACs with the removed key once it is part of the current key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hmac: bool,
-    /// Whether to purge the key even if a cluster member has not confirmed its removal. Any data that this member still
-    /// encrypts with the key becomes unrecoverable.
+    /// Whether to purge the key even if a cluster member has not confirmed its removal. Any data
+    /// that this member still encrypts with the key becomes unrecoverable.
     #[serde(
         default,
         deserialize_with = "or_default",
@@ -222,7 +226,8 @@ pub struct DeletedKeyList {
     /// Removed keys, sorted by name.
     #[serde(default)]
     pub keys: Vec<DeletedKeyDescription>,
-    /// Hours for which a key that is removed now can be restored; 0 if its removal would be final. Older servers omit it.
+    /// Hours for which a key that is removed now can be restored; 0 if its removal would be final.
+    /// Older servers omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_hours: Option<u32>,
     /// Pattern that requests the next page; omitted on the last page.
@@ -240,7 +245,8 @@ pub struct DeletedKeyDescription {
     pub id: String,
     /// Time of the deletion in RFC 3339 format.
     pub deleted_at: String,
-    /// Hours left to restore the key. Omitted if it has become part of the current key with the same name.
+    /// Hours left to restore the key. Omitted if it has become part of the current key with the
+    /// same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purge_in_hours: Option<u64>,
     /// The disabled and removed versions of a key that has become part of the current key.

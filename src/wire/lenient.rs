@@ -1,5 +1,5 @@
-//! Lenient response parsing for the client. `null` is read as the default value, and integers may have a fractional
-//! part.
+//! Lenient response parsing for the client. `null` is read as the default value, and integers may
+//! have a fractional part.
 
 use keswick_base::clock::Timestamp;
 use serde::de::DeserializeOwned;
@@ -57,8 +57,9 @@ pub(crate) fn read<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, serde
     T::deserialize(&mut serde_json::Deserializer::from_slice(body))
 }
 
-/// Parses a response like [`read`], but treats `null` fields as absent. Go servers write `null` for empty lists and
-/// maps. Don't use this for responses with secrets: the intermediate copy is not wiped.
+/// Parses a response like [`read`], but treats `null` fields as absent. Go servers write `null` for
+/// empty lists and maps. Don't use this for responses with secrets: the intermediate copy is not
+/// wiped.
 ///
 /// # Errors
 ///
@@ -73,7 +74,8 @@ fn remove_nulls(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(remove_nulls),
         Value::Object(members) => members.retain(|name, member| {
-            // Keep nulls inside `allow` and `deny`: each field there is a policy rule, regardless of its value.
+            // Keep nulls inside `allow` and `deny`: each field there is a policy rule, regardless
+            // of its value.
             if name != "allow" && name != "deny" {
                 remove_nulls(member);
             }

@@ -1,10 +1,10 @@
-//! JSON wire formats. The server and client share the KES formats. Those of Vault transit and AWS KMS are
-//! mostly for the server.
+//! JSON wire formats. The server and client share the KES formats. Those of Vault transit and AWS
+//! KMS are mostly for the server.
 //!
 //! This crate only describes bodies, paths and error texts. It performs no I/O and no cryptography.
 //!
-//! Each module has the bodies of one group of routes, such as [`key::KeyDescription`]. Start with [`request`] and
-//! [`response`], which have the bodies for encryption and decryption.
+//! Each module has the bodies of one group of routes, such as [`key::KeyDescription`]. Start with
+//! [`request`] and [`response`], which have the bodies for encryption and decryption.
 
 pub mod audit_search;
 pub mod aws_kms;

@@ -18,7 +18,8 @@ pub struct AuditEvent {
     /// The response.
     #[serde(default, deserialize_with = "or_default")]
     pub response: AuditResponse,
-    /// Number of events before this one that were dropped, because the client has read too slowly; omitted if there are none.
+    /// Number of events before this one that were dropped, because the client has read too slowly;
+    /// omitted if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<u64>,
 }
@@ -53,7 +54,8 @@ pub struct AuditResponse {
     /// HTTP status.
     #[serde(deserialize_with = "or_default")]
     pub code: u16,
-    /// Response time in nanoseconds. MinIO KES writes milliseconds here, but every client reads nanoseconds.
+    /// Response time in nanoseconds. MinIO KES writes milliseconds here, but every client reads
+    /// nanoseconds.
     #[serde(deserialize_with = "or_default")]
     pub time: u64,
 }
@@ -66,7 +68,8 @@ pub struct ErrorEvent {
     /// One log record in the console's text format, without a line break.
     #[serde(deserialize_with = "or_default")]
     pub message: String,
-    /// Number of events before this one that were dropped, because the client has read too slowly; omitted if there are none.
+    /// Number of events before this one that were dropped, because the client has read too slowly;
+    /// omitted if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<u64>,
 }
@@ -77,7 +80,8 @@ impl AuditEvent {
         to_go_json(self)
     }
 
-    /// Encodes the event as the MinIO KES client prints it. Unlike [`Self::to_line`], this includes empty fields.
+    /// Encodes the event as the MinIO KES client prints it. Unlike [`Self::to_line`], this includes
+    /// empty fields.
     pub fn to_client_line(&self) -> Vec<u8> {
         #[derive(Serialize)]
         struct Event<'a> {

@@ -1,12 +1,12 @@
 //! Parses a JSON object as leniently as Go's decoder, which clients of the API rely on.
 //!
-//! Only the first value in the text is read, and the rest is ignored. Field names match regardless of ASCII case,
-//! unknown fields are skipped, and the last duplicate wins. `null` stands for the zero value of a field or of the whole
-//! object.
+//! Only the first value in the text is read, and the rest is ignored. Field names match regardless
+//! of ASCII case, unknown fields are skipped, and the last duplicate wins. `null` stands for the
+//! zero value of a field or of the whole object.
 //!
-//! Hot path: strings are borrowed from the text, and only decoded bytes are allocated. Secrets must not pass through
-//! buffers that are not wiped. The one exception is a string with escapes, which `serde_json` unescapes in its own
-//! buffer; no known client sends one.
+//! Hot path: strings are borrowed from the text, and only decoded bytes are allocated. Secrets must
+//! not pass through buffers that are not wiped. The one exception is a string with escapes, which
+//! `serde_json` unescapes in its own buffer; no known client sends one.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -20,7 +20,8 @@ use zeroize::{Zeroize, Zeroizing};
 
 /// An object that [`parse`] can read.
 pub(crate) trait Members<'de>: Default {
-    /// Reads the value of the field `name` from `map`. Returns `false` without reading if the field is unknown.
+    /// Reads the value of the field `name` from `map`. Returns `false` without reading if the field
+    /// is unknown.
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error>;
 }
 
@@ -61,7 +62,8 @@ pub(crate) fn nullable_text<'de, A: MapAccess<'de>>(
     map.next_value_seed(NullableText)
 }
 
-/// Reads the next value of `map` as an array of objects, or `None` for `null`. Skips the objects after the first `keep`.
+/// Reads the next value of `map` as an array of objects, or `None` for `null`. Skips the objects
+/// after the first `keep`.
 pub(crate) fn objects<'de, T: Members<'de>, A: MapAccess<'de>>(
     map: &mut A,
     keep: usize,
@@ -193,7 +195,8 @@ impl<'de> Visitor<'de> for NullableText {
     }
 }
 
-/// Deserializes bytes from a base64 string, an array of integers from 0 to 255, or `null` (no bytes).
+/// Deserializes bytes from a base64 string, an array of integers from 0 to 255, or `null` (no
+/// bytes).
 struct Bytes;
 
 impl<'de> DeserializeSeed<'de> for Bytes {

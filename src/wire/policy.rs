@@ -8,7 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::lenient::zero_time;
 use crate::status::reader;
 
-/// A policy's path patterns. Encoded as a JSON object that maps each pattern to `{}`, in sorted order.
+/// A policy's path patterns. Encoded as a JSON object that maps each pattern to `{}`, in sorted
+/// order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Patterns(
@@ -61,8 +62,8 @@ pub struct PolicyList {
     /// Always present and always empty: all policies are returned in one page.
     #[serde(default)]
     pub continue_at: String,
-    /// The server's login roles, as `login:MOUNT:ROLE:*`, by the name of their policy, which may be missing. Omitted if no role
-    /// names a matching policy.
+    /// The server's login roles, as `login:MOUNT:ROLE:*`, by the name of their policy, which may be
+    /// missing. Omitted if no role names a matching policy.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub login_roles: BTreeMap<String, Vec<String>>,
 }

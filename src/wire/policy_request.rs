@@ -1,6 +1,6 @@
-//! Request bodies of `/v1/policy/write/` and `/v1/policy/assign/`: parsers for the server and encoders for the client.
-//! The parsers are as lenient as those of [`crate::request`], because clients from before 2023-10 capitalize field
-//! names.
+//! Request bodies of `/v1/policy/write/` and `/v1/policy/assign/`: parsers for the server and
+//! encoders for the client. The parsers are as lenient as those of [`crate::request`], because
+//! clients from before 2023-10 capitalize field names.
 
 use serde::Serialize;
 use serde::de::MapAccess;
@@ -10,7 +10,8 @@ use crate::object::{self, Members, is_field};
 use crate::policy::Patterns;
 use crate::request::InvalidBody;
 
-/// Query parameter of `/v1/policy/delete/` that makes the deletion fail if the policy is still assigned to an identity.
+/// Query parameter of `/v1/policy/delete/` that makes the deletion fail if the policy is still
+/// assigned to an identity.
 pub const ONLY_UNUSED: &str = "unused";
 
 /// Request body of `/v1/policy/write/`.
@@ -29,7 +30,8 @@ pub struct AssignRequest {
     pub identity: String,
 }
 
-/// Parses the request body of `/v1/policy/write/`. The patterns may be an array, or the keys of an object.
+/// Parses the request body of `/v1/policy/write/`. The patterns may be an array, or the keys of an
+/// object.
 ///
 /// # Errors
 ///
@@ -47,7 +49,8 @@ pub fn parse_assign_request(body: &[u8]) -> Result<AssignRequest, InvalidBody> {
     object::parse(body).map_err(|_| InvalidBody)
 }
 
-/// Encodes the request body of `/v1/policy/write/`. Uses arrays, which every server with this route accepts.
+/// Encodes the request body of `/v1/policy/write/`. Uses arrays, which every server with this route
+/// accepts.
 pub fn policy_request(request: &WritePolicyRequest) -> Vec<u8> {
     #[derive(Serialize)]
     struct Body<'a> {

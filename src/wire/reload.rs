@@ -19,7 +19,8 @@ pub const NOT_APPLIED_STATUS: u16 = 409;
 pub enum ReloadResult {
     /// All settings are in effect.
     Applied,
-    /// The policies and the TLS files are in effect, but the keystore has failed, or a setting needs a restart.
+    /// The policies and the TLS files are in effect, but the keystore has failed, or a setting
+    /// needs a restart.
     Partial,
     /// The server keeps its former settings.
     #[default]

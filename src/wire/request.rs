@@ -1,7 +1,7 @@
 //! Request bodies of the cryptographic routes: parsers for the server and encoders for the client.
 //!
-//! The parsers must accept exactly what Go's decoder accepts (see `object.rs`). In particular, an empty body is an
-//! error, because a known client bug sends one instead of the intended context.
+//! The parsers must accept exactly what Go's decoder accepts (see `object.rs`). In particular, an
+//! empty body is an error, because a known client bug sends one instead of the intended context.
 
 use keswick_base::secret::SecretBytes;
 use serde::de::MapAccess;
@@ -17,12 +17,14 @@ pub struct InvalidBody;
 /// Request body of `/v1/key/import/`.
 #[derive(Default)]
 pub struct ImportRequest {
-    /// Key material, of any length. The legacy field name `bytes` (used until 2023) is also accepted.
-    pub key: SecretBytes,
-    /// Cipher name exactly as the client sent it, or empty if missing. The legacy field name `algorithm` is also
+    /// Key material, of any length. The legacy field name `bytes` (used until 2023) is also
     /// accepted.
+    pub key: SecretBytes,
+    /// Cipher name exactly as the client sent it, or empty if missing. The legacy field name
+    /// `algorithm` is also accepted.
     pub cipher: String,
-    /// Whether the client used the legacy `bytes` field (2023 and earlier). If so, the cipher defaults to AES-256.
+    /// Whether the client used the legacy `bytes` field (2023 and earlier). If so, the cipher
+    /// defaults to AES-256.
     pub is_legacy: bool,
     has_key: bool,
     has_cipher: bool,
@@ -81,7 +83,8 @@ parser!(
     parse_encrypt -> EncryptRequest
 );
 parser!(
-    /// Parses the request body of `/v1/key/generate/`. The caller must handle a request without a body. Hot path.
+    /// Parses the request body of `/v1/key/generate/`. The caller must handle a request without a
+    /// body. Hot path.
     parse_generate -> GenerateRequest
 );
 parser!(

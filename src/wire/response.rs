@@ -1,7 +1,7 @@
 //! Response bodies of the cryptographic routes: encoders for the server and parsers for the client.
 //!
-//! Hot path: each encoder fills one buffer of exactly the right size, so that no reallocation leaves a copy of a
-//! plaintext behind. The caller is responsible for wiping the buffer.
+//! Hot path: each encoder fills one buffer of exactly the right size, so that no reallocation
+//! leaves a copy of a plaintext behind. The caller is responsible for wiping the buffer.
 
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::base64;
@@ -29,7 +29,8 @@ pub fn hmac(hmac: &[u8]) -> Vec<u8> {
     encode_base64_fields(&[("hmac", hmac)], 0)
 }
 
-/// Encodes an object of base64 fields, followed by a line break. Reserves `spare` extra bytes of capacity.
+/// Encodes an object of base64 fields, followed by a line break. Reserves `spare` extra bytes of
+/// capacity.
 pub(crate) fn encode_base64_fields(members: &[(&str, &[u8])], spare: usize) -> Vec<u8> {
     let size = |&(name, bytes): &(&str, &[u8])| name.len() + bytes.len().div_ceil(3) * 4 + 6;
     let total = members.iter().map(size).sum::<usize>() + 2 + spare;

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::object;
 use crate::status::reader;
 
-/// Path of the route that creates a signing key. Older servers would ignore a type in a request to `/v1/key/create/`, and
-/// create an encryption key.
+/// Path of the route that creates a signing key. Older servers would ignore a type in a request to
+/// `/v1/key/create/`, and create an encryption key.
 pub const CREATE_SIGNING_KEY_PATH: &str = "/v1/key/create-signing/";
 
 /// Request body of `/v1/key/create-signing/`.
@@ -20,7 +20,8 @@ pub struct CreateSigningKeyRequest {
     pub key_type: String,
 }
 
-/// Request body of `/v1/key/sign/` and `/v1/key/verify/`. A key ignores the options that don't apply to its type.
+/// Request body of `/v1/key/sign/` and `/v1/key/verify/`. A key ignores the options that don't
+/// apply to its type.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -44,19 +45,22 @@ pub struct SignatureRequest {
     /// ECDSA and RSA: whether `message` is a digest.
     #[serde(default)]
     pub prehashed: bool,
-    /// ECDSA and RSA: the hash function. The default is `sha2-384` for P-384, `sha2-512` for P-521, and otherwise `sha2-256`.
+    /// ECDSA and RSA: the hash function. The default is `sha2-384` for P-384, `sha2-512` for P-521,
+    /// and otherwise `sha2-256`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash_algorithm: Option<String>,
     /// RSA: `pss` (the default) or `pkcs1v15`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature_algorithm: Option<String>,
-    /// RSA with PSS: `hash` (the default), or `auto`, which signs with the longest salt and verifies both lengths.
+    /// RSA with PSS: `hash` (the default), or `auto`, which signs with the longest salt and
+    /// verifies both lengths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt_length: Option<String>,
     /// ECDSA: `asn1` (the default) for DER, or `jws` for r and s in a fixed length.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub marshaling_algorithm: Option<String>,
-    /// A `SigningAlgorithm` of AWS KMS that the key must support. It replaces the hash function, the padding and the salt length.
+    /// A `SigningAlgorithm` of AWS KMS that the key must support. It replaces the hash function,
+    /// the padding and the salt length.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aws_algorithm: Option<String>,
 }

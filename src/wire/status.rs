@@ -44,8 +44,8 @@ pub struct StatusResponse {
         deserialize_with = "truncated_integer"
     )]
     pub keystore_latency: u64,
-    /// Whether the keystore status check failed. Clients expect this to be true whenever `keystore_unreachable` is
-    /// true.
+    /// Whether the keystore status check failed. Clients expect this to be true whenever
+    /// `keystore_unreachable` is true.
     #[serde(skip_serializing_if = "is_false")]
     pub keystore_unavailable: bool,
     /// Whether the status check failed because the keystore is unreachable.
@@ -57,13 +57,16 @@ pub struct StatusResponse {
         deserialize_with = "Option::deserialize"
     )]
     pub keystore: Option<KeystoreStatus>,
-    /// Whether the server can serve requests, and if not, why. Only sent to authorized clients, and not by MinIO KES.
+    /// Whether the server can serve requests, and if not, why. Only sent to authorized clients, and
+    /// not by MinIO KES.
     ///
-    /// One of `ready`, `starting`, `no quorum`, `stale`, `sealed`, `outdated`, `excluded`, `removed`, `restoring`,
-    /// `draining`, `disk full`, `keystore unreachable`, `keystore unavailable` or `overloaded`.
+    /// One of `ready`, `starting`, `no quorum`, `stale`, `sealed`, `outdated`, `excluded`,
+    /// `removed`, `restoring`, `draining`, `disk full`, `keystore unreachable`,
+    /// `keystore unavailable` or `overloaded`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub phase: String,
-    /// Further reasons why the server can't serve requests, as names of phases. Only sent to authorized clients.
+    /// Further reasons why the server can't serve requests, as names of phases. Only sent to
+    /// authorized clients.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub other_phases: Vec<String>,
     /// When the server certificate expires, in RFC 3339 format. Only sent to authorized clients.
@@ -113,8 +116,9 @@ pub struct KeystoreStatus {
     /// Path or addresses, without passwords; may be empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub location: String,
-    /// `ok`, `unreachable`, `unavailable` (the keystore reports a temporary failure), `circuit open` (calls are paused
-    /// after repeated failures), or `failed` (the keystore responds with an error).
+    /// `ok`, `unreachable`, `unavailable` (the keystore reports a temporary failure),
+    /// `circuit open` (calls are paused after repeated failures), or `failed` (the keystore
+    /// responds with an error).
     pub state: String,
     /// When the keystore stopped being `ok`.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -148,8 +152,8 @@ pub struct KeystoreMigration {
     /// Number of compared keys that had to be copied.
     #[serde(deserialize_with = "truncated_integer")]
     pub copied: u64,
-    /// Keys that can't be copied, or that exist at the destination but didn't come from this keystore. A long list is
-    /// truncated.
+    /// Keys that can't be copied, or that exist at the destination but didn't come from this
+    /// keystore. A long list is truncated.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conflicts: Vec<String>,
     /// Error that stopped the last migration pass.
@@ -167,8 +171,8 @@ pub struct CacheStatus {
     /// When the keystore went offline, leaving only cached keys to serve; empty while it is online.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub offline_since: String,
-    /// When cached keys will be dropped because the keystore is offline; may be in the past. Empty if normal expiry
-    /// applies.
+    /// When cached keys will be dropped because the keystore is offline; may be in the past. Empty
+    /// if normal expiry applies.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub offline_until: String,
 }

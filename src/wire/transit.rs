@@ -1,7 +1,7 @@
 //! JSON bodies of the supported part of the Vault transit API.
 //!
-//! Hot path: requests are decoded straight from the body, and each response is written into one preallocated buffer, so
-//! that no reallocation leaves a copy of a plaintext behind.
+//! Hot path: requests are decoded straight from the body, and each response is written into one
+//! preallocated buffer, so that no reallocation leaves a copy of a plaintext behind.
 
 mod batch;
 mod digest;
@@ -50,7 +50,8 @@ const CIPHERTEXT_FAULTS: [&str; 4] = [
     "invalid ciphertext: could not decode base64",
 ];
 
-/// Request body of a cryptographic operation. As in Vault, fields that a route doesn't know are ignored.
+/// Request body of a cryptographic operation. As in Vault, fields that a route doesn't know are
+/// ignored.
 #[derive(Default)]
 pub struct TransitRequest {
     /// Data to encrypt, to hash or to sign; may be empty.
@@ -87,8 +88,9 @@ pub fn parse_crypto_request(body: &[u8]) -> Result<TransitRequest, InvalidBody> 
 }
 
 impl TransitRequest {
-    /// Rejects a batch whose references would make the response much larger than the request `body`. The parser accepts raw
-    /// control characters and invalid UTF-8, which need up to six times as many bytes in the response.
+    /// Rejects a batch whose references would make the response much larger than the request
+    /// `body`. The parser accepts raw control characters and invalid UTF-8, which need up to six
+    /// times as many bytes in the response.
     fn check_references(&self, body: &[u8]) -> Result<(), InvalidBody> {
         let references = self
             .batch
@@ -120,7 +122,8 @@ impl TransitRequest {
         })
     }
 
-    /// Reads a field that both a request and an item of a batch can have. Returns `false` for other fields.
+    /// Reads a field that both a request and an item of a batch can have. Returns `false` for other
+    /// fields.
     fn read_item_field<'de, A: MapAccess<'de>>(
         &mut self,
         name: &[u8],
@@ -161,7 +164,8 @@ impl<'de> Members<'de> for TransitRequest {
     }
 }
 
-/// Parses `vault:v<version>:<base64>` into the key version and the bytes. Returns `None` if `text` is empty.
+/// Parses `vault:v<version>:<base64>` into the key version and the bytes. Returns `None` if `text`
+/// is empty.
 fn parse_versioned(
     text: &[u8],
     [no_prefix, too_few_fields, no_number, no_base64]: [&'static str; 4],
@@ -233,7 +237,8 @@ impl JwtLogin {
     }
 }
 
-/// Encodes a response envelope. The closure `data` writes the `data` field, in at most `bytes` bytes.
+/// Encodes a response envelope. The closure `data` writes the `data` field, in at most `bytes`
+/// bytes.
 fn encode_envelope(
     request: &impl Display,
     bytes: usize,
@@ -242,7 +247,8 @@ fn encode_envelope(
     encode_envelope_with_warnings(request, bytes, data, "null")
 }
 
-/// Encodes a response envelope like [`encode_envelope`]. `warnings` is the JSON text of the field of that name.
+/// Encodes a response envelope like [`encode_envelope`]. `warnings` is the JSON text of the field
+/// of that name.
 fn encode_envelope_with_warnings(
     request: &impl Display,
     bytes: usize,
@@ -267,8 +273,8 @@ fn encoded_length(bytes: &[u8]) -> usize {
     bytes.len().div_ceil(3) * 4
 }
 
-/// Encodes a response with a ciphertext and its key version. Data key responses can also include the plaintext.
-/// `request` is the request ID.
+/// Encodes a response with a ciphertext and its key version. Data key responses can also include
+/// the plaintext. `request` is the request ID.
 pub fn ciphertext_response(
     request: &impl Display,
     version: u32,
@@ -305,8 +311,8 @@ pub fn data_response(request: &impl Display, data: &Value, warnings: &[String]) 
     encode_envelope_with_warnings(request, data.len(), |text| text.push_str(&data), &warnings)
 }
 
-/// Encodes a response whose `data` has the secret `token` as its `id`, followed by the fields of the non-empty object
-/// `others`. `request` is the request ID.
+/// Encodes a response whose `data` has the secret `token` as its `id`, followed by the fields of
+/// the non-empty object `others`. `request` is the request ID.
 pub fn token_lookup_response(request: &impl Display, token: &str, others: &Value) -> Vec<u8> {
     let others = others.to_string();
     encode_envelope(request, token.len() + others.len() + 16, |text| {
@@ -319,13 +325,15 @@ pub fn token_lookup_response(request: &impl Display, token: &str, others: &Value
     })
 }
 
-/// Returns whether `token` is reported as renewable. No renewal extends a token, but Spring Vault replaces an expiring token
-/// only if it is renewable, and only a login can give the client a new one.
+/// Returns whether `token` is reported as renewable. No renewal extends a token, but Spring Vault
+/// replaces an expiring token only if it is renewable, and only a login can give the client a new
+/// one.
 pub fn is_renewable(token: &str) -> bool {
     token.starts_with(LOGIN_TOKEN_PREFIX)
 }
 
-/// Encodes a login response. `metadata` is an object of strings that describe the client, and `seconds` is the token's lifetime.
+/// Encodes a login response. `metadata` is an object of strings that describe the client, and
+/// `seconds` is the token's lifetime.
 pub fn login_response(
     request: &impl Display,
     token: &str,

@@ -1,4 +1,5 @@
-//! The audit actor. It writes audit events to the console in order and forwards them to subscribers.
+//! The audit actor. It writes audit events to the console in order and forwards them to
+//! subscribers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};

@@ -1,7 +1,9 @@
-//! The audit log interface for request handlers. They use it to submit records and to check that the log is writable.
+//! The audit log interface for request handlers. They use it to submit records and to check that
+//! the log is writable.
 //!
-//! Hot path: `AuditLog::check` reads three numbers, and records go into a per-thread buffer (`intake`). A request waits
-//! for the write only if it makes a change, or if the disk or the sync setting requires it.
+//! Hot path: `AuditLog::check` reads three numbers, and records go into a per-thread buffer
+//! (`intake`). A request waits for the write only if it makes a change, or if the disk or the sync
+//! setting requires it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -37,8 +39,8 @@ pub(super) struct UnrecordedRequestCounts {
     pub(super) lost: u64,
     /// Number of requests that were rejected because the audit log was unwritable.
     pub(super) refused: u64,
-    /// Number of requests from unknown clients whose audit records were dropped by the rate limit. Despite the name,
-    /// which matches the audit log field, this includes successful requests.
+    /// Number of requests from unknown clients whose audit records were dropped by the rate limit.
+    /// Despite the name, which matches the audit log field, this includes successful requests.
     pub(super) denied: u64,
 }
 
@@ -55,15 +57,15 @@ pub(super) struct AuditLogState {
     /// Whether every successful response is held back until its audit record is written.
     responses_wait: AtomicBool,
     calls: DiskOperationTimer,
-    /// Number of audit records dropped since the last `lost` line. This and the next two counters correspond to
-    /// [`UnrecordedRequestCounts`].
+    /// Number of audit records dropped since the last `lost` line. This and the next two counters
+    /// correspond to [`UnrecordedRequestCounts`].
     lost: AtomicU64,
     refused: AtomicU64,
     denied: AtomicU64,
     /// Rate-limits audit records for denied or failed requests from unknown clients.
     denied_unknown_clients: RecordRateLimiter,
-    /// Rate-limits audit records for successful requests from unknown clients. A separate limiter keeps anonymous
-    /// health checks from crowding out denied requests.
+    /// Rate-limits audit records for successful requests from unknown clients. A separate limiter
+    /// keeps anonymous health checks from crowding out denied requests.
     served_unknown_clients: RecordRateLimiter,
     end: Slot<Option<StopRequest>>,
     pub(super) figures: Arc<AuditMetrics>,
@@ -133,7 +135,8 @@ impl AuditLogState {
         }
     }
 
-    /// Subtracts the counts that were just written to the audit log from the unrecorded request counters.
+    /// Subtracts the counts that were just written to the audit log from the unrecorded request
+    /// counters.
     pub(super) fn subtract_reported(&self, missing: UnrecordedRequestCounts) {
         self.lost.fetch_sub(missing.lost, Ordering::Relaxed);
         self.refused.fetch_sub(missing.refused, Ordering::Relaxed);
@@ -151,8 +154,8 @@ impl AuditLogState {
         DiskOperationGuard(self)
     }
 
-    /// Returns whether the writer thread's disk operation has exceeded `AUDIT_WRITE_TIMEOUT`. The first caller that
-    /// notices logs an error, because the blocked writer can't.
+    /// Returns whether the writer thread's disk operation has exceeded `AUDIT_WRITE_TIMEOUT`. The
+    /// first caller that notices logs an error, because the blocked writer can't.
     fn is_writer_hung(&self, now: Instant) -> bool {
         let hangs = self.calls.age(now) >= AUDIT_WRITE_TIMEOUT;
         if hangs && !self.calls.is_logged.swap(true, Ordering::Relaxed) {
@@ -253,8 +256,8 @@ impl AuditLog {
     ///
     /// # Errors
     ///
-    /// [`AuditLogUnwritable`] if audit records are required but currently can't be written. The request is counted as
-    /// refused.
+    /// [`AuditLogUnwritable`] if audit records are required but currently can't be written. The
+    /// request is counted as refused.
     pub fn check(&self, now: Instant) -> Result<(), AuditLogUnwritable> {
         if !self.refuses(now) {
             return Ok(());
@@ -266,7 +269,8 @@ impl AuditLog {
         Err(AuditLogUnwritable)
     }
 
-    /// Returns whether new requests must be rejected at time `now` because the audit log is unwritable.
+    /// Returns whether new requests must be rejected at time `now` because the audit log is
+    /// unwritable.
     pub fn refuses(&self, now: Instant) -> bool {
         let shared = self.shared();
         let hangs = shared.is_writer_hung(now);
@@ -280,8 +284,8 @@ impl AuditLog {
         self.push(record, None);
     }
 
-    /// Returns whether to write an audit record for a request from an unknown client. Requests over the rate limit are
-    /// only counted, so that unknown clients can't flood the audit log.
+    /// Returns whether to write an audit record for a request from an unknown client. Requests over
+    /// the rate limit are only counted, so that unknown clients can't flood the audit log.
     pub(crate) fn should_record_unknown_client(&self, outcome: RequestOutcome) -> bool {
         let shared = self.shared();
         let allowance = match outcome {
@@ -296,8 +300,9 @@ impl AuditLog {
         is_admitted
     }
 
-    /// Submits the audit record for a successful request. Returns a pending write if the response must wait for it.
-    /// Waiting is usually unnecessary, because disk space for the next batch is preallocated.
+    /// Submits the audit record for a successful request. Returns a pending write if the response
+    /// must wait for it. Waiting is usually unnecessary, because disk space for the next batch is
+    /// preallocated.
     pub fn submit_success(&self, record: &RequestRecord<'_>) -> Option<PendingWrite> {
         let shared = self.shared();
         let must_wait = shared.responses_wait.load(Ordering::Relaxed)
@@ -310,8 +315,8 @@ impl AuditLog {
         None
     }
 
-    /// Submits the audit record for a request that made a change. In required mode, returns a pending write that must
-    /// complete before the response is sent.
+    /// Submits the audit record for a request that made a change. In required mode, returns a
+    /// pending write that must complete before the response is sent.
     pub fn submit_change(&self, record: &RequestRecord<'_>) -> Option<PendingWrite> {
         if self.shared().mode == Mode::BestEffort {
             self.submit(record);

@@ -1,5 +1,5 @@
-//! The handle that the API uses to submit audit events. If the bounded queue is full, requests are rejected so that no
-//! event is dropped.
+//! The handle that the API uses to submit audit events. If the bounded queue is full, requests are
+//! rejected so that no event is dropped.
 
 use std::sync::Arc;
 
@@ -84,18 +84,18 @@ impl AuditSink {
         self.queue.max_capacity() - self.queue.capacity()
     }
 
-    /// Waits until all reserved queue slots are used or released and the audit actor has received all events. New
-    /// reservations fail in the meantime.
+    /// Waits until all reserved queue slots are used or released and the audit actor has received
+    /// all events. New reservations fail in the meantime.
     ///
-    /// The actor writes each event as soon as it receives it. For a caller on the actor's thread, all events have
-    /// therefore been written when this returns.
+    /// The actor writes each event as soon as it receives it. For a caller on the actor's thread,
+    /// all events have therefore been written when this returns.
     pub async fn wait_until_drained(&self) {
         // Ignore the error: it means that the actor has stopped and its queue no longer exists.
         let _ = self.queue.reserve_many(self.queue.max_capacity()).await;
     }
 
-    /// Subscribes to future audit events. Returns `None` if there are too many subscribers. A slow subscriber loses the
-    /// oldest events.
+    /// Subscribes to future audit events. Returns `None` if there are too many subscribers. A slow
+    /// subscriber loses the oldest events.
     pub fn subscribe(&self) -> Option<broadcast::Receiver<Arc<AuditEvent>>> {
         (self.subscribers.receiver_count() < LOG_SUBSCRIBERS_MAX)
             .then(|| self.subscribers.subscribe())

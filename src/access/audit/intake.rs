@@ -1,7 +1,8 @@
 //! Buffers that pass audit records from request threads to the writer thread.
 //!
-//! Hot path: each thread formats its records into its own buffer. This needs no allocation, and no system call unless
-//! the writer must be woken. A thread never waits for a lock: if its buffer is being emptied, it uses the next one.
+//! Hot path: each thread formats its records into its own buffer. This needs no allocation, and no
+//! system call unless the writer must be woken. A thread never waits for a lock: if its buffer is
+//! being emptied, it uses the next one.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -18,10 +19,12 @@ use crate::limits::{AUDIT_BUFFER_BYTES_MAX, AUDIT_UNAWAITED_BYTES_MAX};
 /// Number of buffers. It should be at least the number of threads that serve requests.
 const BUFFERS: usize = 16;
 
-/// Buffer size that wakes the writer thread early, before the buffer is so full that responses have to wait.
+/// Buffer size that wakes the writer thread early, before the buffer is so full that responses have
+/// to wait.
 const WAKE_WRITER_BYTES: usize = AUDIT_UNAWAITED_BYTES_MAX / 2;
 
-/// Capacity in bytes that a buffer retains after it is emptied. Buffers rarely grow beyond this size.
+/// Capacity in bytes that a buffer retains after it is emptied. Buffers rarely grow beyond this
+/// size.
 const KEPT_BYTES: usize = WAKE_WRITER_BYTES;
 
 /// Upper bound on the number of records in `KEPT_BYTES` of text.
@@ -35,7 +38,8 @@ thread_local! {
     };
 }
 
-/// Maximum number of bytes that the writer thread adds when it turns a record into an audit log line.
+/// Maximum number of bytes that the writer thread adds when it turns a record into an audit log
+/// line.
 const LINE_OVERHEAD_BYTES: usize = 160;
 
 /// The buffer has no space for another record.
@@ -85,7 +89,8 @@ impl RecordBuffers {
         bytes.map(|bytes| bytes.load(Ordering::Relaxed)).sum()
     }
 
-    /// Buffers an audit record. The optional `written` channel later reports whether the write succeeded.
+    /// Buffers an audit record. The optional `written` channel later reports whether the write
+    /// succeeded.
     pub(super) fn push(
         &self,
         record: &RequestRecord<'_>,
@@ -104,8 +109,8 @@ impl RecordBuffers {
         drop(records);
 
         let fills = before < WAKE_WRITER_BYTES && after >= WAKE_WRITER_BYTES;
-        // No wakeup is lost: the writer sets `is_asleep` before it checks the buffers. Either it sees this record, or
-        // this thread sees the flag.
+        // No wakeup is lost: the writer sets `is_asleep` before it checks the buffers. Either it
+        // sees this record, or this thread sees the flag.
         if is_awaited || fills || self.is_asleep.load(Ordering::Relaxed) {
             self.wake();
         }
@@ -125,7 +130,8 @@ impl RecordBuffers {
                 }
             }
 
-            // The writer locks only one buffer at a time, so this spins only if there are more threads than buffers.
+            // The writer locks only one buffer at a time, so this spins only if there are more
+            // threads than buffers.
             std::hint::spin_loop();
         }
     }
@@ -157,7 +163,8 @@ impl RecordBuffers {
         self.is_asleep.store(false, Ordering::Relaxed);
     }
 
-    /// Moves all buffered audit records into an empty batch. Returns whether any records were moved.
+    /// Moves all buffered audit records into an empty batch. Returns whether any records were
+    /// moved.
     pub(super) fn take(&self, group: &mut RecordBatch) -> bool {
         for (buffer, taken) in self.buffers.iter().zip(&mut group.0) {
             let mut records = buffer.records.wait_for_lock();
@@ -170,7 +177,8 @@ impl RecordBuffers {
         !group.is_empty()
     }
 
-    /// Notifies all waiting requests that their records are not written yet. The records stay buffered.
+    /// Notifies all waiting requests that their records are not written yet. The records stay
+    /// buffered.
     pub(super) fn fail_waiters(&self) {
         for buffer in &self.buffers {
             buffer.records.wait_for_lock().fail_waiters();
@@ -198,19 +206,20 @@ impl RecordBatch {
         u64::try_from(text + LINE_OVERHEAD_BYTES * self.len()).unwrap_or(u64::MAX)
     }
 
-    /// Iterates over the audit records, yielding each record's text and whether the client received the response.
+    /// Iterates over the audit records, yielding each record's text and whether the client received
+    /// the response.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], ResponseDelivery)> {
         self.0.iter().flat_map(Records::iter)
     }
 
-    /// Notifies all waiting requests that the write failed. Their audit records stay in the batch, and are updated to
-    /// show that the client received a 503.
+    /// Notifies all waiting requests that the write failed. Their audit records stay in the batch,
+    /// and are updated to show that the client received a 503.
     pub(super) fn fail_waiters(&mut self) {
         self.0.iter_mut().for_each(Records::fail_waiters);
     }
 
-    /// Updates the audit records of requests that stopped waiting for the write, to show that the client received
-    /// a 503.
+    /// Updates the audit records of requests that stopped waiting for the write, to show that the
+    /// client received a 503.
     pub(super) fn mark_abandoned_as_withheld(&mut self) {
         for records in &mut self.0 {
             for (index, written) in &records.waiting {
@@ -234,7 +243,8 @@ impl RecordBatch {
 struct Records {
     text: Vec<u8>,
     ends: Vec<(usize, ResponseDelivery)>,
-    /// Requests that are waiting for their audit record to be written, each with the record's index.
+    /// Requests that are waiting for their audit record to be written, each with the record's
+    /// index.
     waiting: Vec<(usize, oneshot::Sender<bool>)>,
     clock: TimestampFormatter,
 }
@@ -292,8 +302,8 @@ impl Records {
     }
 }
 
-/// Marks the audit record at `index` to show that the request succeeded but its response was withheld. Only successful
-/// requests wait for the audit log.
+/// Marks the audit record at `index` to show that the request succeeded but its response was
+/// withheld. Only successful requests wait for the audit log.
 fn mark_withheld(ends: &mut [(usize, ResponseDelivery)], index: usize) {
     if let Some((_, answer @ ResponseDelivery::Sent)) = ends.get_mut(index) {
         *answer = ResponseDelivery::Withheld;

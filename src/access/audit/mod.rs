@@ -1,9 +1,9 @@
 //! Audit events and the audit log, which record which client did what.
 //!
-//! Each successful change emits an [`AuditEvent`] to the console and to the subscribers of `/v1/log/audit`. If an audit
-//! log is configured, each request that reaches authentication also gets one [`RequestRecord`]. The audit log is a file
-//! with a hash chain of signed batches. `src/docs/reference/audit-format.md` specifies it, and [`verify`]
-//! checks it.
+//! Each successful change emits an [`AuditEvent`] to the console and to the subscribers of
+//! `/v1/log/audit`. If an audit log is configured, each request that reaches authentication also
+//! gets one [`RequestRecord`]. The audit log is a file with a hash chain of signed batches.
+//! `src/docs/reference/audit-format.md` specifies it, and [`verify`] checks it.
 //!
 //! Neither events nor records ever contain key material, plaintext or ciphertext.
 

@@ -1,5 +1,5 @@
-//! Audit records for changes to keys that no request names: scheduled rotations, expired keys, predefined keys and
-//! the keys of a merge.
+//! Audit records for changes to keys that no request names: scheduled rotations, expired keys,
+//! predefined keys and the keys of a merge.
 
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,7 +20,8 @@ pub struct OwnChange<'a> {
     pub route: &'static str,
     /// Name of the key.
     pub key: &'a str,
-    /// Number of the version that was added or erased, or `None` if the change concerns the whole key.
+    /// Number of the version that was added or erased, or `None` if the change concerns the whole
+    /// key.
     pub version: Option<u32>,
     /// Why the server has made the change.
     pub cause: &'static str,
@@ -31,7 +32,8 @@ pub struct OwnChange<'a> {
 pub struct OwnChangeRecorder(Arc<Mutex<Destination>>);
 
 enum Destination {
-    /// The audit log is not open yet. Only predefined keys are created that early, so the list is short.
+    /// The audit log is not open yet. Only predefined keys are created that early, so the list is
+    /// short.
     Waiting(Vec<RequestRecord<'static>>),
     /// The audit log, or `None` if the server has none.
     Known(Option<AuditLog>),
@@ -52,7 +54,8 @@ impl OwnChangeRecorder {
         }
     }
 
-    /// Returns whether changes must be postponed, because records are required and can't be written.
+    /// Returns whether changes must be postponed, because records are required and can't be
+    /// written.
     pub fn must_wait(&self) -> bool {
         matches!(&*self.lock(), Destination::Known(Some(log)) if log.refuses(Instant::now()))
     }

@@ -1,12 +1,13 @@
-//! Rate-limits audit records for unknown clients. A client is unknown if it is not the admin and has no policy.
+//! Rate-limits audit records for unknown clients. A client is unknown if it is not the admin and
+//! has no policy.
 //!
 //! Hot path: one atomic update.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Maximum burst of audit records for unknown clients. Without a limit, anyone with a self-signed certificate could
-/// flood the audit log and push out all other records.
+/// Maximum burst of audit records for unknown clients. Without a limit, anyone with a self-signed
+/// certificate could flood the audit log and push out all other records.
 const AUDIT_UNKNOWN_CLIENT_BURST: u64 = 1000;
 
 /// Minimum interval between audit records for unknown clients after the burst is used up.
@@ -27,7 +28,8 @@ impl RecordRateLimiter {
         }
     }
 
-    /// Tries to acquire a permit for one audit record. Returns `false` if the rate limit is exceeded.
+    /// Tries to acquire a permit for one audit record. Returns `false` if the rate limit is
+    /// exceeded.
     pub(super) fn try_acquire(&self, now: Instant) -> bool {
         let millis = |time: u128| u64::try_from(time).unwrap_or(u64::MAX / 2);
         let now = millis(now.saturating_duration_since(self.epoch).as_millis());

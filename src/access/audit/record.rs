@@ -36,14 +36,16 @@ pub enum ResponseDelivery {
     Sent,
     /// The client had disconnected, or the request had timed out.
     Lost,
-    /// The client received a 503 instead of the response, because the audit record could not be written in time.
+    /// The client received a 503 instead of the response, because the audit record could not be
+    /// written in time.
     Withheld,
 }
 
 /// Status recorded if the client disconnected before the response. nginx logs the same code.
 pub const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// A fact about a request that its path doesn't show, such as the identity to which a policy is assigned.
+/// A fact about a request that its path doesn't show, such as the identity to which a policy is
+/// assigned.
 #[derive(Clone, Debug)]
 pub enum Detail {
     /// One name or identity.
@@ -59,8 +61,8 @@ impl Detail {
     }
 }
 
-/// Audit record for a request that reached the authentication step. It never contains the query, key material,
-/// plaintexts or ciphertexts.
+/// Audit record for a request that reached the authentication step. It never contains the query,
+/// key material, plaintexts or ciphertexts.
 #[derive(Clone, Debug)]
 pub struct RequestRecord<'a> {
     /// When the request ended.

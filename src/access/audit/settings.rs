@@ -13,8 +13,8 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// Describes how the server reacts to an audit log failure, for use in log messages. Set `is_ahead` if writes still
-    /// succeed but the disk space reserve has run out.
+    /// Describes how the server reacts to an audit log failure, for use in log messages. Set
+    /// `is_ahead` if writes still succeed but the disk space reserve has run out.
     pub(super) fn failure_consequence(self, is_ahead: bool) -> &'static str {
         match (self, is_ahead) {
             (Self::Required, _) => "rejecting requests",
@@ -69,7 +69,8 @@ pub struct FileSettings {
     pub compress: bool,
     /// When the file is synced to disk.
     pub sync: SyncPolicy,
-    /// Directory of the cluster storage, if it is on the same disk. The audit log always leaves free space for it.
+    /// Directory of the cluster storage, if it is on the same disk. The audit log always leaves
+    /// free space for it.
     pub neighbor: Option<PathBuf>,
 }
 

@@ -1,5 +1,5 @@
-//! A mutex that ignores poisoning. Request threads never block on it: if it is held, they use another slot. Only the
-//! writer thread blocks.
+//! A mutex that ignores poisoning. Request threads never block on it: if it is held, they use
+//! another slot. Only the writer thread blocks.
 //!
 //! Code that modifies the value must keep it usable after a panic.
 

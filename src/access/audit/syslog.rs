@@ -1,8 +1,8 @@
-//! Sends a copy of every audit log line to a syslog server (RFC 5424), where an attacker who controls this host can't
-//! alter it.
+//! Sends a copy of every audit log line to a syslog server (RFC 5424), where an attacker who
+//! controls this host can't alter it.
 //!
-//! While the server is unreachable or slow, lines wait in a bounded queue. Lines that don't fit are dropped and
-//! counted. Neither requests nor the audit log ever wait for syslog.
+//! While the server is unreachable or slow, lines wait in a bounded queue. Lines that don't fit are
+//! dropped and counted. Neither requests nor the audit log ever wait for syslog.
 
 mod connection;
 #[cfg(test)]
@@ -58,11 +58,11 @@ impl SenderTiming {
 
 /// Handle that queues lines for the syslog server, up to [`AUDIT_SYSLOG_BYTES`].
 pub(super) struct Syslog {
-    /// Sending end of the line queue; `None` only during drop. The channel is unbounded, but the `waiting` counter
-    /// limits the queued bytes.
+    /// Sending end of the line queue; `None` only during drop. The channel is unbounded, but the
+    /// `waiting` counter limits the queued bytes.
     queue: Option<Sender<Vec<u8>>>,
-    /// Dropping this sender signals shutdown immediately. Closing `queue` isn't enough, because the sender thread
-    /// notices that only after draining it.
+    /// Dropping this sender signals shutdown immediately. Closing `queue` isn't enough, because the
+    /// sender thread notices that only after draining it.
     running: Option<Sender<Infallible>>,
     /// Channel that disconnects when the sender thread has exited.
     ended: Receiver<Infallible>,
@@ -141,8 +141,8 @@ impl Syslog {
 }
 
 impl Drop for Syslog {
-    /// Waits up to `FLUSH_TIMEOUT` for the queue to drain, so that the syslog server receives the node's last lines at
-    /// shutdown.
+    /// Waits up to `FLUSH_TIMEOUT` for the queue to drain, so that the syslog server receives the
+    /// node's last lines at shutdown.
     fn drop(&mut self) {
         self.queue = None;
         self.running = None;
@@ -155,7 +155,8 @@ fn count(lines: &[u8]) -> u64 {
     u64::try_from(breaks).unwrap_or(u64::MAX)
 }
 
-/// Converts `text` to a valid syslog header field: at most 48 printable ASCII characters, or `-` if empty.
+/// Converts `text` to a valid syslog header field: at most 48 printable ASCII characters, or `-` if
+/// empty.
 fn header_field(text: &str) -> String {
     let word: String = text
         .chars()
@@ -209,7 +210,8 @@ impl SyslogSender {
         }
     }
 
-    /// Sends a batch of lines, retrying indefinitely. If the audit log is closed first, returns the unsent lines.
+    /// Sends a batch of lines, retrying indefinitely. If the audit log is closed first, returns the
+    /// unsent lines.
     fn send_batch<'a>(&mut self, group: &'a [u8]) -> &'a [u8] {
         self.drop_closed_connection();
 
@@ -235,7 +237,8 @@ impl SyslogSender {
         rest
     }
 
-    /// Drops the connection if the server has closed it, because data written to it would be lost without an error.
+    /// Drops the connection if the server has closed it, because data written to it would be lost
+    /// without an error.
     fn drop_closed_connection(&mut self) {
         match self
             .connection
@@ -290,7 +293,8 @@ impl SyslogSender {
 
     fn failed(&mut self, error: &io::Error) {
         let is_slow = error.kind() == io::ErrorKind::WouldBlock;
-        // Keep the connection after a timeout: a slow server may resume reading, and then no line is lost.
+        // Keep the connection after a timeout: a slow server may resume reading, and then no line
+        // is lost.
         if !is_slow && let Some(connection) = self.connection.take() {
             self.figures
                 .count_syslog_lost(connection.lost_before(error));

@@ -18,8 +18,8 @@ use super::handle::AuditSink;
 use super::settings::{AuditLogSettings, FileSettings, Mode, SyncPolicy};
 use super::writer;
 
-/// Returns test settings for an audit log in `dir`, with limits that a test never reaches, so files aren't rotated or
-/// deleted.
+/// Returns test settings for an audit log in `dir`, with limits that a test never reaches, so files
+/// aren't rotated or deleted.
 pub(super) fn audit_log_settings(dir: &Path, mode: Mode) -> AuditLogSettings {
     AuditLogSettings {
         mode,
@@ -92,8 +92,8 @@ impl CapturingAuditSink {
         std::fs::create_dir(self.path()).expect("in the way");
     }
 
-    /// Closes the audit log and returns one summary per request, in order. A summary lists the path, key, identity,
-    /// outcome, status and response delivery.
+    /// Closes the audit log and returns one summary per request, in order. A summary lists the
+    /// path, key, identity, outcome, status and response delivery.
     pub async fn requests(&self) -> Vec<String> {
         self.trail.close(Duration::from_secs(10)).await;
         let text = std::fs::read_to_string(self.path()).expect("the log");

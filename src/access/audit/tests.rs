@@ -1,4 +1,5 @@
-//! Tests of the audit log: written logs pass verification, and tampering is detected and classified.
+//! Tests of the audit log: written logs pass verification, and tampering is detected and
+//! classified.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -179,7 +180,8 @@ fn closed_log() -> TestLog {
     closed_log_with_batches(8)
 }
 
-/// Returns a closed log with `groups` batches of three requests, and a `seal` line after every second batch.
+/// Returns a closed log with `groups` batches of three requests, and a `seal` line after every
+/// second batch.
 fn closed_log_with_batches(groups: usize) -> TestLog {
     let log = TestLog::new();
     let mut file = log.open();
@@ -204,7 +206,8 @@ fn a_written_log_passes_verification() {
 
 #[test]
 fn a_bit_flip_in_any_byte_is_detected() {
-    // Use a short log, because it is verified once per byte. It still has lines before and after a `seal` line.
+    // Use a short log, because it is verified once per byte. It still has lines before and after a
+    // `seal` line.
     let log = closed_log_with_batches(3);
     let text = log.text();
     // Flip one bit in each byte.
@@ -453,8 +456,8 @@ fn older_files_are_compressed_and_the_oldest_removed() {
         let ended = |path: &PathBuf| path.extension().is_some_and(|end| end == "zst");
         files.len() == 4 && files.iter().filter(|path| ended(path)).count() == 3
     };
-    // Write in small steps: writing outpaces compression, and a file that is rotated during a cleanup is not compressed
-    // until the next cleanup.
+    // Write in small steps: writing outpaces compression, and a file that is rotated during a
+    // cleanup is not compressed until the next cleanup.
     let comes_to_rest = |log: &TestLog| {
         let began = Instant::now();
         while began.elapsed() < Duration::from_millis(100) && !is_tidy(log) {
@@ -590,7 +593,8 @@ pub(super) async fn write_one(trail: &AuditLog, number: usize) -> Result<(), Aud
     written.expect("something to wait for").done().await
 }
 
-/// While a directory blocks the log's path, requests are rejected. Their records stay buffered and are written later.
+/// While a directory blocks the log's path, requests are rejected. Their records stay buffered and
+/// are written later.
 #[tokio::test]
 async fn an_unwritable_log_rejects_requests_until_it_recovers() {
     let log = TestLog::new();

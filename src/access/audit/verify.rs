@@ -1,5 +1,5 @@
-//! Verifies audit log files. Reports the first line that was changed, dropped, reordered, spliced in from another log,
-//! or cut off.
+//! Verifies audit log files. Reports the first line that was changed, dropped, reordered, spliced
+//! in from another log, or cut off.
 //!
 //! Files are streamed, including compressed ones.
 
@@ -17,11 +17,11 @@ use source::{Line, Source};
 pub struct Options {
     /// The files to verify, oldest first.
     pub files: Vec<PathBuf>,
-    /// Public key for verifying signatures. If `None`, the key from the first header is used, which doesn't prove who
-    /// wrote the log.
+    /// Public key for verifying signatures. If `None`, the key from the first header is used, which
+    /// doesn't prove who wrote the log.
     pub public_key: Option<[u8; 32]>,
-    /// Path of the head file, which records the log's last line. With `None`, the head file next to the last log file
-    /// is used.
+    /// Path of the head file, which records the log's last line. With `None`, the head file next to
+    /// the last log file is used.
     pub head: Option<PathBuf>,
     /// Whether to verify without a head file. Truncation at the end is then undetectable.
     pub without_head: bool,
@@ -168,8 +168,8 @@ fn read_head(options: &Options) -> Option<Vec<u8>> {
     read(last).or_else(|| read(&base_log_path(last)?))
 }
 
-/// Strips the numeric suffix from a rotated file's path to get the audit log's path. Returns `None` if there is no such
-/// suffix.
+/// Strips the numeric suffix from a rotated file's path to get the audit log's path. Returns `None`
+/// if there is no such suffix.
 fn base_log_path(path: &Path) -> Option<PathBuf> {
     let name = path.to_str()?;
     let name = name.strip_suffix(".zst").unwrap_or(name);
@@ -325,7 +325,8 @@ impl Verifier {
         Ok(false)
     }
 
-    /// Checks the signature and type of a line that continues the hash chain, and adds it to the report.
+    /// Checks the signature and type of a line that continues the hash chain, and adds it to the
+    /// report.
     fn accept(&mut self, line: &Line<'_>, envelope: &ChainedLine<'_>) -> VerifyResult<()> {
         let key = self.public_key.unwrap_or_default();
         if envelope.kind.is_signed() && !envelope.is_signed_by(&key) {
@@ -408,7 +409,8 @@ impl Verifier {
         Ok(())
     }
 
-    /// Processes a `lost` or `recovered` line, which the node writes to report missing audit records.
+    /// Processes a `lost` or `recovered` line, which the node writes to report missing audit
+    /// records.
     fn check_reported_loss(
         &mut self,
         line: &Line<'_>,
@@ -469,8 +471,8 @@ impl Verifier {
         Ok(())
     }
 
-    /// Handles an unterminated line, which results from a crash or a write in progress. It is accepted only at the end
-    /// of the last file.
+    /// Handles an unterminated line, which results from a crash or a write in progress. It is
+    /// accepted only at the end of the last file.
     fn check_torn_line(&mut self, line: Line<'_>, is_last: bool) -> VerifyResult<()> {
         let expected = self.last.as_ref().map(|last| last.seq + 1);
         if self.is_complete(is_last) {
@@ -487,8 +489,8 @@ impl Verifier {
         Err(finding(line.at, expected, Problem::CutOff, detail))
     }
 
-    /// Handles an empty log file, which results from a crash or a rotation in progress. Only the last file may be
-    /// empty.
+    /// Handles an empty log file, which results from a crash or a rotation in progress. Only the
+    /// last file may be empty.
     fn check_empty_file(&mut self, path: &Path, is_last: bool) -> VerifyResult<()> {
         if self.is_complete(is_last) {
             self.report.notes.push(format!(
@@ -506,7 +508,8 @@ impl Verifier {
         Err(finding(&at, None, Problem::CutOff, detail))
     }
 
-    /// Returns whether this is the last log file and verification has reached the line referenced by the head file.
+    /// Returns whether this is the last log file and verification has reached the line referenced
+    /// by the head file.
     fn is_complete(&self, is_last: bool) -> bool {
         match (&self.head, &self.last) {
             (Some(head), Some(last)) => is_last && head.seq <= last.seq,

@@ -1,8 +1,8 @@
-//! The thread that writes the audit log. Each batch consists of the records that arrived while the previous batch was
-//! written.
+//! The thread that writes the audit log. Each batch consists of the records that arrived while the
+//! previous batch was written.
 //!
-//! A batch that can't be written stays in memory and is retried. As long as the buffers have space, no record is lost
-//! when the disk recovers.
+//! A batch that can't be written stays in memory and is retried. As long as the buffers have space,
+//! no record is lost when the disk recovers.
 
 use std::io;
 use std::sync::Arc;
@@ -41,17 +41,19 @@ const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the writer thread sleeps if nothing is due.
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 
-/// How many times longer than a failed attempt to open the audit log the following pause is. Each attempt may read the
-/// whole log file.
+/// How many times longer than a failed attempt to open the audit log the following pause is. Each
+/// attempt may read the whole log file.
 const OPEN_PAUSE_FACTOR: u32 = 10;
 
-/// Opens the audit log and starts its writer thread. A full, read-only or failing disk is not an error here: the thread
-/// retries until it is writable, so that the node can take part in its cluster in the meantime.
+/// Opens the audit log and starts its writer thread. A full, read-only or failing disk is not an
+/// error here: the thread retries until it is writable, so that the node can take part in its
+/// cluster in the meantime.
 ///
 /// # Errors
 ///
-/// [`AuditLogError`] if the key or the file is permanently unusable, or the thread can't be started. Also fails if the
-/// key can't be created, because a disk that was never writable suggests a wrong setting.
+/// [`AuditLogError`] if the key or the file is permanently unusable, or the thread can't be
+/// started. Also fails if the key can't be created, because a disk that was never writable suggests
+/// a wrong setting.
 pub fn start(
     settings: AuditLogSettings,
     figures: Arc<AuditMetrics>,
@@ -94,8 +96,8 @@ pub fn start(
     Ok(audit_log)
 }
 
-/// Opens the audit log, logs the public key that verifies its signatures, and takes `syslog`. Submitted records are not
-/// written until the returned writer runs.
+/// Opens the audit log, logs the public key that verifies its signatures, and takes `syslog`.
+/// Submitted records are not written until the returned writer runs.
 fn open(
     settings: &AuditLogSettings,
     shared: &Arc<AuditLogState>,
@@ -143,7 +145,8 @@ fn open(
     Ok(writer)
 }
 
-/// Tries to open the audit log until that succeeds. Returns the request to stop if one arrives first.
+/// Tries to open the audit log until that succeeds. Returns the request to stop if one arrives
+/// first.
 fn retry_open(
     settings: &AuditLogSettings,
     shared: &Arc<AuditLogState>,
@@ -168,7 +171,8 @@ fn retry_open(
         match open(settings, shared, &mut syslog) {
             Ok(mut writer) => {
                 writer.lost_since = failed_at;
-                // Continue as after any failure: write what is buffered, and then accept requests again.
+                // Continue as after any failure: write what is buffered, and then accept requests
+                // again.
                 writer.failure.get_or_insert(Failure {
                     is_ahead: false,
                     retry_at,
@@ -208,8 +212,8 @@ struct Writer {
 }
 
 struct Failure {
-    /// Whether the failure affects only preallocation, so that audit records for in-flight requests can still be
-    /// written.
+    /// Whether the failure affects only preallocation, so that audit records for in-flight requests
+    /// can still be written.
     is_ahead: bool,
     retry_at: Instant,
     logged_at: Instant,
@@ -218,7 +222,8 @@ struct Failure {
 impl Writer {
     fn run(mut self, mut watch: ActorExitGuard) {
         loop {
-            // Read the stop request first, so that the final iteration sees every record submitted before the stop.
+            // Read the stop request first, so that the final iteration sees every record submitted
+            // before the stop.
             let end = self.shared.take_stop_request();
             let mut has_written = self.run_once(end.is_some());
             while has_written && end.is_some() {
@@ -245,7 +250,8 @@ impl Writer {
         }
     }
 
-    /// Returns whether writes to the audit log are failing. A preallocation failure alone doesn't count.
+    /// Returns whether writes to the audit log are failing. A preallocation failure alone doesn't
+    /// count.
     fn is_blocked(&self) -> bool {
         self.failure
             .as_ref()
@@ -256,7 +262,8 @@ impl Writer {
         self.failure.is_some() && !self.is_blocked()
     }
 
-    /// Writes the next batch, and signs the audit log if a signature is due. Returns whether any records were written.
+    /// Writes the next batch, and signs the audit log if a signature is due. Returns whether any
+    /// records were written.
     fn run_once(&mut self, is_last: bool) -> bool {
         let now = Instant::now();
         let is_due = |failure: &Failure| failure.retry_at <= now;
@@ -293,8 +300,8 @@ impl Writer {
         })
     }
 
-    /// Returns when the next report of rate-limited requests from unknown clients is due, or `None` if there is nothing
-    /// to report.
+    /// Returns when the next report of rate-limited requests from unknown clients is due, or `None`
+    /// if there is nothing to report.
     fn denials_due(&self) -> Option<Instant> {
         let told = self.denials_reported_at;
         let due = told.map_or(self.lost_since, |told| {
@@ -306,8 +313,8 @@ impl Writer {
     /// Returns the counts of unrecorded requests that the next batch should report.
     fn unrecorded_to_report(&self) -> UnrecordedRequestCounts {
         if self.has_preallocation_failed() {
-            // Report unrecorded requests only after the disk recovers. The remaining space is reserved for request
-            // records.
+            // Report unrecorded requests only after the disk recovers. The remaining space is
+            // reserved for request records.
             return UnrecordedRequestCounts::default();
         }
 
@@ -335,17 +342,19 @@ impl Writer {
 
     fn try_write_batch(&mut self) -> io::Result<()> {
         if self.is_blocked() {
-            // Retry the sync first, because the earlier failure may have left the head file out of date.
+            // Retry the sync first, because the earlier failure may have left the head file out of
+            // date.
             self.log.sync()?;
         }
 
         if self.shared.mode == Mode::BestEffort {
-            // Best-effort mode keeps accepting requests, so only this check stops the audit log from using up the
-            // cluster storage's disk space.
+            // Best-effort mode keeps accepting requests, so only this check stops the audit log
+            // from using up the cluster storage's disk space.
             self.log.check_free_space(self.group.bytes())?;
         }
 
-        // Requests that timed out while this thread was blocked on the disk have responded with 503.
+        // Requests that timed out while this thread was blocked on the disk have responded
+        // with 503.
         self.group.mark_abandoned_as_withheld();
 
         let missing = self.unrecorded_to_report();
@@ -377,8 +386,8 @@ impl Writer {
         is_synced
     }
 
-    /// Preallocates disk space so that responses don't have to wait for their audit records. If space can't be
-    /// preallocated, makes responses wait.
+    /// Preallocates disk space so that responses don't have to wait for their audit records. If
+    /// space can't be preallocated, makes responses wait.
     fn preallocate(&mut self) -> io::Result<()> {
         let has_room = self.log.reserve(self.shared.mode)?;
         self.shared
@@ -453,8 +462,8 @@ impl Writer {
         let dropped = match (self.is_blocked(), self.shared.mode) {
             (false, _) => 0,
             (true, Mode::Required) => return Err(io::Error::other("the file is not writable")),
-            // Space reserved for the cluster storage may still be free. Drop the audit records, but use that space for
-            // the short closing lines.
+            // Space reserved for the cluster storage may still be free. Drop the audit records, but
+            // use that space for the short closing lines.
             (true, Mode::BestEffort) => self.drop_records(),
         };
 
@@ -556,7 +565,8 @@ mod tests {
             writer.run(watch);
         });
         trail.submit(&record(2));
-        // Tokio's paused clock skips ahead instead of waiting for the writer thread, so join the thread.
+        // Tokio's paused clock skips ahead instead of waiting for the writer thread, so join the
+        // thread.
         trail.close(Duration::ZERO).await;
         thread.join().expect("no panic");
         let report = log.verify();
@@ -567,8 +577,8 @@ mod tests {
         assert!(!line("key-2").contains("\"answer\""), "{text}");
     }
 
-    /// Creates a directory with a sparse file that is larger than the disk's free space. Truncate the returned file to
-    /// end the simulated shortage.
+    /// Creates a directory with a sparse file that is larger than the disk's free space. Truncate
+    /// the returned file to end the simulated shortage.
     fn oversized_neighbor() -> (TempDir, File) {
         let directory = tempfile::tempdir().expect("a directory");
         let huge = File::create(directory.path().join("huge")).expect("created");
@@ -576,8 +586,8 @@ mod tests {
         (directory, huge)
     }
 
-    /// Creates a best-effort audit log writer with two pending records. `neighbor` acts as the cluster storage on the
-    /// same disk.
+    /// Creates a best-effort audit log writer with two pending records. `neighbor` acts as the
+    /// cluster storage on the same disk.
     fn writer_with_neighbor(neighbor: &TempDir, log: &TestLog) -> (Writer, AuditLog) {
         let mut settings = log.audit_log_settings(Mode::BestEffort);
         settings.file.neighbor = Some(neighbor.path().to_owned());

@@ -1,5 +1,5 @@
-//! The authorization actor. It owns the policies from the configuration and from the cluster, and publishes them as one
-//! set.
+//! The authorization actor. It owns the policies from the configuration and from the cluster, and
+//! publishes them as one set.
 
 use actix::{Actor, Addr, Context, Handler};
 use keswick_base::limits::MAILBOX_CAPACITY;
@@ -48,8 +48,8 @@ impl AuthzActor {
         }
     }
 
-    /// Applies `changes` from the cluster and publishes the result. The cost depends on the number of changes, not on
-    /// the number of policies.
+    /// Applies `changes` from the cluster and publishes the result. The cost depends on the number
+    /// of changes, not on the number of policies.
     fn change(&mut self, changes: Vec<ReplicatedChange>) {
         let mut replicated = self.set.replicated().clone();
         let mut is_news = false;

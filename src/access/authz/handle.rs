@@ -1,6 +1,7 @@
 //! Checks each request against the policies.
 //!
-//! Hot path: one load of the published policy set, one or two lookups, and a few prefix comparisons.
+//! Hot path: one load of the published policy set, one or two lookups, and a few prefix
+//! comparisons.
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
@@ -13,18 +14,20 @@ use tokio::sync::Semaphore;
 use super::pattern::Pattern;
 use super::policy_set::{AssignedPolicy, PolicySet};
 
-/// Maximum number of requests that wait for a read barrier during authorization. This plus `KEY_LOADS_MAX` must stay
-/// below `ROUND_WAITERS_MAX`.
+/// Maximum number of requests that wait for a read barrier during authorization. This plus
+/// `KEY_LOADS_MAX` must stay below `ROUND_WAITERS_MAX`.
 const POLICY_BARRIERS_MAX: usize = 4096;
 
 /// Proof that a request was authorized. Only [`Authorizer::authorize`] creates one.
 #[derive(Clone, Copy, Debug)]
 pub struct Permit {
-    /// Whether the allowing policy was assigned in the cluster rather than in the configuration file.
+    /// Whether the allowing policy was assigned in the cluster rather than in the configuration
+    /// file.
     is_from_cluster: bool,
 }
 
-/// Why a request was denied, with advice for the operator. The client only learns that it was denied.
+/// Why a request was denied, with advice for the operator. The client only learns that it was
+/// denied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AccessDenied<'a> {
     /// The identity has no policy and is not the admin.
@@ -60,22 +63,23 @@ pub enum AccessDenied<'a> {
     },
 }
 
-/// Gives the authorizer access to the cluster, which stores policies in addition to the configured ones.
+/// Gives the authorizer access to the cluster, which stores policies in addition to the configured
+/// ones.
 pub trait ClusterPolicySource: Send + Sync + 'static {
-    /// Returns whether this node's copy of the cluster policies is stale. If so, the node must catch up with the leader
-    /// before it allows a request.
+    /// Returns whether this node's copy of the cluster policies is stale. If so, the node must
+    /// catch up with the leader before it allows a request.
     ///
     /// Hot path.
     fn is_outdated(&self) -> bool;
 
-    /// Returns whether this node is in the phase `decrypt only`, and has no reason to doubt the rights that `policy` gives to
-    /// `identity`.
+    /// Returns whether this node is in the phase `decrypt only`, and has no reason to doubt the
+    /// rights that `policy` gives to `identity`.
     fn allows_without_quorum(&self, _identity: &Identity, _policy: &str) -> bool {
         false
     }
 
-    /// Waits until this node has applied all policy changes that the cluster committed before the call. Returns false
-    /// if it can't confirm this.
+    /// Waits until this node has applied all policy changes that the cluster committed before the
+    /// call. Returns false if it can't confirm this.
     fn catch_up(&self) -> BoxFuture<'_, bool>;
 }
 
@@ -90,8 +94,8 @@ pub struct Authorizer {
 struct Cluster {
     /// The cluster's policy source. Never set on a standalone server.
     source: OnceLock<Box<dyn ClusterPolicySource>>,
-    /// Limits how many requests can wait for this node to catch up with the leader, because unauthorized clients can
-    /// trigger that wait.
+    /// Limits how many requests can wait for this node to catch up with the leader, because
+    /// unauthorized clients can trigger that wait.
     barriers: Semaphore,
 }
 
@@ -113,10 +117,11 @@ impl Authorizer {
         let _ = self.cluster.source.set(Box::new(source));
     }
 
-    /// Returns whether this node must catch up with the leader before it relies on an authorization decision.
+    /// Returns whether this node must catch up with the leader before it relies on an authorization
+    /// decision.
     ///
-    /// Permissions from cluster policies are trusted for a limited time, but denials are always rechecked. Decisions
-    /// about identities in the configuration file are always trusted.
+    /// Permissions from cluster policies are trusted for a limited time, but denials are always
+    /// rechecked. Decisions about identities in the configuration file are always trusted.
     ///
     /// Hot path.
     pub(crate) fn needs_read_barrier<E>(
@@ -142,8 +147,8 @@ impl Authorizer {
         }
     }
 
-    /// Waits until this node has applied all policy changes that the cluster committed before the call. Returns false
-    /// if it can't confirm this, or if too many requests are already waiting.
+    /// Waits until this node has applied all policy changes that the cluster committed before the
+    /// call. Returns false if it can't confirm this, or if too many requests are already waiting.
     pub async fn catch_up(&self) -> bool {
         let Some(source) = self.cluster.source.get() else {
             return true;
@@ -155,7 +160,8 @@ impl Authorizer {
         }
     }
 
-    /// Returns whether this node is in the phase `decrypt only`, and may rely on its copy of the rights of `identity`.
+    /// Returns whether this node is in the phase `decrypt only`, and may rely on its copy of the
+    /// rights of `identity`.
     pub(crate) fn allows_without_quorum(&self, identity: &Identity) -> bool {
         let policies = self.policies.load();
         let known = self
@@ -173,7 +179,8 @@ impl Authorizer {
         policies.is_admin(identity) || policies.assigned_policy(identity).is_some()
     }
 
-    /// Decides whether `identity` may call `path`, which is percent-decoded and has a leading slash.
+    /// Decides whether `identity` may call `path`, which is percent-decoded and has a leading
+    /// slash.
     ///
     /// # Errors
     ///
@@ -213,7 +220,8 @@ impl Authorizer {
         })
     }
 
-    /// Returns the name of the policy of `identity` for an audit record, or `None` if it has none. Hot path.
+    /// Returns the name of the policy of `identity` for an audit record, or `None` if it has
+    /// none. Hot path.
     pub(crate) fn policy_name(&self, identity: &Identity) -> Option<Arc<str>> {
         static ADMIN: LazyLock<Arc<str>> = LazyLock::new(|| ADMIN_POLICY.into());
 

@@ -1,18 +1,20 @@
-//! Path patterns for policy rules. A pattern is either an exact path or a prefix followed by `*`; globs are not
-//! supported.
+//! Path patterns for policy rules. A pattern is either an exact path or a prefix followed by `*`;
+//! globs are not supported.
 
 use std::fmt;
 
 /// A pattern that matches request paths.
 ///
-/// `/v1/key/create/my*` matches every path that starts with `/v1/key/create/my`. The trailing `*` matches any text,
-/// including slashes and the empty string. A pattern without a trailing `*` matches only the identical path. The empty
-/// pattern matches nothing. All other characters are literal, including a `*` that is not last.
+/// `/v1/key/create/my*` matches every path that starts with `/v1/key/create/my`. The trailing `*`
+/// matches any text, including slashes and the empty string. A pattern without a trailing `*`
+/// matches only the identical path. The empty pattern matches nothing. All other characters are
+/// literal, including a `*` that is not last.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Pattern(Box<str>);
 
 impl Pattern {
-    /// Returns whether the pattern matches `path`, which is percent-decoded and has a leading slash.
+    /// Returns whether the pattern matches `path`, which is percent-decoded and has a leading
+    /// slash.
     ///
     /// Hot path: compares bytes and allocates nothing.
     pub fn matches(&self, path: impl AsRef<[u8]>) -> bool {
@@ -24,7 +26,8 @@ impl Pattern {
         }
     }
 
-    /// Returns whether the pattern matches `path`, ignoring case in the key name that starts at byte offset `name_at`.
+    /// Returns whether the pattern matches `path`, ignoring case in the key name that starts at
+    /// byte offset `name_at`.
     ///
     /// Hot path with a case-insensitive keystore: allocates nothing.
     pub(crate) fn matches_ignoring_case(&self, path: &[u8], name_at: usize) -> bool {
@@ -44,8 +47,9 @@ impl Pattern {
             && same_length[fixed.len()..].eq_ignore_ascii_case(name)
     }
 
-    /// Returns whether the pattern contains glob characters, which are literal here. MinIO KES treated them as
-    /// wildcards until 2023-10, so the author probably expects the pattern to match more.
+    /// Returns whether the pattern contains glob characters, which are literal here. MinIO KES
+    /// treated them as wildcards until 2023-10, so the author probably expects the pattern to match
+    /// more.
     pub fn looks_like_glob(&self) -> bool {
         // Whitespace after the `*` is a different mistake, not a glob.
         let written = self.0.trim_end();

@@ -1,5 +1,5 @@
-//! A policy defines what its identities may do. Deny rules take precedence over allow rules, and a request that no rule
-//! allows is denied.
+//! A policy defines what its identities may do. Deny rules take precedence over allow rules, and a
+//! request that no rule allows is denied.
 
 use crate::authz::pattern::Pattern;
 
@@ -36,7 +36,8 @@ impl Policy {
         self.deny.iter().find(|pattern| pattern.matches(path))
     }
 
-    /// Returns a deny rule that matches `path`, ignoring case in the key name. Used for case-insensitive keystores.
+    /// Returns a deny rule that matches `path`, ignoring case in the key name. Used for
+    /// case-insensitive keystores.
     pub(crate) fn matching_deny_rule_ignoring_case(&self, path: &str) -> Option<&Pattern> {
         let name_at = key_name_at(path)?;
         let path = path.as_bytes();
@@ -55,15 +56,16 @@ impl Policy {
     }
 }
 
-/// Returns the byte offset in `path` of the key name or list prefix. Returns `None` if the path is not a key route.
+/// Returns the byte offset in `path` of the key name or list prefix. Returns `None` if the path is
+/// not a key route.
 fn key_name_at(path: &str) -> Option<usize> {
     const KEYS: &str = "/v1/key/";
     let operation = path.strip_prefix(KEYS)?.find('/')?;
     Some(KEYS.len() + operation + 1)
 }
 
-/// Operations that an allow rule must name explicitly. Wildcard rules such as `/v1/key/*` don't grant them, because
-/// those rules may predate the operations.
+/// Operations that an allow rule must name explicitly. Wildcard rules such as `/v1/key/*` don't
+/// grant them, because those rules may predate the operations.
 const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 11] = [
     b"/v1/key/rotate",
     b"/v1/key/rewrap",

@@ -1,5 +1,6 @@
-//! All policies in effect and their assignments to identities, from the configuration and from the cluster. The
-//! configuration takes precedence. A set is immutable: each change creates a new set that shares the unchanged parts.
+//! All policies in effect and their assignments to identities, from the configuration and from the
+//! cluster. The configuration takes precedence. A set is immutable: each change creates a new set
+//! that shares the unchanged parts.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -37,8 +38,8 @@ pub enum PolicySetError {
 /// Where a policy or an assignment comes from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Origin {
-    /// Whether the entry is stored in the cluster and can change at run time. Otherwise it comes from the configuration
-    /// file.
+    /// Whether the entry is stored in the cluster and can change at run time. Otherwise it comes
+    /// from the configuration file.
     pub is_replicated: bool,
     /// Creation time, as the API reports it.
     pub created_at: Timestamp,
@@ -144,7 +145,8 @@ impl ConfiguredPolicies {
 }
 
 impl PolicySet {
-    /// Builds the set for a configuration. Each policy is a tuple of name, allow rules, deny rules and identities.
+    /// Builds the set for a configuration. Each policy is a tuple of name, allow rules, deny rules
+    /// and identities.
     ///
     /// The API reports `created_at` as the creation time of these policies and identities.
     ///
@@ -185,7 +187,8 @@ impl PolicySet {
         self
     }
 
-    /// Returns this set with login roles, each given by its mount, its name and the name of its policy.
+    /// Returns this set with login roles, each given by its mount, its name and the name of its
+    /// policy.
     pub fn with_login_roles<'a>(
         mut self,
         roles: impl Iterator<Item = (&'a str, &'a str, &'a str)>,
@@ -233,7 +236,8 @@ impl PolicySet {
         &self.replicated
     }
 
-    /// Returns whether `identity` is the admin, who may do everything. The unknown identity is never the admin.
+    /// Returns whether `identity` is the admin, who may do everything. The unknown identity is
+    /// never the admin.
     pub fn is_admin(&self, identity: &Identity) -> bool {
         !identity.is_unknown() && self.configured.admin.as_ref() == Some(identity)
     }
@@ -278,8 +282,9 @@ impl PolicySet {
         configured.or_else(|| self.replicated.policy(name))
     }
 
-    /// Returns the cluster policy named `name`, or `None` if it is missing or overridden by the configuration.
-    /// Identities assigned to an overridden policy get no policy at all; they don't inherit the configured one.
+    /// Returns the cluster policy named `name`, or `None` if it is missing or overridden by the
+    /// configuration. Identities assigned to an overridden policy get no policy at all; they don't
+    /// inherit the configured one.
     fn replicated_policy(&self, name: &str) -> Option<&PolicyDefinition> {
         match self.overrides_policy(name) {
             true => None,
@@ -292,14 +297,16 @@ impl PolicySet {
         self.configured.policies.contains_key(name)
     }
 
-    /// Returns whether the configuration overrides the policy assignment that the cluster stores for `identity`.
+    /// Returns whether the configuration overrides the policy assignment that the cluster stores
+    /// for `identity`.
     pub(super) fn overrides_assignment(&self, identity: &Identity, assigned: &Assignment) -> bool {
         self.is_admin(identity)
             || self.configured.assigned.contains_key(identity)
             || self.overrides_policy(&assigned.policy)
     }
 
-    /// Returns the creation time that the API reports for the admin and all other configured entries.
+    /// Returns the creation time that the API reports for the admin and all other configured
+    /// entries.
     pub fn created_at(&self) -> Timestamp {
         self.configured.origin.created_at
     }
@@ -319,7 +326,8 @@ impl PolicySet {
         names.into_iter()
     }
 
-    /// Returns the identities that start with `prefix`, sorted bytewise. Includes the admin, if there is one.
+    /// Returns the identities that start with `prefix`, sorted bytewise. Includes the admin, if
+    /// there is one.
     pub fn identities<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Identity> {
         let configured = self.configured.assigned.keys();
         let replicated = self.replicated.assignments();

@@ -1,5 +1,5 @@
-//! The policies and assignments that are stored in the cluster, and updates to them. [`super::policy_set`] decides
-//! which of them are in effect.
+//! The policies and assignments that are stored in the cluster, and updates to them.
+//! [`super::policy_set`] decides which of them are in effect.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use rpds::HashTrieMapSync;
 
 use super::policy_set::{Origin, PolicyDefinition};
 
-/// The policies and assignments of a cluster. Clones share their data, and a change copies only the affected parts.
+/// The policies and assignments of a cluster. Clones share their data, and a change copies only the
+/// affected parts.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicatedPolicies {
     policies: HashTrieMapSync<Arc<str>, PolicyDefinition>,
@@ -43,8 +44,8 @@ pub enum ReplicatedUpdate {
 }
 
 impl ReplicatedPolicies {
-    /// Applies one change. If possible, apply a policy before its assignments, so that they can share the policy's
-    /// strings.
+    /// Applies one change. If possible, apply a policy before its assignments, so that they can
+    /// share the policy's strings.
     pub fn apply(&mut self, change: ReplicatedChange) {
         match change {
             ReplicatedChange::Policy(name, Some(defined)) => {
@@ -63,8 +64,8 @@ impl ReplicatedPolicies {
         }
     }
 
-    /// Deduplicates the policy name and creator strings in `assignment` by sharing them with the policy. This saves
-    /// memory when a policy has many identities.
+    /// Deduplicates the policy name and creator strings in `assignment` by sharing them with the
+    /// policy. This saves memory when a policy has many identities.
     fn share_strings(&self, mut assignment: Assignment) -> Assignment {
         if let Some((name, defined)) = self.policies.get_key_value(&assignment.policy) {
             assignment.policy = Arc::clone(name);

@@ -1,4 +1,5 @@
-//! Tracks the cluster's policies and assignments that the configuration overrides, and warns about them.
+//! Tracks the cluster's policies and assignments that the configuration overrides, and warns about
+//! them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,8 +34,8 @@ impl ShadowedEntries {
         }
     }
 
-    /// Updates the overridden entries after a cluster policy or assignment has changed. Returns whether an entry was
-    /// added or removed.
+    /// Updates the overridden entries after a cluster policy or assignment has changed. Returns
+    /// whether an entry was added or removed.
     pub(super) fn record_change(&mut self, set: &PolicySet, change: &ReplicatedChange) -> bool {
         match change {
             ReplicatedChange::Policy(name, policy) => {
@@ -66,7 +67,8 @@ impl ShadowedEntries {
     }
 }
 
-/// Inserts the value into the set if `is_in` is true, and removes it otherwise. Returns whether the set changed.
+/// Inserts the value into the set if `is_in` is true, and removes it otherwise. Returns whether the
+/// set changed.
 fn set_membership<T: Ord + Clone>(all: &mut BTreeSet<T>, one: &T, is_in: bool) -> bool {
     match is_in {
         true => all.insert(one.clone()),

@@ -1,4 +1,5 @@
-//! Limits the log lines about each client. Only clients without rights that have the same address share a limit.
+//! Limits the log lines about each client. Only clients without rights that have the same address
+//! share a limit.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,17 +24,20 @@ pub(super) const LINES_PER_ADDRESS_MAX: usize = 100;
 /// Maximum number of lines per period about the malformed request bodies of a client with rights.
 const INVALID_BODY_LINES_MAX: usize = 100;
 
-/// Numbers of problems from which a client counts as returning. Each number has its own limit, so a client that keeps
-/// retrying reaches a limit that a flood of short-lived identities has not used up.
+/// Numbers of problems from which a client counts as returning. Each number has its own limit, so a
+/// client that keeps retrying reaches a limit that a flood of short-lived identities has not used
+/// up.
 const RETURNING_FROM: [u64; 4] = [3, 10, 30, 100];
 
-/// Clients without rights that share a limit. A limit for each identity would limit nothing, because a client can use a new
-/// identity for each request. Such a client only exhausts the limit for new identities.
+/// Clients without rights that share a limit. A limit for each identity would limit nothing,
+/// because a client can use a new identity for each request. Such a client only exhausts the limit
+/// for new identities.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum ClientGroup {
     WithoutIdentity,
     NewIdentities,
-    /// Identities that repeat a problem which the limit for new identities has kept out of the log, at least this often.
+    /// Identities that repeat a problem which the limit for new identities has kept out of the log,
+    /// at least this often.
     ReturningIdentities(u64),
 }
 
@@ -42,7 +46,8 @@ pub(super) enum ClientGroup {
 pub(super) enum LimitedClient {
     /// A client with rights.
     Identity(Identity),
-    /// The clients without rights at an IPv4 address, or in an IPv6 network of the size that one host usually has.
+    /// The clients without rights at an IPv4 address, or in an IPv6 network of the size that one
+    /// host usually has.
     Address(Option<IpAddr>, ClientGroup),
 }
 
@@ -91,7 +96,8 @@ struct LoggedTopics {
 }
 
 impl LogLimiter {
-    /// Decides whether to log `problem`, and counts the line. The client has had `count` problems of this kind.
+    /// Decides whether to log `problem`, and counts the line. The client has had `count` problems
+    /// of this kind.
     pub(super) fn decide(
         &mut self,
         problem: &ClientProblem<'_>,
@@ -145,7 +151,8 @@ impl LogLimiter {
             };
         }
 
-        // Log repeated malformed bodies too, as MinIO KES does: clients send them to test the stream of the error log.
+        // Log repeated malformed bodies too, as MinIO KES does: clients send them to test the
+        // stream of the error log.
         if problem.kind != ClientProblemKind::InvalidBody && logged.hashes.contains(&hash) {
             return LogDecision::Repetition;
         }

@@ -65,7 +65,8 @@ impl RecentProblems {
         summary.count
     }
 
-    /// Returns the summaries of the most active clients, and the number of summaries that are left out.
+    /// Returns the summaries of the most active clients, and the number of summaries that are left
+    /// out.
     pub(super) fn summaries(&self, now: Instant) -> (Vec<ClientProblemSummary>, usize) {
         let age = |latest: &Instant| now.duration_since(*latest).as_secs();
         let recent = self
@@ -74,7 +75,8 @@ impl RecentProblems {
             .filter(|(_, (latest, _))| age(latest) < RETENTION.as_secs());
         let mut recent = Vec::from_iter(recent);
 
-        // Compare the age in minutes first, so that a flood that has ended doesn't hide a current problem.
+        // Compare the age in minutes first, so that a flood that has ended doesn't hide a current
+        // problem.
         recent.sort_by_key(|(group, (latest, summary))| {
             (group.kind, age(latest) / 60, Reverse(summary.count))
         });

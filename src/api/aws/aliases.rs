@@ -1,7 +1,7 @@
 //! Resolves, creates, moves and deletes the aliases of keys.
 //!
-//! An alias is resolved before the request is authorized, so policies and audit records see the name of the key. Without a
-//! stored alias, `alias/NAME` refers to the key `NAME`.
+//! An alias is resolved before the request is authorized, so policies and audit records see the
+//! name of the key. Without a stored alias, `alias/NAME` refers to the key `NAME`.
 
 use std::borrow::Cow;
 
@@ -49,8 +49,8 @@ pub(super) async fn resolve_for<'a>(
     .await
 }
 
-/// Returns the name of the key that the key ID `id` refers to. The cluster confirms an alias unless `is_usable` accepts
-/// the name that this node knows.
+/// Returns the name of the key that the key ID `id` refers to. The cluster confirms an alias unless
+/// `is_usable` accepts the name that this node knows.
 pub(super) async fn resolve<'a>(
     api: &Api,
     id: &'a str,
@@ -64,7 +64,8 @@ pub(super) async fn resolve<'a>(
 
 /// Returns whether the key ID `id` may decrypt a ciphertext of `key`.
 pub(super) async fn may_decrypt(api: &Api, id: &str, key: &str) -> Result<bool, KeyError> {
-    // An edge server that can't resolve `alias/NAME` encrypts with the key `NAME`. That data must stay readable.
+    // An edge server that can't resolve `alias/NAME` encrypts with the key `NAME`. That data must
+    // stay readable.
     let is_own_name = api.gateway.central().is_some() && alias_name(id) == Some(key);
     Ok(is_own_name || resolve(api, id, |name| name == key).await? == key)
 }

@@ -8,7 +8,8 @@ use crate::settings::AwsSettings;
 /// Start of every alias in a request or response.
 pub(super) const ALIAS_PREFIX: &str = "alias/";
 
-/// Extracts the name of the key or alias from an AWS key ID, which is a key name, an alias, or the ARN of either.
+/// Extracts the name of the key or alias from an AWS key ID, which is a key name, an alias, or the
+/// ARN of either.
 pub(super) fn key_name(id: &str) -> &str {
     let resource = resource_of(id);
     alias_name(id)
@@ -16,7 +17,8 @@ pub(super) fn key_name(id: &str) -> &str {
         .unwrap_or(resource)
 }
 
-/// Extracts the alias from an AWS key ID, without its prefix. Returns `None` if the ID is not an alias or its ARN.
+/// Extracts the alias from an AWS key ID, without its prefix. Returns `None` if the ID is not an
+/// alias or its ARN.
 pub(super) fn alias_name(id: &str) -> Option<&str> {
     resource_of(id).strip_prefix(ALIAS_PREFIX)
 }
@@ -33,8 +35,9 @@ pub(super) fn key_arn(api: &Api, id: Option<&str>, name: &str) -> String {
     ArnScope::of(id, api.routes.load().aws_settings()).key(name)
 }
 
-/// Returns the ARN like [`key_arn`] for a response with a new ciphertext. Warns once if `Decrypt` without a key ID would
-/// return another ARN, because a ciphertext doesn't record the region and the account.
+/// Returns the ARN like [`key_arn`] for a response with a new ciphertext. Warns once if `Decrypt`
+/// without a key ID would return another ARN, because a ciphertext doesn't record the region and
+/// the account.
 pub(super) fn encrypting_key_arn(api: &Api, id: Option<&str>, name: &str) -> String {
     static WARNING: Once = Once::new();
 
@@ -55,8 +58,8 @@ pub(super) fn encrypting_key_arn(api: &Api, id: Option<&str>, name: &str) -> Str
     used.key(name)
 }
 
-/// The partition, region and account in an ARN. They don't select a key, but clients compare the ARN in a response with the
-/// one that they have sent or stored.
+/// The partition, region and account in an ARN. They don't select a key, but clients compare the
+/// ARN in a response with the one that they have sent or stored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct ArnScope<'a> {
     partition: &'a str,
@@ -65,7 +68,8 @@ pub(super) struct ArnScope<'a> {
 }
 
 impl<'a> ArnScope<'a> {
-    /// Returns the scope of the key ID `id` if it is a valid ARN, and the scope of `settings` otherwise.
+    /// Returns the scope of the key ID `id` if it is a valid ARN, and the scope of `settings`
+    /// otherwise.
     pub(super) fn of(id: Option<&'a str>, settings: &'a AwsSettings) -> Self {
         id.and_then(Self::parse).unwrap_or_else(|| {
             let region = settings.region.as_deref().unwrap_or("us-east-1");

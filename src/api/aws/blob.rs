@@ -1,4 +1,5 @@
-//! Ciphertext blobs that contain the name of their key, because AWS clients may decrypt without naming the key.
+//! Ciphertext blobs that contain the name of their key, because AWS clients may decrypt without
+//! naming the key.
 //!
 //! ```text
 //! "kes:aws:" ‖ length of the name (1) ‖ name ‖ ciphertext of the KES API

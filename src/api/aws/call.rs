@@ -55,8 +55,8 @@ pub(super) enum Target {
     KeyId(String),
 }
 
-/// Prefix for the placeholder that `new_name` returns if the random number generator fails. The placeholder is
-/// deliberately not a valid key name.
+/// Prefix for the placeholder that `new_name` returns if the random number generator fails. The
+/// placeholder is deliberately not a valid key name.
 pub(super) const NEW_KEY: &str = "aws-kms-new";
 
 /// The supported operations, with their names. The most frequent ones come first.
@@ -119,7 +119,8 @@ impl AwsOperation {
         self.key_operation().map_or(RANDOM_PATH, Operation::path)
     }
 
-    /// Returns the equivalent operation of the KES API, or `None` if this operation involves no key.
+    /// Returns the equivalent operation of the KES API, or `None` if this operation involves no
+    /// key.
     pub(super) fn key_operation(self) -> Option<Operation> {
         Some(match self {
             Self::GenerateRandom => return None,
@@ -154,7 +155,8 @@ impl AwsOperation {
         })
     }
 
-    /// Returns the key or the listing that `request` is about. For decryption, the key name in the ciphertext takes precedence.
+    /// Returns the key or the listing that `request` is about. For decryption, the key name in the
+    /// ciphertext takes precedence.
     pub(super) fn target(self, request: AwsRequest) -> Target {
         let id = match self {
             Self::ListKeys | Self::ListAliases => {

@@ -1,6 +1,7 @@
 //! Handlers of the AWS KMS operations that describe or list keys.
 //!
-//! Tools call these before they use a key. A key has no grants, and has the alias `alias/NAME` besides the stored ones.
+//! Tools call these before they use a key. A key has no grants, and has the alias `alias/NAME`
+//! besides the stored ones.
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::signing::SigningKeyType;
@@ -89,7 +90,8 @@ pub(super) async fn describe(
     }))
 }
 
-/// Handles `ListKeyRotations`. Each version after the first is a rotation, and the marker is a version number.
+/// Handles `ListKeyRotations`. Each version after the first is a rotation, and the marker is a
+/// version number.
 fn list_rotations(
     key: &KeyDescription,
     body: &AwsRequest,
@@ -122,7 +124,8 @@ fn list_rotations(
         let date = Timestamp::parse_rfc3339(&version.created_at).map_or(0, |time| time.seconds);
         let mut rotation = json!({ "KeyId": scope.key(&key.name), "RotationDate": date });
 
-        // A scheduled rotation has no creator. A purged version has neither a creator nor an algorithm.
+        // A scheduled rotation has no creator. A purged version has neither a creator nor an
+        // algorithm.
         if !version.algorithm.is_empty() {
             rotation["RotationType"] = if version.created_by.is_empty() {
                 "AUTOMATIC"
@@ -197,8 +200,8 @@ pub(super) async fn list_keys(
     Ok(page("Keys", keys.collect(), next))
 }
 
-/// Handles `ListAliases` for all keys. Lists the stored aliases, and then `alias/NAME` for each key. The marker of the next
-/// page is a stored alias with its prefix, or a key name.
+/// Handles `ListAliases` for all keys. Lists the stored aliases, and then `alias/NAME` for each
+/// key. The marker of the next page is a stored alias with its prefix, or a key name.
 pub(super) async fn list_aliases(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -268,7 +271,8 @@ fn page(field: &str, items: Vec<Value>, next: Option<String>) -> Reply {
     json(&page)
 }
 
-/// Describes the alias `alias/NAME` of the key `name`. Returns `None` if a stored alias has had that name first.
+/// Describes the alias `alias/NAME` of the key `name`. Returns `None` if a stored alias has had
+/// that name first.
 async fn alias_by_name(
     api: &Api,
     name: &str,
@@ -288,7 +292,8 @@ fn alias(name: &str, key: Option<&str>, scope: ArnScope<'_>) -> Value {
     alias
 }
 
-/// Returns a key policy that leaves all decisions to the policies of the identities, as this server does.
+/// Returns a key policy that leaves all decisions to the policies of the identities, as this server
+/// does.
 fn default_policy(scope: ArnScope<'_>) -> Value {
     json!({
         "Version": "2012-10-17",

@@ -1,4 +1,5 @@
-//! Selects the handler of an AWS KMS operation, and handles the operations that use or change a key.
+//! Selects the handler of an AWS KMS operation, and handles the operations that use or change a
+//! key.
 
 use std::collections::BTreeMap;
 
@@ -253,7 +254,8 @@ async fn decrypt(
     }))
 }
 
-/// Decrypts with one key and encrypts with another. The client needs both permissions and never sees the plaintext.
+/// Decrypts with one key and encrypts with another. The client needs both permissions and never
+/// sees the plaintext.
 async fn re_encrypt(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -353,12 +355,14 @@ fn generate_random(body: &AwsRequest) -> Result<Reply, ApiError> {
     Ok(aws_json_reply(Bytes::from_owner(response)))
 }
 
-/// Deletes a key. The keystore decides how long it stays restorable, so the waiting period in the request is ignored.
+/// Deletes a key. The keystore decides how long it stays restorable, so the waiting period in the
+/// request is ignored.
 async fn delete(api: &Api, request: &RoutedRequest<'_>, arn: &str) -> Result<Reply, ApiError> {
     let permission = Permission::<Delete>::of(&request.common)?;
 
     if api.gateway.central().is_some() {
-        // The central KES server, which acts as the keystore, doesn't report whether deleted keys can be restored.
+        // The central KES server, which acts as the keystore, doesn't report whether deleted keys
+        // can be restored.
         return Err(invalid_request(
             "this server cannot find out whether the key could be restored; send the request to \
              the central server, or delete the key with 'kes key rm'",
@@ -387,8 +391,8 @@ fn invalid_request(text: &'static str) -> ApiError {
     ApiError::Unusable(text.into())
 }
 
-/// Builds the decryption input from a ciphertext blob. Fails if the client's key ID refers to a different key. Also
-/// accepts KES and Vault ciphertexts, which contain no key name.
+/// Builds the decryption input from a ciphertext blob. Fails if the client's key ID refers to a
+/// different key. Also accepts KES and Vault ciphertexts, which contain no key name.
 async fn decrypt_input(
     api: &Api,
     key: KeyName<'_>,

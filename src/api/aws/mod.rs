@@ -1,8 +1,9 @@
-//! The AWS KMS API, implemented with the operations of the KES API, for clients that only support AWS.
+//! The AWS KMS API, implemented with the operations of the KES API, for clients that only support
+//! AWS.
 //!
-//! The request body names the key, and the signature that identifies the client covers the body. The body is therefore
-//! read before authorization. After that, the request is handled like a KES request: policies, audit records, metrics
-//! and traces see the operation's KES path.
+//! The request body names the key, and the signature that identifies the client covers the body.
+//! The body is therefore read before authorization. After that, the request is handled like a KES
+//! request: policies, audit records, metrics and traces see the operation's KES path.
 
 mod aliases;
 mod arn;
@@ -152,7 +153,8 @@ pub(crate) async fn respond(
         request.common.rule_to_suggest = Some("/v1/key/create/*");
     }
 
-    // A ciphertext of another service names no key, so no policy could allow the request. Report the real cause.
+    // A ciphertext of another service names no key, so no policy could allow the request. Report
+    // the real cause.
     let decrypts = matches!(call, AwsOperation::Decrypt | AwsOperation::ReEncrypt);
     let is_known = |identity| api.authorizer.is_known_identity(identity);
     let is_foreign =
@@ -183,7 +185,8 @@ pub(crate) async fn respond(
     .await
 }
 
-/// Returns the KES path of a request. If its alias can't be resolved, the path names the alias, and the error says why.
+/// Returns the KES path of a request. If its alias can't be resolved, the path names the alias, and
+/// the error says why.
 async fn kes_path(
     api: &Api,
     peer: &Peer,
@@ -204,8 +207,9 @@ async fn kes_path(
     ([call.policy_path(), &name].concat(), error)
 }
 
-/// Verifies the request signature, and returns the signer's identity and which of its secrets it has used. The inner
-/// error is an authentication failure. The outer error means that the secrets can't be derived.
+/// Verifies the request signature, and returns the signer's identity and which of its secrets it
+/// has used. The inner error is an authentication failure. The outer error means that the secrets
+/// can't be derived.
 async fn authenticate_client(
     api: &Api,
     connection: &Client<'_>,
@@ -225,8 +229,8 @@ async fn authenticate_client(
         return Ok(Err(AuthenticationError::OtherHost));
     }
 
-    // The configuration can contain values that are not key hashes, such as `disabled` for the admin. Reject them as
-    // access key IDs.
+    // The configuration can contain values that are not key hashes, such as `disabled` for the
+    // admin. Reject them as access key IDs.
     let client = Identity::from(authorization.client);
     let clients_key = KeyName::parse(&settings.clients_key).filter(|_| client.is_key_hash());
     let Some(clients_key) = clients_key else {
@@ -248,13 +252,14 @@ async fn authenticate_client(
         }
     }
 
-    // The client may have a newer secret than this server knows. Clients take a wrong signature as final.
+    // The client may have a newer secret than this server knows. Clients take a wrong signature as
+    // final.
     secrets.check_confirmed()?;
     invalid
 }
 
-/// Derives a secret of `client` from the HMAC input `message`. Also returns whether the secret can be trusted: the
-/// admin's can't if an ordinary client has created `clients_key`.
+/// Derives a secret of `client` from the HMAC input `message`. Also returns whether the secret can
+/// be trusted: the admin's can't if an ordinary client has created `clients_key`.
 async fn derive_secret(
     api: &Api,
     clients_key: KeyName<'_>,

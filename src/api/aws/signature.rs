@@ -70,8 +70,8 @@ pub(super) fn is_authentic(
         .iter()
         .all(|needed| names().any(|name| name == *needed));
 
-    // AWS requires sorted header names. The check also rejects duplicates, which could make a small request expensive
-    // to verify.
+    // AWS requires sorted header names. The check also rejects duplicates, which could make a small
+    // request expensive to verify.
     let is_sorted = names().is_sorted_by(|name, next| name < next);
 
     if !is_recent || !is_complete || !is_sorted || !is_kms_scope(authorization.scope, date) {
@@ -86,8 +86,8 @@ pub(super) fn is_authentic(
     })
 }
 
-/// Computes the expected signature of `request` for `secret`. Returns `None` if the request lacks one of the signed
-/// headers.
+/// Computes the expected signature of `request` for `secret`. Returns `None` if the request lacks
+/// one of the signed headers.
 fn signature_of(
     request: &SignedRequest<'_>,
     authorization: &Authorization<'_>,
@@ -213,7 +213,8 @@ mod tests {
     const NOW: i64 = 1_797_898_870;
     const BODY: &[u8] = br#"{"KeyId":"k"}"#;
 
-    /// Returns the headers of a request signed by the AWS library, including those that the library adds.
+    /// Returns the headers of a request signed by the AWS library, including those that the library
+    /// adds.
     fn signed_headers(secret: &str, service: &str) -> Vec<(String, String)> {
         let mut headers = vec![
             ("host".to_owned(), "kms.example.org:7373".to_owned()),

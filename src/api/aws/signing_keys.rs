@@ -1,6 +1,7 @@
 //! Handlers of the AWS KMS operations for signing keys.
 //!
-//! They always use version 1, because AWS KMS clients assume that the public key of a key never changes.
+//! They always use version 1, because AWS KMS clients assume that the public key of a key never
+//! changes.
 
 use keswick_base::name::KeyName;
 use keswick_base::text::base64;

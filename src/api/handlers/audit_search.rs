@@ -1,4 +1,5 @@
-//! Handler of `/v1/log/search`. The search runs in a thread of low priority, and shares no lock with the log's writer.
+//! Handler of `/v1/log/search`. The search runs in a thread of low priority, and shares no lock
+//! with the log's writer.
 
 use std::time::{Duration, Instant};
 

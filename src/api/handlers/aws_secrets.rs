@@ -1,5 +1,5 @@
-//! Handler of `/v1/identity/aws-secrets`, which replaces the secrets of all AWS KMS clients, and the derivation of
-//! secrets through `/v1/key/hmac/`.
+//! Handler of `/v1/identity/aws-secrets`, which replaces the secrets of all AWS KMS clients, and
+//! the derivation of secrets through `/v1/key/hmac/`.
 
 use keswick_access::audit::Detail;
 use keswick_base::clock::Timestamp;
@@ -18,7 +18,8 @@ use crate::message::reply::Reply;
 use crate::request::audited::run_audited_with;
 use crate::request::routed_request::RoutedRequest;
 
-/// Replaces the secrets, or changes when the old ones end. Responds when all servers know the change.
+/// Replaces the secrets, or changes when the old ones end. Responds when all servers know the
+/// change.
 pub(crate) async fn change(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -72,7 +73,8 @@ pub(crate) async fn change(
     })))
 }
 
-/// Checks that no member runs a release that would keep accepting the old secrets, and reject the new ones.
+/// Checks that no member runs a release that would keep accepting the old secrets, and reject the
+/// new ones.
 async fn check_feature_level(api: &Api) -> Result<(), ApiError> {
     let Some(cluster) = &api.cluster else {
         return Ok(());
@@ -92,8 +94,8 @@ async fn check_feature_level(api: &Api) -> Result<(), ApiError> {
     }
 }
 
-/// Returns the HMAC input for a request that asks for a secret of `client`. A request for an old secret that has ended
-/// gets the current secret.
+/// Returns the HMAC input for a request that asks for a secret of `client`. A request for an old
+/// secret that has ended gets the current secret.
 pub(crate) async fn hmac_input(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -105,7 +107,8 @@ pub(crate) async fn hmac_input(
     let secrets = api.keys().aws_secrets(clients_key(api)?.borrowed()).await?;
     let message = secrets.message_for(&client, age);
     if message.is_none() {
-        // An edge server asks for the old secret after the current one has failed, and then rejects its client for good.
+        // An edge server asks for the old secret after the current one has failed, and then rejects
+        // its client for good.
         secrets.check_confirmed()?;
     }
 

@@ -262,7 +262,8 @@ async fn run_membership_change(
     .await
 }
 
-/// Returns the cluster handle. The dispatcher already rejects cluster routes on a node without a cluster.
+/// Returns the cluster handle. The dispatcher already rejects cluster routes on a node without a
+/// cluster.
 pub(crate) fn cluster(api: &Api) -> Result<&ClusterAdmin, ApiError> {
     api.cluster.as_ref().ok_or_else(|| api.no_cluster_error())
 }
@@ -299,7 +300,8 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
             Health::Restoring => ClusterHealth::Restoring,
         },
         applied: view.applied_index,
-        // Report the applied index, because it is the highest index that is known for certain to be committed.
+        // Report the applied index, because it is the highest index that is known for certain to be
+        // committed.
         committed: view.applied_index,
         keys: count(overview.counts.keys),
         policies: count(overview.counts.policies),
@@ -405,7 +407,8 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
         false => asked.is_some_and(|member| member.is_disk_full),
     };
 
-    // Prefer the index that the member reports. Fall back to the index that the leader has replicated to it.
+    // Prefer the index that the member reports. Fall back to the index that the leader has
+    // replicated to it.
     let applied = match is_own {
         true => Some(view.applied_index),
         false => asked.and_then(|member| member.applied).or(known.matched),
@@ -462,8 +465,8 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
     }
 }
 
-/// Returns the highest log index that this node knows of. A follower's own log may lag, so the applied indexes of
-/// reachable members count too.
+/// Returns the highest log index that this node knows of. A follower's own log may lag, so the
+/// applied indexes of reachable members count too.
 fn newest_index(overview: &ClusterStatusView) -> u64 {
     let applied = overview
         .reachable

@@ -1,7 +1,7 @@
 //! Key names with dots in the KES API.
 //!
-//! MinIO KES rejects such names as invalid. This API does the same, unless a key has the name: the Vault API creates
-//! such keys, and operators must be able to manage them.
+//! MinIO KES rejects such names as invalid. This API does the same, unless a key has the name: the
+//! Vault API creates such keys, and operators must be able to manage them.
 
 use keswick_base::name::{KeyName, ListPattern, has_dots};
 use keswick_keys::{KeyError, Operation};
@@ -10,8 +10,8 @@ use keswick_wire::key::DOTTED_NAMES_HEADER;
 use crate::context::Api;
 use crate::request::routed_request::RoutedRequest;
 
-/// Rejects a request whose key name or listing prefix has dots and matches no key. Other invalid names are left to the
-/// handlers.
+/// Rejects a request whose key name or listing prefix has dots and matches no key. Other invalid
+/// names are left to the handlers.
 pub(crate) async fn check(
     api: &Api,
     request: &RoutedRequest<'_>,

@@ -117,7 +117,8 @@ fn source(policies: &PolicySet, identity: &Identity) -> Option<Source> {
 fn named_identity(request: &RoutedRequest<'_>) -> Result<Identity, ApiError> {
     let identity = request.resource();
     if is_valid_name(identity) {
-        // Don't normalize the identity, because older versions stored identities as they were typed.
+        // Don't normalize the identity, because older versions stored identities as they were
+        // typed.
         Ok(Identity::from(identity))
     } else {
         Err(ApiError::InvalidIdentity(identity.to_owned()))

@@ -1,4 +1,5 @@
-//! Handlers of `/v1/key/`. Each parses the request, calls [`Keys`](keswick_keys::Keys), and writes the response.
+//! Handlers of `/v1/key/`. Each parses the request, calls [`Keys`](keswick_keys::Keys), and writes
+//! the response.
 //!
 //! Hot path: encrypt, decrypt, generate and HMAC never wait if the key is cached.
 
@@ -71,8 +72,8 @@ pub(crate) async fn generate(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
 
-    // Accept an empty body only if the client declared a length of zero. A client may send an empty body by mistake
-    // during failover, and would then get a data key bound to the wrong context.
+    // Accept an empty body only if the client declared a length of zero. A client may send an empty
+    // body by mistake during failover, and would then get a data key bound to the wrong context.
     let context = match request.head.body_bytes {
         Some(0) => Vec::new(),
         _ => parse_body(body, parse_generate).await?.context,

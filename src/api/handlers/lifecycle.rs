@@ -1,5 +1,5 @@
-//! Handlers of the key lifecycle routes under `/v1/key/`: schedule rotation, disable, enable, remove, restore, purge,
-//! edit, and list removed keys.
+//! Handlers of the key lifecycle routes under `/v1/key/`: schedule rotation, disable, enable,
+//! remove, restore, purge, edit, and list removed keys.
 
 use keswick_access::audit::Detail;
 use keswick_base::name::is_valid_name;

@@ -1,6 +1,8 @@
-//! Handlers of `/v1/log/`. They stream new events until the client disconnects or the server shuts down.
+//! Handlers of `/v1/log/`. They stream new events until the client disconnects or the server shuts
+//! down.
 //!
-//! A slow subscriber loses the oldest events, and the next event reports their number. It never slows down the server.
+//! A slow subscriber loses the oldest events, and the next event reports their number. It never
+//! slows down the server.
 
 use std::sync::Arc;
 

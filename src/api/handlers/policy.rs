@@ -176,8 +176,9 @@ impl From<&Origin> for Source {
 
 /// Returns an up-to-date policy set for looking up one policy or identity with `find`.
 ///
-/// Entries from the configuration file are always current. For all others, this first catches up with the leader. If
-/// that fails, it falls back to the local copy, provided that the copy has the entry and is not stale.
+/// Entries from the configuration file are always current. For all others, this first catches up
+/// with the leader. If that fails, it falls back to the local copy, provided that the copy has the
+/// entry and is not stale.
 pub(crate) async fn policies_for_lookup(
     api: &Api,
     find: impl Fn(&PolicySet) -> Option<Source>,
@@ -200,7 +201,8 @@ fn source(policies: &PolicySet, name: &str) -> Option<Source> {
     Some((&defined.origin).into())
 }
 
-/// Returns the handle for changing policies. On a standalone server, the dispatcher has already rejected the request.
+/// Returns the handle for changing policies. On a standalone server, the dispatcher has already
+/// rejected the request.
 pub(crate) fn policy_admin(api: &Api) -> Result<&PolicyAdmin, ApiError> {
     api.policies.as_ref().ok_or(ApiError::NotAvailable)
 }

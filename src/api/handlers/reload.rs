@@ -1,4 +1,5 @@
-//! Handler of `/v1/reload`, which makes this server read its configuration files again, as SIGHUP does.
+//! Handler of `/v1/reload`, which makes this server read its configuration files again, as SIGHUP
+//! does.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +13,8 @@ use crate::message::reply::Reply;
 use crate::request::audited::run_audited_with;
 use crate::request::routed_request::RoutedRequest;
 
-/// Reloads the configuration. Succeeds only if all settings are in effect, so that a client which checks only the HTTP
-/// status notices a failure.
+/// Reloads the configuration. Succeeds only if all settings are in effect, so that a client which
+/// checks only the HTTP status notices a failure.
 pub(crate) async fn reload(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let server = api.clone();
     let work = async move {
@@ -41,8 +42,8 @@ pub(crate) async fn reload(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     Ok(Reply::json(to_go_json(&report)))
 }
 
-/// Adds the names of this server and of the members to `report`. A client behind a load balancer needs them to know which
-/// members it has not reached.
+/// Adds the names of this server and of the members to `report`. A client behind a load balancer
+/// needs them to know which members it has not reached.
 fn identify_server(api: &Api, mut report: ReloadReport) -> ReloadReport {
     let config = api.config.load();
     report.host.clone_from(&config.host);

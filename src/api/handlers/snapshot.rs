@@ -1,5 +1,5 @@
-//! Handlers of `/v1/cluster/snapshot` and `/v1/cluster/restore/`. They require a cluster and are restricted to the
-//! admin.
+//! Handlers of `/v1/cluster/snapshot` and `/v1/cluster/restore/`. They require a cluster and are
+//! restricted to the admin.
 
 use futures_util::stream;
 use keswick_base::clock::Timestamp;
@@ -27,8 +27,8 @@ pub(crate) async fn save(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     Ok(snapshot_reply(backup))
 }
 
-/// Streams a snapshot file built from this node's local data, which may be stale. It includes all changes up to the
-/// time in the `Last-Modified` header.
+/// Streams a snapshot file built from this node's local data, which may be stale. It includes all
+/// changes up to the time in the `Last-Modified` header.
 pub(crate) async fn save_local(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let backups = cluster(api)?.backups().clone();
     let begun = async move { Ok(backups.begin_from_local_state()?) };

@@ -37,8 +37,8 @@ pub(crate) fn version() -> Reply {
     }))
 }
 
-/// Liveness check for orchestrators: responds with 503 if a monitored thread hangs, and reveals nothing else. The
-/// thread that serves this request proves its own liveness by responding.
+/// Liveness check for orchestrators: responds with 503 if a monitored thread hangs, and reveals
+/// nothing else. The thread that serves this request proves its own liveness by responding.
 pub(crate) fn live(api: &Api) -> Reply {
     let hangs = api.pulses.iter().any(|pulse| pulse.age() > PULSE_AGE_MAX);
     Reply {
@@ -47,7 +47,8 @@ pub(crate) fn live(api: &Api) -> Reply {
     }
 }
 
-/// Readiness check. With the query [`DECRYPT_ONLY`], it also passes on a node that can use its keys but not change them.
+/// Readiness check. With the query [`DECRYPT_ONLY`], it also passes on a node that can use its keys
+/// but not change them.
 pub(crate) async fn ready(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     if let Some(sealed) = api.seal_status() {
         return Err(ApiError::Sealed(sealed));
@@ -90,8 +91,8 @@ fn not_ready(api: &Api, error: StoreError) -> ApiError {
     }
 }
 
-/// Responds with the server status. Unauthorized clients get only the MinIO KES fields, which don't reveal where keys
-/// are stored.
+/// Responds with the server status. Unauthorized clients get only the MinIO KES fields, which don't
+/// reveal where keys are stored.
 pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     // The response always has the memory fields. Zero means that the usage is unknown.
     let figures = system::process_stats().unwrap_or_default();
@@ -112,7 +113,8 @@ pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
         (Phase::Ready, Some(Ok(latency))) => {
             status.keystore_latency = rounded_millis(*latency).max(1);
         }
-        // A node that is shutting down still serves its open connections, and the keystore is not at fault.
+        // A node that is shutting down still serves its open connections, and the keystore is not
+        // at fault.
         (Phase::Draining, _) => {}
         (phase, _) => {
             status.keystore_unavailable = true;
@@ -194,7 +196,8 @@ pub(crate) fn routes(api: &Api) -> Reply {
     Reply::json(to_go_json(&routes))
 }
 
-/// Returns whether `/v1/api` lists the operation. A standalone server lists the same routes as MinIO KES.
+/// Returns whether `/v1/api` lists the operation. A standalone server lists the same routes as
+/// MinIO KES.
 fn is_listed(operation: Operation, has_cluster: bool) -> bool {
     match operation {
         Operation::Live => false,

@@ -1,5 +1,5 @@
-//! Handlers for keys from Vault: their import, and transit requests that an edge server or the command line sends to the
-//! KES API.
+//! Handlers for keys from Vault: their import, and transit requests that an edge server or the
+//! command line sends to the KES API.
 
 use keswick_access::audit::Detail;
 use keswick_crypto::vault::{AcceptedLosses, VaultBackup, VaultKey};
@@ -36,7 +36,8 @@ pub(crate) async fn import(
     Ok(Reply::empty())
 }
 
-/// Compares an imported key with the backup in `body`, if there is one. A 404 means that the key can be imported.
+/// Compares an imported key with the backup in `body`, if there is one. A 404 means that the key
+/// can be imported.
 pub(crate) async fn compare(
     api: &Api,
     request: &RoutedRequest<'_>,

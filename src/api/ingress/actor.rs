@@ -25,7 +25,8 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often the TLS files are checked for changes.
 const TLS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often unchanged TLS files are read again. A certificate may have become valid, or the system's roots may have changed.
+/// How often unchanged TLS files are read again. A certificate may have become valid, or the
+/// system's roots may have changed.
 const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
 /// Actor that owns the HTTPS server and is the only writer of the TLS settings.
@@ -70,7 +71,8 @@ impl IngressActor {
         .start())
     }
 
-    /// Checks the TLS files periodically, and switches to renewed ones. `read_at` is when they were last read.
+    /// Checks the TLS files periodically, and switches to renewed ones. `read_at` is when they were
+    /// last read.
     fn watch_tls_files(&self, read_at: Instant, context: &mut Context<Self>) {
         let current = self.tls.load_full();
         let is_forced = read_at.elapsed() >= TLS_RELOAD_INTERVAL;
@@ -88,7 +90,8 @@ impl IngressActor {
                         read_at
                     };
 
-                    // Discard the result if a reload of the configuration has replaced the settings in the meantime.
+                    // Discard the result if a reload of the configuration has replaced the settings
+                    // in the meantime.
                     match read.filter(|_| actor.tls.load().generation == generation) {
                         Some(Ok(tls)) => actor.replace_tls(tls),
                         Some(Err(error)) => {
@@ -164,7 +167,8 @@ impl Handler<Drain> for IngressActor {
         let drained = async move {
             tokio::select! {
                 () = stopped => {}
-                // Finish early, because actix-server only checks for open connections once per second.
+                // Finish early, because actix-server only checks for open connections once per
+                // second.
                 () = wait_for_no_connections(&metrics) => {}
             }
         };

@@ -1,5 +1,5 @@
-//! Receives request bodies. Every body is read to its end before anything else is awaited, even if the request fails.
-//! Each body has a size limit and a timeout, and needs a reservation of memory.
+//! Receives request bodies. Every body is read to its end before anything else is awaited, even if
+//! the request fails. Each body has a size limit and a timeout, and needs a reservation of memory.
 
 use std::future::Future;
 use std::pin::pin;
@@ -32,8 +32,8 @@ pub(super) struct UnreadBody<'a, S> {
     has_length: bool,
     /// Memory of the request, or `None` if the server is too overloaded to serve it.
     pub(super) reservation: Option<Reservation>,
-    /// Whether the body was read to its end, or `None` if reading hasn't been attempted. An HTTP/1 connection can't be
-    /// reused after an incomplete read.
+    /// Whether the body was read to its end, or `None` if reading hasn't been attempted. An HTTP/1
+    /// connection can't be reused after an incomplete read.
     pub(super) is_finished: Option<bool>,
 }
 
@@ -68,7 +68,8 @@ impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
 
         self.is_finished = Some(match body {
             Body::Complete(_) => true,
-            // Read the rest, because most clients see a response only after they have sent their whole request.
+            // Read the rest, because most clients see a response only after they have sent their
+            // whole request.
             Body::Overloaded => {
                 reservation.resize(0);
                 let rest = Box::pin(tokio::time::timeout(timeout, discard(self.source, keep)));
@@ -129,7 +130,8 @@ async fn receive_all(
             return Body::TooLarge;
         }
 
-        // Reserve all of a large body early. Otherwise concurrent bodies could all be rejected halfway.
+        // Reserve all of a large body early. Otherwise concurrent bodies could all be rejected
+        // halfway.
         let expected = match has_length && total > SMALL_BODY_BYTES_MAX {
             true => keep,
             false => total,

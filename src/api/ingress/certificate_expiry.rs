@@ -29,8 +29,8 @@ enum Notice {
 }
 
 impl ExpiryWarningTracker {
-    /// Updates the certificate expiry metric and logs a warning if one is due. `valid` is the certificate's validity
-    /// period in Unix time, if known.
+    /// Updates the certificate expiry metric and logs a warning if one is due. `valid` is the
+    /// certificate's validity period in Unix time, if known.
     pub(super) fn check_expiry(&mut self, valid: Option<&RangeInclusive<i64>>, metrics: &Metrics) {
         metrics.set_certificate_expiry(valid.map(|valid| *valid.end()));
 
@@ -43,8 +43,8 @@ impl ExpiryWarningTracker {
     }
 }
 
-/// Returns the warning for a certificate that is about to expire or is not currently valid. Returns `None` if no
-/// warning is needed.
+/// Returns the warning for a certificate that is about to expire or is not currently valid. Returns
+/// `None` if no warning is needed.
 pub fn warning(valid: &RangeInclusive<i64>) -> Option<String> {
     let (Notice::EndsSoon(text) | Notice::NotValid(text)) =
         notice(valid, Timestamp::now().seconds, &mut None)?;

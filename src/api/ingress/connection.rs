@@ -10,8 +10,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::tls::TlsState;
 
-/// The certificates that a client has presented. They are verified again after a reload, which may have removed their
-/// CA or turned verification on.
+/// The certificates that a client has presented. They are verified again after a reload, which may
+/// have removed their CA or turned verification on.
 #[derive(Default)]
 pub(super) struct ClientChain {
     certificates: Vec<CertificateDer<'static>>,
@@ -33,7 +33,8 @@ impl ClientChain {
         self.certificates.iter().map(|der| 2 * der.len()).sum()
     }
 
-    /// Returns whether `tls` accepts the certificates. A client without a certificate has no rights to lose.
+    /// Returns whether `tls` accepts the certificates. A client without a certificate has no rights
+    /// to lose.
     ///
     /// Hot path: one comparison, unless the settings were reloaded.
     pub(super) fn is_trusted_by(&self, tls: &TlsState) -> bool {
@@ -55,7 +56,8 @@ impl ClientChain {
     }
 }
 
-/// Creates a `Peer` from a connection's remote address and certificate chain. The peer's own certificate comes first.
+/// Creates a `Peer` from a connection's remote address and certificate chain. The peer's own
+/// certificate comes first.
 pub(super) fn peer(address: Option<SocketAddr>, certificates: &[CertificateDer<'_>]) -> Peer {
     Peer {
         ip: address.map(|address| canonical(address.ip())),
@@ -68,8 +70,8 @@ fn canonical(ip: IpAddr) -> IpAddr {
     ip.to_canonical()
 }
 
-/// Returns the identity of the end-entity certificate. TLS only proves possession of the first certificate's key, so
-/// the rest of the chain never determines the identity.
+/// Returns the identity of the end-entity certificate. TLS only proves possession of the first
+/// certificate's key, so the rest of the chain never determines the identity.
 fn identity(certificates: &[CertificateDer<'_>]) -> Result<Identity, AuthenticationError> {
     let Some((end_entity, others)) = certificates.split_first() else {
         return Err(AuthenticationError::NoCertificate);

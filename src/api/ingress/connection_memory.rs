@@ -1,7 +1,8 @@
-//! Estimates the memory that a connection holds outside its request handlers: buffers, incomplete heads and unsent responses.
+//! Estimates the memory that a connection holds outside its request handlers: buffers, incomplete
+//! heads and unsent responses.
 //!
-//! The HTTP libraries allocate this memory without a reservation. The module `eviction` therefore adds up the estimates, and
-//! closes connections if the sum is too high.
+//! The HTTP libraries allocate this memory without a reservation. The module `eviction` therefore
+//! adds up the estimates, and closes connections if the sum is too high.
 //!
 //! Hot path: a small request only changes counters of its own connection.
 
@@ -13,7 +14,8 @@ const BASE_BYTES: usize = 64 << 10;
 /// Memory for each byte of input in the worst case, which is that of compressed headers.
 const BYTES_PER_INPUT_BYTE: usize = 128;
 
-/// Largest memory for input that has not reached a handler. It follows from the limits for heads and for reading ahead.
+/// Largest memory for input that has not reached a handler. It follows from the limits for heads
+/// and for reading ahead.
 const INPUT_BYTES_MAX: usize = 256 << 10;
 
 /// Size above which a request head is unusual, even with a token or a forwarded certificate.
@@ -25,11 +27,13 @@ const WRITE_BUFFER_BYTES: usize = 192 << 10;
 /// Memory of a queued HTTP/2 response, without the text of its headers and a large body.
 const RESPONSE_BYTES: usize = 2 << 10;
 
-/// Largest memory of the responses that can wait for flow control on one connection without a reservation.
+/// Largest memory of the responses that can wait for flow control on one connection without a
+/// reservation.
 const UNRESERVED_BYTES_MAX: usize = crate::limits::H2_STREAMS_MAX as usize * RESPONSE_BYTES;
 
 thread_local! {
-    /// Bytes by which the connections of this worker thread have grown since their estimates were last added up.
+    /// Bytes by which the connections of this worker thread have grown since their estimates were
+    /// last added up.
     pub(super) static GROWTH: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -64,7 +68,8 @@ impl ConnectionMemory {
         }
     }
 
-    /// Returns the estimate. The ordinary connections of a known client count as zero: only their number is limited.
+    /// Returns the estimate. The ordinary connections of a known client count as zero: only their
+    /// number is limited.
     pub(super) fn estimate(&self, is_known_client: bool) -> usize {
         let is_blocked = self.is_blocked.get();
         if is_known_client && !is_blocked && !self.has_large_head.get() {
@@ -77,7 +82,8 @@ impl ConnectionMemory {
         BASE_BYTES + self.certificates + self.input_peak.get() + output
     }
 
-    /// Records that `bytes` were read. `is_head` says whether they are certainly part of a request head.
+    /// Records that `bytes` were read. `is_head` says whether they are certainly part of a request
+    /// head.
     pub(super) fn record_input(&self, bytes: usize, is_head: bool) {
         let input = self.input.get().saturating_add(bytes);
         self.input.set(input);

@@ -1,7 +1,7 @@
 //! Closes connections when a worker thread has too many of them, or when they hold too much memory.
 //!
-//! A worker at its limit accepts no connections, so new clients and health checks would otherwise wait for the idle timeout
-//! of other clients.
+//! A worker at its limit accepts no connections, so new clients and health checks would otherwise
+//! wait for the idle timeout of other clients.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::cmp::Reverse;
@@ -19,7 +19,8 @@ use keswick_base::tasks::supervision::supervise_future;
 use super::connection_memory::GROWTH;
 use super::request_handler::{Connection, RequestHandler};
 
-/// Minimum time for which a connection is idle before it is closed. A new client needs some time for its first request.
+/// Minimum time for which a connection is idle before it is closed. A new client needs some time
+/// for its first request.
 const IDLE_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// Pause between two searches for idle connections, while all connections are in use.
@@ -69,7 +70,8 @@ impl Drop for Registration {
     }
 }
 
-/// Returns a future that runs `serve` until it ends, or until its connection is closed because of the `limits`.
+/// Returns a future that runs `serve` until it ends, or until its connection is closed because of
+/// the `limits`.
 pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) -> F>(
     handler: &Rc<RequestHandler>,
     limits: WorkerLimits,
@@ -97,7 +99,8 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
     async move {
         let mut served = pin!(served);
         let served = poll_fn(|context| {
-            // Check the memory here, because a separate task would only run after all other connections have grown too.
+            // Check the memory here, because a separate task would only run after all other
+            // connections have grown too.
             if GROWTH.get() > limits.memory / 8 {
                 CONNECTIONS.with(|all| all.limit_memory(&handler, limits.memory));
             }
@@ -119,8 +122,8 @@ async fn free_connections(handler: Rc<RequestHandler>, limit: usize) {
 }
 
 impl WorkerConnections {
-    /// Closes connections until the others hold at most `limit` bytes. Those of unknown clients are closed first, beginning
-    /// with the largest and the oldest.
+    /// Closes connections until the others hold at most `limit` bytes. Those of unknown clients are
+    /// closed first, beginning with the largest and the oldest.
     #[cold]
     fn limit_memory(&self, handler: &RequestHandler, limit: usize) {
         GROWTH.set(0);
@@ -156,8 +159,8 @@ impl WorkerConnections {
         }
     }
 
-    /// Closes the connections that have been idle longest, beginning with those of unknown clients. Returns whether the
-    /// worker thread is below its limit afterwards.
+    /// Closes the connections that have been idle longest, beginning with those of unknown clients.
+    /// Returns whether the worker thread is below its limit afterwards.
     fn try_to_free(&self, handler: &RequestHandler, limit: usize) -> bool {
         let mut open = self.open.borrow_mut();
         if open.len() < limit {
@@ -172,8 +175,9 @@ impl WorkerConnections {
             );
         }
 
-        // Known clients give up no more connections while many handshakes are in progress, which may be from silent
-        // sockets. Handshakes are not closed, because they have their own timeout.
+        // Known clients give up no more connections while many handshakes are in progress, which
+        // may be from silent sockets. Handshakes are not closed, because they have their own
+        // timeout.
         let handshakes = open
             .values()
             .filter(|connection| connection.state.get().is_none());

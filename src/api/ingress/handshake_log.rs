@@ -1,4 +1,5 @@
-//! Reports failed TLS handshakes and expired client certificates, within each client's limit of log lines.
+//! Reports failed TLS handshakes and expired client certificates, within each client's limit of log
+//! lines.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -19,7 +20,8 @@ use crate::ingress::tls::TlsState;
 /// Lifetime of the certificate that a client generates for its API key.
 const API_KEY_CERTIFICATE_DAYS: i64 = 90;
 
-/// Reports that a handshake has failed for `reason`. `rejected` is the client's certificate if it was the cause.
+/// Reports that a handshake has failed for `reason`. `rejected` is the client's certificate if it
+/// was the cause.
 pub(super) fn report_failure(
     api: &Api,
     address: Option<SocketAddr>,
@@ -66,7 +68,8 @@ pub(super) fn report_if_expired(api: &Api, peer: &Peer, certificate: &Certificat
         return;
     }
 
-    // Clients generate such a certificate from their API key at their start, so there is no file to renew.
+    // Clients generate such a certificate from their API key at their start, so there is no file to
+    // renew.
     let days = (end - valid.start()) / 86_400;
     if days == API_KEY_CERTIFICATE_DAYS && subject_of(certificate) == Ok(format!("CN={identity}")) {
         return;
@@ -93,8 +96,8 @@ pub(super) fn report_if_expired(api: &Api, peer: &Peer, certificate: &Certificat
     }
 }
 
-/// Returns the identity of `peer` and the expiry of its `chain`. Returns `None` if certificates are not verified, or the peer
-/// has no rights.
+/// Returns the identity of `peer` and the expiry of its `chain`. Returns `None` if certificates are
+/// not verified, or the peer has no rights.
 pub(super) fn certificate_to_watch<'a>(
     api: &Api,
     tls: &TlsState,

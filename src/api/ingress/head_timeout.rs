@@ -12,8 +12,9 @@ use crate::limits::REQUEST_HEAD_TIMEOUT;
 
 /// Enforces the timeout for an incomplete HTTP/1.1 request head (request line and headers).
 ///
-/// If the first bytes of a head arrive together with the previous request, the idle timeout applies instead. Detecting
-/// this case would require parsing all bytes twice, because the HTTP parser doesn't expose where a request ends.
+/// If the first bytes of a head arrive together with the previous request, the idle timeout applies
+/// instead. Detecting this case would require parsing all bytes twice, because the HTTP parser
+/// doesn't expose where a request ends.
 #[derive(Default)]
 pub(super) struct RequestHeadTimer {
     /// When the first bytes of an incomplete head arrived, or `None` if no head is pending.
@@ -22,13 +23,15 @@ pub(super) struct RequestHeadTimer {
 }
 
 impl RequestHeadTimer {
-    /// Records that bytes have arrived. If no request is in progress, they are the start of a new request head.
+    /// Records that bytes have arrived. If no request is in progress, they are the start of a new
+    /// request head.
     pub(super) fn record_read(&mut self, connection: &Connection) {
         if connection.is_active() {
             return;
         }
 
-        // `began` may still refer to the previous head, if `is_overdue` wasn't called after that head completed.
+        // `began` may still refer to the previous head, if `is_overdue` wasn't called after that
+        // head completed.
         let is_old = |began| has_become_request(began, connection);
         if self.began.is_none_or(is_old) {
             self.began = Some(Instant::now());
@@ -36,7 +39,8 @@ impl RequestHeadTimer {
         }
     }
 
-    /// Returns whether a partially received request head has timed out. Only called when there is nothing to read.
+    /// Returns whether a partially received request head has timed out. Only called when there is
+    /// nothing to read.
     pub(super) fn is_overdue(
         &mut self,
         connection: &Connection,

@@ -29,11 +29,12 @@ use super::stream::IdentifiedStream;
 use crate::limits::REQUEST_HEAD_TIMEOUT;
 use crate::{Draining, Headers, ReplyBody, RequestHead};
 
-/// Size of the parts in which a large response is passed to actix-web. It copies each part into a buffer that keeps its
-/// capacity until the connection is closed.
+/// Size of the parts in which a large response is passed to actix-web. It copies each part into a
+/// buffer that keeps its capacity until the connection is closed.
 const RESPONSE_PART_BYTES: usize = 16 << 10;
 
-/// Name of the header with the trace context. A lookup by text would parse and allocate the name for each request.
+/// Name of the header with the trace context. A lookup by text would parse and allocate the name
+/// for each request.
 static TRACEPARENT_HEADER: HeaderName = HeaderName::from_static(TRACEPARENT);
 
 /// A TLS stream together with the peer's identity from the handshake.
@@ -45,8 +46,8 @@ pub(super) struct Connections(Box<ServeConnection>);
 type ServeConnection = dyn Fn(Stream, Option<SocketAddr>) -> LocalFuture<()>;
 
 impl Connections {
-    /// Creates the HTTP/1.1 service of a worker thread. The actix-web application has a single handler for all paths,
-    /// because the API does its own routing.
+    /// Creates the HTTP/1.1 service of a worker thread. The actix-web application has a single
+    /// handler for all paths, because the API does its own routing.
     pub(super) fn new(exchange: RequestHandler) -> LocalFuture<Result<Self, ()>> {
         let draining = exchange.api.draining.clone();
         let exchange = Rc::new(exchange);
@@ -64,7 +65,8 @@ impl Connections {
             .client_request_timeout(REQUEST_HEAD_TIMEOUT)
             .client_disconnect_timeout(SHUTDOWN_GRACE)
             .h1_allow_half_closed(false)
-            // This option is undocumented. actix-web's `HttpServer` normally sets it, but that server isn't used here.
+            // This option is undocumented. actix-web's `HttpServer` normally sets it, but that
+            // server isn't used here.
             .graceful_shutdown_signal(move || idle_shutdown_signal(draining.clone()))
             .on_connect_ext(|stream: &Stream, extensions: &mut Extensions| {
                 extensions.insert(Rc::clone(&stream.connection));
@@ -95,16 +97,18 @@ impl Connections {
         tokio::select! {
             biased;
             () = (self.0)(stream, address) => {}
-            // Close the connection if a request body was left unread. actix-web would wait forever for the rest of a
-            // chunked body.
+            // Close the connection if a request body was left unread. actix-web would wait forever
+            // for the rest of a chunked body.
             () = after_final_response(&connection) => {}
-            // Enforce the shorter idle timeout for unknown clients, because actix-web has only one for all connections.
+            // Enforce the shorter idle timeout for unknown clients, because actix-web has only one
+            // for all connections.
             () = unknown_client_idle_timeout(exchange, &connection) => {}
         }
     }
 }
 
-/// Completes when an unknown client has been idle for its idle timeout. Detection can take up to twice that timeout.
+/// Completes when an unknown client has been idle for its idle timeout. Detection can take up to
+/// twice that timeout.
 async fn unknown_client_idle_timeout(exchange: &RequestHandler, connection: &Connection) {
     loop {
         let pause = tokio::time::sleep(exchange.keep_alive(connection));
@@ -119,7 +123,8 @@ async fn unknown_client_idle_timeout(exchange: &RequestHandler, connection: &Con
 
 /// Awaits `future` without polling it on every I/O event of the connection.
 ///
-/// After the first poll, `future` is only polled if `is_due` returns `true` or the waker has changed.
+/// After the first poll, `future` is only polled if `is_due` returns `true` or the waker has
+/// changed.
 async fn poll_only_when_due<F: Future<Output = ()>>(future: F, is_due: impl Fn(&F) -> bool) {
     let mut future = pin!(future);
     let mut asked: Option<Waker> = None;
@@ -149,7 +154,8 @@ async fn idle_shutdown_signal(draining: Draining) {
     tokio::task::yield_now().await;
 }
 
-/// Completes once the connection has sent its final response and the client has had time to read it.
+/// Completes once the connection has sent its final response and the client has had time to read
+/// it.
 async fn after_final_response(connection: &Connection) {
     connection.ending.notified().await;
     tokio::time::sleep(SHUTDOWN_GRACE).await;
@@ -254,7 +260,8 @@ fn to_response(
         }
     };
 
-    // Some clients, such as the drivers of MongoDB, only recognize `Content-Length` in this spelling.
+    // Some clients, such as the drivers of MongoDB, only recognize `Content-Length` in this
+    // spelling.
     response.head_mut().set_camel_case_headers(true);
     response
 }

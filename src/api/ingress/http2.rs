@@ -1,7 +1,7 @@
 //! Serves HTTP/2 directly with the h2 crate.
 //!
-//! The HTTP/2 support of actix-web is built on h2 0.3, which has a known vulnerability (RUSTSEC-2026-0258), and it
-//! neither limits streams nor sends GOAWAY. See the ADR on HTTP/2.
+//! The HTTP/2 support of actix-web is built on h2 0.3, which has a known vulnerability
+//! (RUSTSEC-2026-0258), and it neither limits streams nor sends GOAWAY. See the ADR on HTTP/2.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -37,7 +37,8 @@ const H2_EMPTY_FRAMES_MAX: usize = 1000;
 /// Maximum number of bytes that an HTTP/2 stream buffers for sending.
 const H2_SEND_BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// How long a streamed response waits for flow control. A client may store a part of a snapshot in that time.
+/// How long a streamed response waits for flow control. A client may store a part of a snapshot in
+/// that time.
 const STREAM_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Memory of the task of a request, without its head.
@@ -47,7 +48,8 @@ const TASK_BYTES: usize = 8 << 10;
 const UNSTARTED_BYTES_MAX: usize = 4 << 20;
 
 thread_local! {
-    /// Memory of this thread's requests whose tasks have not run yet, and which therefore have no reservation.
+    /// Memory of this thread's requests whose tasks have not run yet, and which therefore have no
+    /// reservation.
     static UNSTARTED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -57,7 +59,8 @@ const STREAM_WINDOW: u32 = 256 << 10;
 /// Flow control window for all request bodies of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 2 << 20;
 
-/// Maximum number of reset streams that are tracked or pending. A client that exceeds it is disconnected.
+/// Maximum number of reset streams that are tracked or pending. A client that exceeds it is
+/// disconnected.
 const RESET_STREAMS_MAX: usize = 32;
 
 /// Serves a connection until the client closes it, it times out or the node shuts down.
@@ -91,7 +94,8 @@ async fn accept_requests(
     connection: &Rc<Connection>,
     activity: &Rc<Activity>,
 ) {
-    // Create these futures once per connection, so that the loop doesn't set a timer or take a lock for each request.
+    // Create these futures once per connection, so that the loop doesn't set a timer or take a lock
+    // for each request.
     let mut draining = pin!(exchange.api.draining.clone().wait_until_begun());
     let mut idle = pin!(activity.wait_until_idle_for(|| exchange.keep_alive(connection)));
 
@@ -100,7 +104,8 @@ async fn accept_requests(
             accepted = h2.accept() => match accepted {
                 Some(Ok((request, mut respond))) => {
                     if !connection.chain.is_trusted_by(&exchange.tls.load()) {
-                        // The client repeats a refused request on a new connection, possibly with a newer certificate.
+                        // The client repeats a refused request on a new connection, possibly with a
+                        // newer certificate.
                         respond.send_reset(Reason::REFUSED_STREAM);
                         break;
                     }
@@ -130,8 +135,9 @@ async fn accept_requests(
     }
 }
 
-/// Spawns a task for a request, or refuses the stream if the connection has too many requests in progress. h2's own
-/// limit isn't enough, because it doesn't count a reset stream whose request is still being processed.
+/// Spawns a task for a request, or refuses the stream if the connection has too many requests in
+/// progress. h2's own limit isn't enough, because it doesn't count a reset stream whose request is
+/// still being processed.
 fn start(
     exchange: &Rc<RequestHandler>,
     connection: &Rc<Connection>,
@@ -188,8 +194,8 @@ impl Activity {
         self.quiet_since.set(Instant::now());
     }
 
-    /// Waits until the connection has had no active stream for the duration that `limit` returns. That duration may
-    /// change during the wait.
+    /// Waits until the connection has had no active stream for the duration that `limit` returns.
+    /// That duration may change during the wait.
     async fn wait_until_idle_for(&self, limit: impl Fn() -> Duration) {
         loop {
             let now = Instant::now();
@@ -258,15 +264,15 @@ async fn serve_request(
         tokio::select! {
             biased;
             answer = answering => answer,
-            // The client has reset the stream, so drop the request. A key change that has already started continues in
-            // its own task.
+            // The client has reset the stream, so drop the request. A key change that has already
+            // started continues in its own task.
             _ = poll_fn(|context| respond.poll_reset(context)) => return,
         }
     };
 
     let is_head = parts.method == Method::HEAD;
-    // If the client is still sending, h2 resets the stream once the response is sent and all stream handles are
-    // dropped. An explicit reset would overtake the response.
+    // If the client is still sending, h2 resets the stream once the response is sent and all stream
+    // handles are dropped. An explicit reset would overtake the response.
     drop(body);
     send(answer, is_head, &connection.memory, &mut respond).await;
 }
@@ -329,7 +335,8 @@ async fn send(
                 Some(_) => drop(
                     send_with_flow_control(&mut stream, bytes, true, WRITE_STALL_TIMEOUT).await,
                 ),
-                // Don't wait for flow control, because there is no memory for the task of this request.
+                // Don't wait for flow control, because there is no memory for the task of this
+                // request.
                 None => {
                     stream.reserve_capacity(bytes.len());
                     if stream.capacity() < bytes.len() {
@@ -348,8 +355,8 @@ async fn send(
     }
 }
 
-/// Sends `bytes` as flow control allows. Returns `false` if the client has reset the stream, or has kept its window closed
-/// for `stall_timeout`.
+/// Sends `bytes` as flow control allows. Returns `false` if the client has reset the stream, or has
+/// kept its window closed for `stall_timeout`.
 async fn send_with_flow_control(
     stream: &mut SendStream<Bytes>,
     mut bytes: Bytes,
@@ -374,8 +381,8 @@ async fn send_with_flow_control(
     true
 }
 
-/// Sends a streaming response body until it ends or the client resets the stream. If the body fails partway, the stream
-/// is reset.
+/// Sends a streaming response body until it ends or the client resets the stream. If the body fails
+/// partway, the stream is reset.
 async fn send_stream(stream: &mut SendStream<Bytes>, mut body: StreamBody) {
     loop {
         let chunk = tokio::select! {
@@ -452,8 +459,8 @@ mod tests {
     use crate::Reply;
     use crate::ingress::memory::MemoryBudget;
 
-    /// Returns the bytes that a client receives for `body`, and the reset reason if there is one. The client waits for `pause`
-    /// after each frame.
+    /// Returns the bytes that a client receives for `body`, and the reset reason if there is one.
+    /// The client waits for `pause` after each frame.
     async fn received(body: ReplyBody, pause: Duration) -> (Vec<u8>, Option<Reason>) {
         let (client, server) = duplex(1 << 16);
         let served = async move {

@@ -1,4 +1,5 @@
-//! Binds the listen addresses and performs the TLS handshake for accepted connections on the worker threads.
+//! Binds the listen addresses and performs the TLS handshake for accepted connections on the worker
+//! threads.
 
 use std::cell::Cell;
 use std::io;
@@ -41,7 +42,8 @@ const CONNECTIONS_PER_WORKER_MAX: usize = 10_000;
 /// Memory that all connections may hold outside their request handlers.
 const CONNECTION_MEMORY: usize = 160 << 20;
 
-/// Smallest share of [`CONNECTION_MEMORY`] for a worker thread. It suffices for a dozen slow readers.
+/// Smallest share of [`CONNECTION_MEMORY`] for a worker thread. It suffices for a dozen slow
+/// readers.
 const CONNECTION_MEMORY_PER_WORKER_MIN: usize = 8 << 20;
 
 /// Number of file descriptors reserved for key files, logs, the database and outgoing connections.
@@ -53,8 +55,8 @@ const DESCRIPTORS_PER_WORKER: usize = 4;
 /// Length of the queue of connections that wait to be accepted.
 const BACKLOG: i32 = 2048;
 
-/// Binds `address`. Clients can't connect until [`listen`] is called. An unspecified IPv6 address also accepts IPv4
-/// connections. On Linux the host need not have the address yet.
+/// Binds `address`. Clients can't connect until [`listen`] is called. An unspecified IPv6 address
+/// also accepts IPv4 connections. On Linux the host need not have the address yet.
 ///
 /// # Errors
 ///
@@ -89,7 +91,8 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 ///
 /// # Errors
 ///
-/// Returns the OS error, for example if another process has started listening on the address since it was bound.
+/// Returns the OS error, for example if another process has started listening on the address since
+/// it was bound.
 pub fn listen(listener: &TcpListener) -> io::Result<()> {
     SockRef::from(listener).listen(BACKLOG)
 }
@@ -98,7 +101,8 @@ pub fn listen(listener: &TcpListener) -> io::Result<()> {
 pub struct Listeners {
     /// The main socket, which is for all clients.
     pub main: TcpListener,
-    /// Additional sockets that don't require a client certificate, each with the APIs that it serves.
+    /// Additional sockets that don't require a client certificate, each with the APIs that it
+    /// serves.
     pub open: Vec<(TcpListener, PortApis)>,
 }
 
@@ -111,10 +115,11 @@ impl From<TcpListener> for Listeners {
     }
 }
 
-/// Starts listening on the bound sockets and returns the server. Once polled, the server runs on dedicated
-/// `threads`.
+/// Starts listening on the bound sockets and returns the server. Once polled, the server runs on
+/// dedicated `threads`.
 ///
-/// Listening starts this late so that clients are refused during startup and try another server instead of waiting.
+/// Listening starts this late so that clients are refused during startup and try another server
+/// instead of waiting.
 pub(super) fn server(
     listeners: Listeners,
     threads: ThreadCounts,
@@ -156,7 +161,8 @@ pub(super) fn server(
     Ok(server.run())
 }
 
-/// Computes the per-worker connection limit from the file descriptor limit (`None` means unlimited).
+/// Computes the per-worker connection limit from the file descriptor limit (`None` means
+/// unlimited).
 ///
 /// Some descriptors are held back, because serving clients also requires opening log and key files.
 fn connections_per_worker(workers: usize, files: Option<u64>) -> usize {
@@ -223,7 +229,8 @@ impl Service<TcpStream> for Worker {
 
     fn call(&self, stream: TcpStream) -> Self::Future {
         let shared = Rc::clone(&self.shared);
-        // Count the connection here, not in its task, because shutdown waits for all counted connections.
+        // Count the connection here, not in its task, because shutdown waits for all counted
+        // connections.
         let open = OpenConnectionGuard::count(&shared.exchange.api.metrics);
 
         let serve = |slot| Box::pin(serve_connection(shared, stream, slot));

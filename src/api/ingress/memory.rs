@@ -1,7 +1,8 @@
 //! Limits the memory of all requests in flight: their heads, bodies, parsed forms and responses.
 //!
-//! Each request reserves an estimate. The rest of 512 MiB is for the connections, and for memory that the allocator has not
-//! yet returned. Large requests can't use all of the budget, so they never keep an object store from getting a data key.
+//! Each request reserves an estimate. The rest of 512 MiB is for the connections, and for memory
+//! that the allocator has not yet returned. Large requests can't use all of the budget, so they
+//! never keep an object store from getting a data key.
 //!
 //! Hot path: a small request changes one shared counter twice.
 
@@ -18,7 +19,8 @@ const LARGE_REQUESTS_LIMIT: usize = 192 << 20;
 /// Reserved memory up to which small requests of all clients are accepted.
 const SMALL_REQUESTS_LIMIT: usize = 240 << 20;
 
-/// Reserved memory up to which requests of clients with a policy are accepted, if their bodies and responses are tiny.
+/// Reserved memory up to which requests of clients with a policy are accepted, if their bodies and
+/// responses are tiny.
 const KNOWN_CLIENTS_LIMIT: usize = 288 << 20;
 
 /// Largest reservation of a small request. It has space for the response of `/v1/metrics`.
@@ -33,13 +35,15 @@ pub(super) const TINY_BODY_BYTES_MAX: usize = 1024;
 /// Memory for each byte of a body: the body itself, the decoded input, the output and the response.
 const BYTES_PER_BODY_BYTE: usize = 4;
 
-/// Memory for each JSON value, however short its text is. The result of an empty item of a batch takes the most.
+/// Memory for each JSON value, however short its text is. The result of an empty item of a batch
+/// takes the most.
 const BYTES_PER_VALUE: usize = 512;
 
 /// Memory for each header, in addition to its text.
 const BYTES_PER_HEADER: usize = 128;
 
-/// Maximum number of large bodies that wait for memory. Each holds at most one flow control window in the meantime.
+/// Maximum number of large bodies that wait for memory. Each holds at most one flow control window
+/// in the meantime.
 const WAITING_BODIES_MAX: usize = 64;
 
 /// Largest reservation with which a body may wait for more.
@@ -48,7 +52,8 @@ const WAITING_BODY_BYTES_MAX: usize = 1 << 20;
 /// How long a large body waits for memory. The time counts toward the timeout for the body.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Pause between two attempts of a waiting body. Polling spares other requests a notification when they end.
+/// Pause between two attempts of a waiting body. Polling spares other requests a notification when
+/// they end.
 const WAIT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The memory for all requests of a server.
@@ -76,14 +81,16 @@ pub(super) fn header_bytes(name: &str, value: &[u8]) -> usize {
 
 impl MemoryBudget {
     pub(super) fn new() -> Self {
-        // Leak the counter, so that requests need no reference count. A process creates at most two budgets.
+        // Leak the counter, so that requests need no reference count. A process creates at most two
+        // budgets.
         Self(Box::leak(Box::new(BudgetState {
             reserved: AtomicUsize::new(0),
             waiting_bodies: Semaphore::new(WAITING_BODIES_MAX),
         })))
     }
 
-    /// Reserves memory for a request whose head takes `head_bytes`. Returns `None` if the server is overloaded.
+    /// Reserves memory for a request whose head takes `head_bytes`. Returns `None` if the server is
+    /// overloaded.
     pub(super) fn admit(
         self,
         head_bytes: usize,
@@ -100,7 +107,8 @@ impl MemoryBudget {
         })
     }
 
-    /// Adds `bytes` to the reserved memory. Returns `false` instead if the sum would exceed `limit`.
+    /// Adds `bytes` to the reserved memory. Returns `false` instead if the sum would exceed
+    /// `limit`.
     fn take(self, bytes: usize, limit: usize) -> bool {
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= limit);
         self.0
@@ -111,15 +119,17 @@ impl MemoryBudget {
 }
 
 impl Reservation {
-    /// Reserves memory for handling a body of `bytes` that has at most `values` JSON values. Returns `false` if the
-    /// server is overloaded.
+    /// Reserves memory for handling a body of `bytes` that has at most `values` JSON values.
+    /// Returns `false` if the server is overloaded.
     pub(super) fn cover_body(&mut self, bytes: usize, values: usize) -> bool {
-        // The only bodies with more values are those of the Vault transit API, whose parser keeps a limited number.
+        // The only bodies with more values are those of the Vault transit API, whose parser keeps a
+        // limited number.
         let parsed = values.saturating_mul(BYTES_PER_VALUE).min(32 << 20);
         self.resize(bytes * BYTES_PER_BODY_BYTE + parsed)
     }
 
-    /// Repeats [`Self::cover_body`] for a short time. Rejecting a large body is expensive, because it must be read anyway.
+    /// Repeats [`Self::cover_body`] for a short time. Rejecting a large body is expensive, because
+    /// it must be read anyway.
     pub(super) async fn wait_to_cover_body(&mut self, bytes: usize, values: usize) -> bool {
         // Requests that hold much memory would wait for each other.
         if self.held > WAITING_BODY_BYTES_MAX {
@@ -140,7 +150,8 @@ impl Reservation {
         false
     }
 
-    /// Sets the memory that the request holds in addition to its base. Returns `false` if the server is overloaded.
+    /// Sets the memory that the request holds in addition to its base. Returns `false` if the
+    /// server is overloaded.
     pub(super) fn resize(&mut self, extra: usize) -> bool {
         let wanted = self.base + extra;
         let limit = match wanted <= SMALL_REQUEST_BYTES_MAX {
@@ -162,7 +173,8 @@ impl Reservation {
         true
     }
 
-    /// Moves the memory above the base to `response`, which holds it until its last byte has been sent or dropped.
+    /// Moves the memory above the base to `response`, which holds it until its last byte has been
+    /// sent or dropped.
     pub(super) fn transfer_to(&mut self, response: Bytes) -> Bytes {
         let held = std::mem::replace(&mut self.held, self.base) - self.base;
         let _reservation = Self {

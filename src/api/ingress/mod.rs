@@ -1,8 +1,9 @@
-//! Accepts connections, terminates TLS and identifies the client. Passes requests to the API and sends back its
-//! responses, over HTTP/1.1 (actix-web) and HTTP/2 (h2).
+//! Accepts connections, terminates TLS and identifies the client. Passes requests to the API and
+//! sends back its responses, over HTTP/1.1 (actix-web) and HTTP/2 (h2).
 //!
-//! This module must never decide what a client may do. An identity may only come from the end-entity certificate whose
-//! key the client has proven to hold or, in APIs with tokens, from a token that is the key itself.
+//! This module must never decide what a client may do. An identity may only come from the
+//! end-entity certificate whose key the client has proven to hold or, in APIs with tokens, from a
+//! token that is the key itself.
 
 pub mod actor;
 mod body;

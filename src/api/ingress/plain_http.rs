@@ -1,4 +1,5 @@
-//! Detects clients that send plain HTTP because their URL starts with `http://`, and responds with an HTTP error.
+//! Detects clients that send plain HTTP because their URL starts with `http://`, and responds with
+//! an HTTP error.
 
 use std::io;
 
@@ -16,16 +17,18 @@ pub(super) const PROXY_REASON: &str = "the connection begins with the PROXY prot
 const PLAIN_HTTP_RESPONSE: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
-/// Five-byte prefixes that identify a plain HTTP request. A TLS connection never starts with a letter.
+/// Five-byte prefixes that identify a plain HTTP request. A TLS connection never starts with a
+/// letter.
 const REQUEST_PREFIXES: [&[u8; 5]; 6] =
     [b"GET /", b"HEAD ", b"POST ", b"PUT /", b"DELET", b"OPTIO"];
 
-/// Rejects a connection whose `first` bytes are those of a plain HTTP request or of the PROXY protocol.
-/// Any other connection is returned unread.
+/// Rejects a connection whose `first` bytes are those of a plain HTTP request or of the PROXY
+/// protocol. Any other connection is returned unread.
 ///
 /// # Errors
 ///
-/// For plain HTTP, responds to the client and returns a TLS error with [`REASON`]. Also returns I/O errors.
+/// For plain HTTP, responds to the client and returns a TLS error with [`REASON`]. Also returns I/O
+/// errors.
 pub(super) async fn refuse(mut stream: TcpStream, first: [u8; 5]) -> io::Result<TcpStream> {
     if matches!(&first, b"PROXY" | b"\r\n\r\n\0") {
         // Read the header, because closing a socket with unread data would reset the connection.
@@ -39,7 +42,8 @@ pub(super) async fn refuse(mut stream: TcpStream, first: [u8; 5]) -> io::Result<
         return Ok(stream);
     }
 
-    // Read the request, because the OS would discard the response when closing a socket with unread data.
+    // Read the request, because the OS would discard the response when closing a socket with unread
+    // data.
     let _ = stream.read_buf(&mut Vec::with_capacity(4096)).await?;
     stream.write_all(PLAIN_HTTP_RESPONSE).await?;
     stream.shutdown().await?;

@@ -1,6 +1,7 @@
 //! Support for TLS proxies. A trusted proxy forwards its client's certificate in a header.
 //!
-//! Only the peers listed in the configuration are proxies. The header is ignored for all other peers.
+//! Only the peers listed in the configuration are proxies. The header is ignored for all other
+//! peers.
 
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -18,11 +19,13 @@ use crate::Api;
 use crate::ingress::handshake_log::certificate_to_watch;
 use crate::{ApiError, Headers};
 
-/// Returns the original client of a request that a trusted proxy has forwarded, or `None` if the peer is not a proxy.
+/// Returns the original client of a request that a trusted proxy has forwarded, or `None` if the
+/// peer is not a proxy.
 ///
 /// # Errors
 ///
-/// [`ApiError`] if proxies are configured and the client can't be identified. This applies to all routes.
+/// [`ApiError`] if proxies are configured and the client can't be identified. This applies to all
+/// routes.
 pub(super) fn forwarded_peer(
     api: &Api,
     tls: &TlsState,
@@ -69,9 +72,11 @@ pub(super) fn forwarded_peer(
 
 /// Parses the first certificate in a header value. It has one of these forms:
 ///
-/// * URL-encoded PEM, in which `+` stands for a space only if it does so in the first line (nginx, AWS);
+/// * URL-encoded PEM, in which `+` stands for a space only if it does so in the first line (nginx,
+///   AWS);
 /// * the same as the field `Cert` of `X-Forwarded-Client-Cert` (Envoy);
-/// * base64 without the PEM markers, optionally URL-encoded, with commas between certificates (HAProxy, Traefik).
+/// * base64 without the PEM markers, optionally URL-encoded, with commas between certificates
+///   (HAProxy, Traefik).
 fn parse_certificate(value: &[u8]) -> Result<CertificateDer<'static>, ApiError> {
     let parse = || {
         let value = certificate_field(std::str::from_utf8(value).ok()?)?;
@@ -94,8 +99,8 @@ fn parse_certificate(value: &[u8]) -> Result<CertificateDer<'static>, ApiError> 
     parse().ok_or(ApiError::InvalidForwardedCertificate)
 }
 
-/// Returns the field `Cert` if `value` has Envoy's form, and all of `value` otherwise. Returns `None` if there are several
-/// such fields, because the client may have supplied one of them.
+/// Returns the field `Cert` if `value` has Envoy's form, and all of `value` otherwise. Returns
+/// `None` if there are several such fields, because the client may have supplied one of them.
 fn certificate_field(value: &str) -> Option<&str> {
     let mut fields = value.split("Cert=\"").skip(1);
     match (fields.next(), fields.next()) {
@@ -117,8 +122,8 @@ fn has_valid_escapes(value: &[u8]) -> bool {
         })
 }
 
-/// Parses the last address of an `X-Forwarded-For` header, which the proxy itself has added. Earlier entries come from
-/// the client, so they are untrusted and may not even be text.
+/// Parses the last address of an `X-Forwarded-For` header, which the proxy itself has added.
+/// Earlier entries come from the client, so they are untrusted and may not even be text.
 fn parse_address(value: &[u8]) -> Option<IpAddr> {
     let last = value.rsplit(|byte| *byte == b',').next()?;
     let last = std::str::from_utf8(last).ok()?.trim();

@@ -1,11 +1,13 @@
 //! Limits how far a connection reads ahead of its request handlers.
 //!
-//! actix-web reads until the stream returns `Pending`, and then parses everything into queued requests, which take up to a
-//! hundred times the size of their text. It also closes the connection if it responds while the body of a queued request is
-//! incomplete. Each such *turn* of reading therefore passes on at most one complete request head, and none while the
-//! connection is busy with an earlier request.
+//! actix-web reads until the stream returns `Pending`, and then parses everything into queued
+//! requests, which take up to a hundred times the size of their text. It also closes the connection
+//! if it responds while the body of a queued request is incomplete. Each such *turn* of reading
+//! therefore passes on at most one complete request head, and none while the connection is busy
+//! with an earlier request.
 //!
-//! A head ends with a blank line, so no parsing is needed. A blank line in a body only costs another turn.
+//! A head ends with a blank line, so no parsing is needed. A blank line in a body only costs
+//! another turn.
 
 use std::task::{Context, Poll};
 
@@ -45,9 +47,11 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Returns how many of the `available` bytes may be passed on now, and counts them. `expected` is called once per turn.
+    /// Returns how many of the `available` bytes may be passed on now, and counts them. `expected`
+    /// is called once per turn.
     ///
-    /// A busy connection registers no waker. The caller must wake the task when a connection with a backlog is no longer busy.
+    /// A busy connection registers no waker. The caller must wake the task when a connection with a
+    /// backlog is no longer busy.
     pub(super) fn poll_take(
         &mut self,
         context: &Context<'_>,
@@ -88,7 +92,8 @@ impl ReadAhead {
         self.may_end_head = expected == Expected::Lines;
 
         (self.bytes_left, self.is_data) = match expected {
-            // Use up the rest, so that a stray line break doesn't hide that the client has disconnected.
+            // Use up the rest, so that a stray line break doesn't hide that the client has
+            // disconnected.
             Expected::Nothing => (self.bytes_left, false),
             Expected::Lines => (HEAD_BYTES_PER_TURN, false),
             Expected::Data(bytes) => (bytes.min(DATA_BYTES_PER_TURN), true),

@@ -1,5 +1,5 @@
-//! Handles one request independently of the HTTP version: identifies the client, receives the body and produces the
-//! response.
+//! Handles one request independently of the HTTP version: identifies the client, receives the body
+//! and produces the response.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -23,19 +23,20 @@ use crate::{
     TokenIdentityCache,
 };
 
-/// Idle timeout for unknown clients, which appear in neither a policy nor the configuration. It is short in order to
-/// free connection slots for known clients.
+/// Idle timeout for unknown clients, which appear in neither a policy nor the configuration. It is
+/// short in order to free connection slots for known clients.
 const UNKNOWN_CLIENT_KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// Time after which a client should repeat a request that got status 503. An election takes about as long.
+/// Time after which a client should repeat a request that got status 503. An election takes about
+/// as long.
 const RETRY_AFTER_SECONDS: &str = "1";
 
 /// Handles requests for all connections on one worker thread.
 #[derive(Clone)]
 pub(super) struct RequestHandler {
     pub(super) api: Api,
-    /// Current TLS settings. They are read per request, because a peer may stop being a trusted proxy while it is
-    /// connected.
+    /// Current TLS settings. They are read per request, because a peer may stop being a trusted
+    /// proxy while it is connected.
     pub(super) tls: Published<TlsState>,
     pub(super) memory: MemoryBudget,
     /// The APIs of this port. A port without the KES API accepts clients without a certificate.
@@ -49,7 +50,8 @@ pub(super) struct Connection {
     pub(super) chain: ClientChain,
     /// The client's most recent authentication token, if it uses tokens.
     last_token: TokenIdentityCache,
-    /// Signals that the connection must be closed after the response, because a request body was not fully read.
+    /// Signals that the connection must be closed after the response, because a request body was
+    /// not fully read.
     pub(super) ending: Notify,
     /// Number of requests in progress.
     active: Cell<usize>,
@@ -59,10 +61,11 @@ pub(super) struct Connection {
     is_quiet: Cell<bool>,
     /// When the handshake or the last request ended, or a write was last blocked.
     active_at: Cell<Instant>,
-    /// Whether the client has requested a streamed response, such as a log, which outlasts its request.
+    /// Whether the client has requested a streamed response, such as a log, which outlasts its
+    /// request.
     has_stream: Cell<bool>,
-    /// Number of HTTP/1.1 body bytes that a handler is waiting for, which is zero if the length is unknown. `None` if no
-    /// handler is waiting.
+    /// Number of HTTP/1.1 body bytes that a handler is waiting for, which is zero if the length is
+    /// unknown. `None` if no handler is waiting.
     pub(super) awaited_body: Cell<Option<usize>>,
     pub(super) memory: ConnectionMemory,
 }
@@ -84,8 +87,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether the client is known, by applying `is_known` to its certificate identity and to the identity
-    /// of its latest token or signature.
+    /// Returns whether the client is known, by applying `is_known` to its certificate identity and
+    /// to the identity of its latest token or signature.
     fn has_known_identity(&self, is_known: impl Fn(&Identity) -> bool) -> bool {
         let by_token = self.last_token.identity();
         self.peer.identity.iter().chain(&by_token).any(is_known)
@@ -111,7 +114,8 @@ impl Connection {
         self.touch();
     }
 
-    /// Returns when the connection became idle, or `None` if it has a request in progress or a streamed response.
+    /// Returns when the connection became idle, or `None` if it has a request in progress or a
+    /// streamed response.
     pub(super) fn idle_since(&self) -> Option<Instant> {
         (!self.is_active() && !self.has_stream.get()).then(|| self.active_at.get())
     }
@@ -174,7 +178,8 @@ impl RequestHandler {
         }
     }
 
-    /// Returns the client for which a proxy has forwarded the request, or `None` if the peer itself is the client.
+    /// Returns the client for which a proxy has forwarded the request, or `None` if the peer itself
+    /// is the client.
     fn identify(
         &self,
         connection: &Connection,
@@ -187,7 +192,8 @@ impl RequestHandler {
         }
     }
 
-    /// Handles one request, whose headers take `header_bytes` of memory. The body is drained before the response is sent.
+    /// Handles one request, whose headers take `header_bytes` of memory. The body is drained before
+    /// the response is sent.
     pub(super) async fn handle_request(
         &self,
         connection: &Connection,

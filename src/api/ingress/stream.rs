@@ -1,6 +1,7 @@
-//! A TLS stream that carries the peer's identity and adds two timeouts that the HTTP libraries lack. The connection is
-//! closed if the peer stops reading a response or doesn't complete a request head. The stream also limits reading ahead, and
-//! records what the connection's memory is estimated from.
+//! A TLS stream that carries the peer's identity and adds two timeouts that the HTTP libraries
+//! lack. The connection is closed if the peer stops reading a response or doesn't complete a
+//! request head. The stream also limits reading ahead, and records what the connection's memory is
+//! estimated from.
 //!
 //! Hot path: a timer is only created when there is something to wait for.
 
@@ -81,7 +82,8 @@ impl IdentifiedStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Passes on the result of a write, or returns a timeout error if writing has been blocked for too long.
+    /// Passes on the result of a write, or returns a timeout error if writing has been blocked for
+    /// too long.
     fn watch_write<T>(
         &mut self,
         written: Poll<io::Result<T>>,
@@ -114,8 +116,8 @@ impl AsyncRead for IdentifiedStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Read no HTTP/1.1 requests while the peer reads no responses. actix-web would buffer any number of responses that
-        // have no body.
+        // Read no HTTP/1.1 requests while the peer reads no responses. actix-web would buffer any
+        // number of responses that have no body.
         if self.write_stall.is_some() && self.head.is_some() {
             return Poll::Pending;
         }
@@ -155,7 +157,8 @@ impl AsyncWrite for IdentifiedStream {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
 
-        // actix-web flushes after it has polled the handler and the response, so the connection may be ready for input now.
+        // actix-web flushes after it has polled the handler and the response, so the connection may
+        // be ready for input now.
         if flushed.is_ready() {
             let has_backlog = self.read_ahead.has_backlog;
             self.connection.memory.record_flushed(has_backlog);

@@ -211,8 +211,8 @@ fn resetting_a_stream_cancels_its_request() {
     });
 }
 
-/// A route without authentication makes the client certificate optional, but a certificate that is presented is still
-/// verified.
+/// A route without authentication makes the client certificate optional, but a certificate that is
+/// presented is still verified.
 #[test]
 fn forwarded_certificates_are_verified_if_chain_verification_is_on() {
     let directory = tempfile::tempdir().expect("a directory");

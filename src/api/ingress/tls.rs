@@ -58,12 +58,13 @@ pub struct ProxySettings {
     pub identities: Vec<Identity>,
     /// Header in which proxies forward the client's certificate.
     pub certificate_header: String,
-    /// Whether the proxies pass on the `X-Forwarded-For` of their clients, which therefore can't be trusted.
+    /// Whether the proxies pass on the `X-Forwarded-For` of their clients, which therefore can't be
+    /// trusted.
     pub ignores_forwarded_for: bool,
 }
 
-/// How many seconds in the future a new certificate's validity may start. The CA's clock may be ahead, and rejecting
-/// the certificate would fail the whole reload.
+/// How many seconds in the future a new certificate's validity may start. The CA's clock may be
+/// ahead, and rejecting the certificate would fail the whole reload.
 const CLOCK_SKEW_MAX: i64 = 5 * 60;
 
 /// Validity period of the server certificate.
@@ -75,7 +76,8 @@ impl Validity {
     ///
     /// # Errors
     ///
-    /// [`TlsError::NotValidNow`] if the new certificate is not valid at `now` but the current one is.
+    /// [`TlsError::NotValidNow`] if the new certificate is not valid at `now` but the current one
+    /// is.
     pub fn check_can_replace(&self, current: &Self, now: Timestamp) -> Result<(), TlsError> {
         let is_refused = |validity: &Self| {
             let times = validity.0.as_ref();
@@ -111,8 +113,8 @@ pub struct TlsState {
     open: Option<Arc<ServerConfig>>,
     pub(super) proxy: ProxySettings,
     validity: Validity,
-    /// Verifier for certificates that a proxy forwards, or that older settings have accepted. `None` if certificate
-    /// chains are not verified.
+    /// Verifier for certificates that a proxy forwards, or that older settings have accepted.
+    /// `None` if certificate chains are not verified.
     pub(super) verifier: Option<Arc<dyn ClientCertVerifier>>,
     /// Number that distinguishes these settings from all others of this process.
     pub(super) generation: u64,
@@ -209,8 +211,9 @@ impl TlsState {
         })
     }
 
-    /// Reads the TLS files again if `is_forced` is set, or if the previous call found a change and this one finds no further
-    /// change. A renewal writes several files, one after the other. Returns `None` if the files are not read. Blocks.
+    /// Reads the TLS files again if `is_forced` is set, or if the previous call found a change and
+    /// this one finds no further change. A renewal writes several files, one after the other.
+    /// Returns `None` if the files are not read. Blocks.
     pub(super) fn reload_if_changed(&self, is_forced: bool) -> Option<Result<Self, TlsError>> {
         let source = self.source.as_ref()?;
         // Ignore poisoning: the worst consequence is a late reload.
@@ -291,13 +294,15 @@ impl TlsState {
         })
     }
 
-    /// Returns the rustls configuration for a port. If `is_open_port` is set, a client certificate is not required.
+    /// Returns the rustls configuration for a port. If `is_open_port` is set, a client certificate
+    /// is not required.
     pub(super) fn config(&self, is_open_port: bool) -> &Arc<ServerConfig> {
         let open = self.open.as_ref().filter(|_| is_open_port);
         open.unwrap_or(&self.config)
     }
 
-    /// Returns the certificate's validity period in seconds since 1970, or `None` if it can't be parsed.
+    /// Returns the certificate's validity period in seconds since 1970, or `None` if it can't be
+    /// parsed.
     pub fn validity_seconds(&self) -> Option<&RangeInclusive<i64>> {
         self.validity.0.as_ref()
     }
@@ -319,8 +324,8 @@ fn server_config(
         .with_cert_resolver(key);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
 
-    // Disable session resumption. It would skip the client verifier and hide a renewed certificate, and a full
-    // handshake is just as cheap here.
+    // Disable session resumption. It would skip the client verifier and hide a renewed certificate,
+    // and a full handshake is just as cheap here.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     Ok(config)
@@ -343,7 +348,8 @@ pub fn provider() -> Arc<CryptoProvider> {
         .unwrap_or_else(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
 }
 
-/// Reads a file into a buffer that is wiped on drop, because any TLS file may contain a private key.
+/// Reads a file into a buffer that is wiped on drop, because any TLS file may contain a private
+/// key.
 fn read(what: &'static str, path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
     let content = std::fs::read(path).map(Zeroizing::new);
     content.map_err(|error| TlsError::Read {

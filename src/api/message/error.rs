@@ -33,7 +33,8 @@ pub enum ApiError {
     InvalidForwardedCertificate,
     /// A forwarded certificate is not trusted.
     UntrustedForwardedCertificate,
-    /// The certificate of an open connection is no longer trusted after a reload. The client may have a newer one.
+    /// The certificate of an open connection is no longer trusted after a reload. The client may
+    /// have a newer one.
     OutdatedConnection,
     /// A request has arrived at the port of another API.
     WrongPort,
@@ -66,14 +67,15 @@ pub enum ApiError {
     Unusable(Cow<'static, str>),
     /// The ciphertext was not encrypted with the requested key.
     WrongKey,
-    /// A signing key or its first version is disabled. Contains the message, in which AWS KMS clients expect the ARN.
+    /// A signing key or its first version is disabled. Contains the message, in which AWS KMS
+    /// clients expect the ARN.
     DisabledForAws(String),
     /// An alias with this name exists already.
     AliasExists(String),
     /// No alias has this name.
     AliasNotFound(String),
-    /// The key used to derive AWS client secrets is unavailable. This is separate from `Key`, so that clients don't
-    /// blame the key they requested.
+    /// The key used to derive AWS client secrets is unavailable. This is separate from `Key`, so
+    /// that clients don't blame the key they requested.
     NoClientsKey(KeyError),
     /// The JWT of a login has failed a check. Contains the HTTP status.
     LoginRejected(u16),
@@ -85,7 +87,8 @@ pub enum ApiError {
     IdentityNotFound,
     /// The readiness check could not reach the keystore.
     NotReachable,
-    /// The readiness check got an error from the keystore, or the request needs a cluster and the node has none.
+    /// The readiness check got an error from the keystore, or the request needs a cluster and the
+    /// node has none.
     NotAvailable,
     /// A capacity limit is reached. The client may retry.
     Overloaded,
@@ -130,7 +133,8 @@ pub enum ApiError {
 }
 
 impl ApiError {
-    /// Returns the rejection reason to report in metrics, or `None` if this error is not a rejection.
+    /// Returns the rejection reason to report in metrics, or `None` if this error is not a
+    /// rejection.
     pub fn rejection(&self) -> Option<Rejection> {
         Some(match self {
             Self::Refused(refusal) => refusal.rejection(),

@@ -1,4 +1,5 @@
-//! Maps errors to HTTP responses. The messages are part of the wire protocol, because clients compare them.
+//! Maps errors to HTTP responses. The messages are part of the wire protocol, because clients
+//! compare them.
 
 use std::borrow::Cow;
 
@@ -74,7 +75,8 @@ pub(crate) fn malformed_target() -> Reply {
     }
 }
 
-/// Returns the 400 response for the request target `*` (`OPTIONS *`). It has no body, as in MinIO KES.
+/// Returns the 400 response for the request target `*` (`OPTIONS *`). It has no body, as in MinIO
+/// KES.
 pub(crate) fn no_target() -> Reply {
     Reply {
         status: 400,
@@ -221,7 +223,8 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
     }
 }
 
-/// Maps a failed membership change to a response. The message is detailed, because the client is the admin.
+/// Maps a failed membership change to a response. The message is detailed, because the client is
+/// the admin.
 fn membership_error(error: &MembershipError) -> (u16, Cow<'static, str>) {
     let status = match error {
         MembershipError::Cluster(_) | MembershipError::Unreachable(_) => 503,
@@ -231,7 +234,8 @@ fn membership_error(error: &MembershipError) -> (u16, Cow<'static, str>) {
     (status, error.to_string().into())
 }
 
-/// Maps a failed root key rotation to a response. The message is detailed, because the client is the admin.
+/// Maps a failed root key rotation to a response. The message is detailed, because the client is
+/// the admin.
 fn rotation_error(error: &RotationError) -> (u16, Cow<'static, str>) {
     let status = match error {
         RotationError::NothingNew(_)
@@ -247,7 +251,8 @@ fn rotation_error(error: &RotationError) -> (u16, Cow<'static, str>) {
     (status, error.to_string().into())
 }
 
-/// Maps a failed key migration to a response. The message is detailed, because the client is the admin.
+/// Maps a failed key migration to a response. The message is detailed, because the client is the
+/// admin.
 fn migration_error(error: &MigrationError) -> (u16, Cow<'static, str>) {
     let status = match error {
         MigrationError::NotEverywhere(_)
@@ -270,8 +275,8 @@ fn migration_error(error: &MigrationError) -> (u16, Cow<'static, str>) {
     (status, error.to_string().into())
 }
 
-/// Maps a failed policy change to a response. The client learns why a change was rejected, but no details of cluster
-/// failures.
+/// Maps a failed policy change to a response. The client learns why a change was rejected, but no
+/// details of cluster failures.
 fn policy_change_error(error: &PolicyChangeError) -> (u16, Cow<'static, str>) {
     let status = match error {
         PolicyChangeError::PolicyNotFound | PolicyChangeError::IdentityNotFound => 404,
@@ -340,8 +345,8 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
     (status, error.to_string().into())
 }
 
-/// Returns the 503 error message for a node that is not ready. Returns `None` if the node is ready, and for
-/// keystore failures, which use the MinIO KES responses.
+/// Returns the 503 error message for a node that is not ready. Returns `None` if the node is ready,
+/// and for keystore failures, which use the MinIO KES responses.
 fn not_ready_message(phase: Phase) -> Option<&'static str> {
     Some(match phase {
         Phase::Draining => "server is shutting down",

@@ -72,10 +72,11 @@ pub trait Headers {
 
 /// The sender of a request, as identified by its connection.
 pub struct Client<'a> {
-    /// The other end of the connection, or the client whose certificate a trusted TLS proxy forwards.
+    /// The other end of the connection, or the client whose certificate a trusted TLS proxy
+    /// forwards.
     pub peer: &'a Peer,
-    /// Why the client could not be identified, for example behind a TLS proxy. If set, the permissions of `peer` must
-    /// not be used.
+    /// Why the client could not be identified, for example behind a TLS proxy. If set, the
+    /// permissions of `peer` must not be used.
     pub peer_error: Option<&'a ApiError>,
     /// The APIs of the port to which the client has connected.
     pub port: PortApis,
@@ -89,8 +90,8 @@ impl<'a> Client<'a> {
         self.peer_error.is_none() && self.peer.identity.is_ok()
     }
 
-    /// Returns the peer for routes that don't require a certificate. A client that could not be identified is
-    /// treated as anonymous.
+    /// Returns the peer for routes that don't require a certificate. A client that could not be
+    /// identified is treated as anonymous.
     pub(crate) fn peer_or_anonymous(&self) -> Cow<'a, Peer> {
         match self.peer_error {
             None => Cow::Borrowed(self.peer),
@@ -102,8 +103,8 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Caches the identity of a connection's last valid token, because deriving an identity costs more than serving a
-/// request.
+/// Caches the identity of a connection's last valid token, because deriving an identity costs more
+/// than serving a request.
 #[derive(Default)]
 pub struct TokenIdentityCache {
     token: RefCell<Option<VerifiedToken>>,
@@ -154,7 +155,8 @@ impl VerifiedToken {
 }
 
 impl TokenIdentityCache {
-    /// Returns the identity of the last valid token or signature, or `None` if the connection has sent none.
+    /// Returns the identity of the last valid token or signature, or `None` if the connection has
+    /// sent none.
     pub fn identity(&self) -> Option<Identity> {
         let by_token = self
             .token
@@ -190,11 +192,12 @@ impl TokenIdentityCache {
 
 /// A body that has not been read yet.
 pub trait BodyReceiver {
-    /// Reads the whole body within `timeout`. Keeps at most `keep` bytes, and discards the body if `keep` is 0. May be
-    /// called again only after [`Body::TooLarge`], to discard the rest.
+    /// Reads the whole body within `timeout`. Keeps at most `keep` bytes, and discards the body if
+    /// `keep` is 0. May be called again only after [`Body::TooLarge`], to discard the rest.
     fn receive(&mut self, keep: usize, timeout: Duration) -> impl Future<Output = Body>;
 
-    /// Reserves memory for a response of `bytes`, in place of that for the body. Returns `false` if there is not enough.
+    /// Reserves memory for a response of `bytes`, in place of that for the body. Returns `false` if
+    /// there is not enough.
     fn reserve_response(&mut self, bytes: usize) -> bool;
 }
 

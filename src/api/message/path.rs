@@ -1,12 +1,12 @@
 //! Cleans and percent-decodes request paths. The router redirects a path that is not clean.
 //!
-//! The rules are those of Go's `net/http` request multiplexer, because clients depend on its redirects. Cleaning works
-//! on the encoded path, so an encoded dot is an ordinary character.
+//! The rules are those of Go's `net/http` request multiplexer, because clients depend on its
+//! redirects. Cleaning works on the encoded path, so an encoded dot is an ordinary character.
 
 use std::borrow::Cow;
 
-/// Removes empty, `.` and `..` segments from the encoded `path`, and keeps a trailing slash. Borrows `path` if it is
-/// already clean.
+/// Removes empty, `.` and `..` segments from the encoded `path`, and keeps a trailing slash.
+/// Borrows `path` if it is already clean.
 pub(crate) fn clean(path: &str) -> Cow<'_, str> {
     if is_clean(path) {
         return Cow::Borrowed(path);
@@ -35,9 +35,11 @@ pub(crate) fn clean(path: &str) -> Cow<'_, str> {
     Cow::Owned(cleaned)
 }
 
-/// Returns whether `path` starts with a slash and has no empty, `.` or `..` segment, apart from a trailing slash.
+/// Returns whether `path` starts with a slash and has no empty, `.` or `..` segment, apart from a
+/// trailing slash.
 ///
-/// Hot path: scans the bytes once, because splitting the path into segments costs several times as much.
+/// Hot path: scans the bytes once, because splitting the path into segments costs several times as
+/// much.
 fn is_clean(path: &str) -> bool {
     let mut rest = path.as_bytes();
     while let [byte, after @ ..] = rest {

@@ -31,7 +31,8 @@ pub enum ReplyBody {
     Stream(StreamBody),
 }
 
-/// Error that aborts a streamed response, so that the client doesn't mistake the partial body for a complete one.
+/// Error that aborts a streamed response, so that the client doesn't mistake the partial body for a
+/// complete one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("response is incomplete")]
 pub struct StreamAborted;
@@ -40,7 +41,8 @@ pub struct StreamAborted;
 pub struct StreamBody(Pin<Box<dyn Stream<Item = Result<Bytes, StreamAborted>> + Send>>);
 
 impl StreamBody {
-    /// Creates a body from `chunks`. A [`StreamAborted`] error aborts the connection, or the HTTP/2 stream.
+    /// Creates a body from `chunks`. A [`StreamAborted`] error aborts the connection, or the HTTP/2
+    /// stream.
     pub fn new(chunks: impl Stream<Item = Result<Bytes, StreamAborted>> + Send + 'static) -> Self {
         Self(Box::pin(chunks))
     }
@@ -71,7 +73,8 @@ impl Reply {
         Self::with_content_type("application/json", Bytes::from(body))
     }
 
-    /// Creates a 200 response whose JSON body contains key material. The body is wiped from memory after sending.
+    /// Creates a 200 response whose JSON body contains key material. The body is wiped from memory
+    /// after sending.
     pub(crate) fn secret_json(body: SecretBytes) -> Self {
         Self::with_content_type("application/json", Bytes::from_owner(body))
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// Runs `future` for at most `timeout`, where zero means no limit. Returns `None` on timeout.
 ///
-/// Hot path: the timer is created only if the future is not ready immediately. Pass a large future as `pin!(future)`,
-/// so that this function's future doesn't reserve space for a second copy.
+/// Hot path: the timer is created only if the future is not ready immediately. Pass a large future
+/// as `pin!(future)`, so that this function's future doesn't reserve space for a second copy.
 pub(crate) async fn with_lazy_timeout<T>(
     timeout: Duration,
     future: impl Future<Output = T>,

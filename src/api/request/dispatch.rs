@@ -1,7 +1,8 @@
-//! The request pipeline shared by all APIs. It authorizes the request, reads the body and runs the handler with a
-//! timeout. It then updates the audit log, metrics and error log.
+//! The request pipeline shared by all APIs. It authorizes the request, reads the body and runs the
+//! handler with a timeout. It then updates the audit log, metrics and error log.
 //!
-//! Hot path: for a cached key, all steps complete without waiting. The timeout is armed only for handlers that wait.
+//! Hot path: for a cached key, all steps complete without waiting. The timeout is armed only for
+//! handlers that wait.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -27,13 +28,14 @@ pub(crate) const PERMISSION_AGE_MAX: Duration = Duration::from_millis(100);
 
 /// An operation in the KES, Vault or AWS API.
 ///
-/// Each API maps its requests to a KES route and path, then calls [`dispatch`]. Policies, audit records, metrics and
-/// traces therefore work the same way for all APIs.
+/// Each API maps its requests to a KES route and path, then calls [`dispatch`]. Policies, audit
+/// records, metrics and traces therefore work the same way for all APIs.
 pub(crate) trait FrontEndOperation: Copy {
     /// Returns the maximum body size of this operation in bytes. `route` is the operation's route.
     fn body_bytes_max(self, route: &Route) -> usize;
 
-    /// Returns whether this operation is available while the node is sealed (waiting for key shares).
+    /// Returns whether this operation is available while the node is sealed (waiting for key
+    /// shares).
     fn is_served_while_sealed(self) -> bool;
 
     /// Returns the response that reports `error` in this API.
@@ -150,7 +152,8 @@ pub(crate) async fn dispatch(
             span.in_scope(|| log_failure(api, &request.common, &error));
 
             let mut reply = refuse(api, call, request, &error);
-            // Close the connection, because the unread rest of an oversized body would be parsed as the next request.
+            // Close the connection, because the unread rest of an oversized body would be parsed as
+            // the next request.
             reply.close |= matches!(
                 error,
                 ApiError::InvalidBody | ApiError::InvalidImportBody | ApiError::BodyTooLarge(_)
@@ -171,7 +174,8 @@ pub(crate) fn body_timeout(timeout: Duration) -> Duration {
     }
 }
 
-/// Fails a request and returns the error response. Also updates the metrics, ends the span and writes the audit record.
+/// Fails a request and returns the error response. Also updates the metrics, ends the span and
+/// writes the audit record.
 pub(crate) fn refuse(
     api: &Api,
     call: impl FrontEndOperation,
@@ -216,7 +220,8 @@ pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
 
     let Some(cause) = error.cause() else { return };
     let is_logged = match error {
-        // Rate-limit the logging of errors that can affect every request, so that they don't flood the log.
+        // Rate-limit the logging of errors that can affect every request, so that they don't flood
+        // the log.
         ApiError::Overloaded
         | ApiError::MemoryLimit
         | ApiError::TimedOut

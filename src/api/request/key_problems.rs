@@ -12,7 +12,8 @@ use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
 
 use crate::context::Api;
 
-/// Returns the kind and description of the problem, or `None` if `error` isn't about an unusable key or ciphertext.
+/// Returns the kind and description of the problem, or `None` if `error` isn't about an unusable
+/// key or ciphertext.
 pub(crate) fn explain(
     api: &Api,
     request: &Request<'_>,
@@ -158,7 +159,8 @@ fn update_removed_key(api: &Api, summary: &mut ClientProblemSummary) {
     };
 }
 
-/// Returns when the key `name` was removed and for how many more hours it can be restored, or `None` if it can't be.
+/// Returns when the key `name` was removed and for how many more hours it can be restored, or
+/// `None` if it can't be.
 fn removal(api: &Api, name: &str) -> Option<(Timestamp, u64)> {
     let (at, hours) = api.cluster.as_ref()?.latest_removal(name)?;
     Some((Timestamp::from_seconds(at.seconds), hours))

@@ -22,7 +22,8 @@ pub(crate) struct RoutedRequest<'a> {
 }
 
 impl<'a> RoutedRequest<'a> {
-    /// Creates a request for `ROUTES[index]` and starts its tracing span. `path` is the decoded KES API path.
+    /// Creates a request for `ROUTES[index]` and starts its tracing span. `path` is the decoded KES
+    /// API path.
     pub(crate) fn new(
         api: &'a Api,
         head: &'a RequestHead<'a>,

@@ -1,8 +1,9 @@
-//! The tracing span of a request. It follows the OpenTelemetry semantic conventions for HTTP servers:
-//! <https://opentelemetry.io/docs/specs/semconv/http/http-spans/>. Custom attributes start with `kes.`.
+//! The tracing span of a request. It follows the OpenTelemetry semantic conventions for HTTP
+//! servers: <https://opentelemetry.io/docs/specs/semconv/http/http-spans/>. Custom attributes start
+//! with `kes.`.
 //!
-//! No attribute contains data from a body or a header. Paths contain names of keys, policies and identities, but no
-//! secrets.
+//! No attribute contains data from a body or a header. Paths contain names of keys, policies and
+//! identities, but no secrets.
 
 use keswick_access::{Peer, Request};
 use keswick_base::text::redaction::redact_keys;
@@ -14,8 +15,8 @@ use tracing::field::Empty;
 use crate::message::incoming::RequestHead;
 use crate::route::{Operation, Route};
 
-/// Starts the span of a request for `route` with the decoded `path`. Returns a disabled span if the request is not
-/// traced.
+/// Starts the span of a request for `route` with the decoded `path`. Returns a disabled span if the
+/// request is not traced.
 pub(crate) fn begin(
     traces: &TracingState,
     trace: &RequestTrace,

@@ -19,7 +19,8 @@ pub(crate) enum RouteMatch<'a> {
     Malformed,
 }
 
-/// Finds the route for a percent-encoded path. Cluster-only routes match only if `is_clustered` is true.
+/// Finds the route for a percent-encoded path. Cluster-only routes match only if `is_clustered` is
+/// true.
 pub(crate) fn find(raw: &str, is_clustered: bool) -> RouteMatch<'_> {
     let cleaned = path::clean(raw);
     let was_clean = matches!(cleaned, Cow::Borrowed(_));
@@ -40,8 +41,8 @@ pub(crate) fn find(raw: &str, is_clustered: bool) -> RouteMatch<'_> {
     }
 }
 
-/// Matches a normalized path against the routes. The route prefix is decoded segment by segment, so that an encoded
-/// slash never acts as a separator.
+/// Matches a normalized path against the routes. The route prefix is decoded segment by segment, so
+/// that an encoded slash never acts as a separator.
 fn match_routes(raw: &str, is_clustered: bool) -> Option<RouteMatch<'_>> {
     let Some(decoded) = path::decode(raw) else {
         return Some(RouteMatch::Malformed);
@@ -69,7 +70,8 @@ fn match_routes(raw: &str, is_clustered: bool) -> Option<RouteMatch<'_>> {
     None
 }
 
-/// Returns whether the encoded path `raw` starts with the segments of `route`, decoding each segment separately.
+/// Returns whether the encoded path `raw` starts with the segments of `route`, decoding each
+/// segment separately.
 fn fixed_part_matches(raw: &str, route: &str) -> bool {
     let mut segments = raw.split('/');
     let fixed = route.strip_suffix('/').unwrap_or(route);
@@ -134,7 +136,8 @@ mod tests {
                 "{path}"
             );
         }
-        // The client library uses `is_cluster_only_path` to explain a 404, so that function must agree with the route table.
+        // The client library uses `is_cluster_only_path` to explain a 404, so that function must
+        // agree with the route table.
         for route in &ROUTES {
             assert_eq!(
                 route.clustered,

@@ -56,7 +56,8 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
-    /// Returns the byte offset of the key name in a request path, or `None` if the path has no key name.
+    /// Returns the byte offset of the key name in a request path, or `None` if the path has no key
+    /// name.
     pub(crate) fn key_at(self, path: &str) -> Option<usize> {
         match self {
             Self::Key(operation) => operation.key_name_offset(path),
@@ -65,7 +66,8 @@ impl Operation {
         }
     }
 
-    /// Returns whether a node in the phase `decrypt only` serves the operation to clients with stored policies.
+    /// Returns whether a node in the phase `decrypt only` serves the operation to clients with
+    /// stored policies.
     pub(crate) fn works_without_quorum(self) -> bool {
         match self {
             Self::Key(operation) => operation.works_without_quorum(),
@@ -76,8 +78,8 @@ impl Operation {
         }
     }
 
-    /// Returns whether the operation only reads the node's status. Such operations stay available when the node can't
-    /// serve other requests.
+    /// Returns whether the operation only reads the node's status. Such operations stay available
+    /// when the node can't serve other requests.
     pub(crate) fn is_status_only(self) -> bool {
         matches!(
             self,

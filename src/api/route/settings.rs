@@ -13,7 +13,8 @@ use crate::settings::{AwsSettings, TransitSettings};
 pub struct RouteOverride {
     /// Exact path of the route, including any trailing slash. An unknown path has no effect.
     pub path: String,
-    /// Whether to open the route to unauthenticated clients. Ignored for routes that can't be opened.
+    /// Whether to open the route to unauthenticated clients. Ignored for routes that can't be
+    /// opened.
     pub skip_auth: bool,
     /// Timeout that replaces the route's default.
     pub timeout: Option<Duration>,
@@ -24,7 +25,8 @@ pub struct RouteSettingsTable {
     settings: Vec<RouteSettings>,
     /// Settings of the Vault transit API, or `None` if it is disabled.
     transit: Option<TransitSettings>,
-    /// Settings of the AWS KMS API. Its `clients_key` is restricted to the admin even if the API is disabled.
+    /// Settings of the AWS KMS API. Its `clients_key` is restricted to the admin even if the API is
+    /// disabled.
     aws: AwsSettings,
     /// The login mounts of the Vault transit API. A new table has none.
     pub logins: Logins,
@@ -47,7 +49,8 @@ impl RouteSettings {
 }
 
 impl RouteSettingsTable {
-    /// Applies `overrides` to the routes, and stores the settings of the Vault transit and AWS KMS APIs.
+    /// Applies `overrides` to the routes, and stores the settings of the Vault transit and AWS KMS
+    /// APIs.
     pub fn new(
         overrides: &[RouteOverride],
         transit: Option<TransitSettings>,
@@ -104,25 +107,28 @@ impl RouteSettingsTable {
         Some(&self.aws).filter(|aws| aws.is_enabled)
     }
 
-    /// Returns the settings of the AWS KMS API, even if a reload has disabled the API during a request.
+    /// Returns the settings of the AWS KMS API, even if a reload has disabled the API during a
+    /// request.
     pub(crate) fn aws_settings(&self) -> &AwsSettings {
         &self.aws
     }
 
-    /// Returns the name of the key from which AWS client secrets are derived, even if the AWS KMS API is disabled.
+    /// Returns the name of the key from which AWS client secrets are derived, even if the AWS KMS
+    /// API is disabled.
     pub(crate) fn clients_key(&self) -> &str {
         &self.aws.clients_key
     }
 
-    /// Returns whether only the admin may use the named key. This is true for the key used to derive AWS client
-    /// secrets, because it allows impersonating any client.
+    /// Returns whether only the admin may use the named key. This is true for the key used to
+    /// derive AWS client secrets, because it allows impersonating any client.
     pub(crate) fn is_admin_only_key(&self, name: &str, ignores_case: bool) -> bool {
         let reserved = &self.aws.clients_key;
         reserved == name || ignores_case && reserved.eq_ignore_ascii_case(name)
     }
 
     pub(crate) fn settings(&self, index: usize) -> RouteSettings {
-        // The fallback is unreachable: `index` refers to `ROUTES`, from which the settings were built.
+        // The fallback is unreachable: `index` refers to `ROUTES`, from which the settings were
+        // built.
         self.settings.get(index).copied().unwrap_or(RouteSettings {
             access: Access::Authorized,
             timeout: Duration::from_secs(15),

@@ -15,8 +15,8 @@ use keswick_wire::signing::CREATE_SIGNING_KEY_PATH;
 use super::Operation;
 use crate::limits::BODY_BYTES_MAX;
 
-/// Maximum body size of a request that writes a policy. The cluster's limit for storing a policy is lower:
-/// `RECORD_BYTES_MAX`.
+/// Maximum body size of a request that writes a policy. The cluster's limit for storing a policy is
+/// lower: `RECORD_BYTES_MAX`.
 const POLICY_BODY_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum body size of a policy assignment.
@@ -37,9 +37,11 @@ pub struct Route {
     pub(crate) operation: Operation,
     /// HTTP method. A route for `PUT` also accepts `POST`.
     pub method: &'static str,
-    /// Route path. A path that ends in a slash matches as a prefix, and the remainder is the resource name.
+    /// Route path. A path that ends in a slash matches as a prefix, and the remainder is the
+    /// resource name.
     pub path: &'static str,
-    /// Path that policies and audit records see instead of `path`. The two differ only for the creation of a signing key.
+    /// Path that policies and audit records see instead of `path`. The two differ only for the
+    /// creation of a signing key.
     pub policy_path: &'static str,
     /// Which clients may call the route.
     pub access: Access,
@@ -82,7 +84,8 @@ const fn route(
     }
 }
 
-/// Defines a route for a key operation. Policies are matched against this path, whichever API the client uses.
+/// Defines a route for a key operation. Policies are matched against this path, whichever API the
+/// client uses.
 const fn key_route(
     operation: keswick_keys::Operation,
     method: &'static str,
@@ -131,7 +134,8 @@ const fn member_route(operation: Operation, path: &'static str) -> Route {
     }
 }
 
-/// Defines a route that changes the cluster's policies. Access to it is itself controlled by policy.
+/// Defines a route that changes the cluster's policies. Access to it is itself controlled by
+/// policy.
 const fn policy_route(
     operation: Operation,
     method: &'static str,

@@ -11,8 +11,8 @@ const ENABLED: fn() -> AwsSettings = || AwsSettings {
 
 #[tokio::test]
 async fn only_a_key_hash_is_accepted_as_an_access_key_id() {
-    // `disabled` is the admin value of a configuration without an admin. `my-app` is a plain name that a policy lists
-    // instead of an identity.
+    // `disabled` is the admin value of a configuration without an admin. `my-app` is a plain name
+    // that a policy lists instead of an identity.
     let (nobody, name) = (Identity::from("disabled"), Identity::from("my-app"));
     let policy = (&name, &["/v1/key/list/*"][..], &[][..]);
     let former = identity(1);

@@ -22,10 +22,12 @@ const ITEM_COST_BYTES: usize = 1024;
 /// Amount of work after which a batch lets other tasks run.
 const YIELD_AFTER_BYTES: usize = 64 << 10;
 
-/// Calls `run`, which carries out `call`, for each item of the batch in `body`, and responds with all results.
+/// Calls `run`, which carries out `call`, for each item of the batch in `body`, and responds with
+/// all results.
 ///
-/// An invalid item only fails its own result. Any other error, such as a missing key or an unavailable keystore, fails the
-/// request, so that the client doesn't take it for the final result of an item.
+/// An invalid item only fails its own result. Any other error, such as a missing key or an
+/// unavailable keystore, fails the request, so that the client doesn't take it for the final result
+/// of an item.
 pub(super) async fn respond(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -85,7 +87,8 @@ pub(super) async fn respond(
 }
 
 fn take_items(body: &mut TransitRequest) -> Result<Vec<BatchItem>, ApiError> {
-    // Vault ignores these fields in a batch, although the client expects its ciphertexts to be bound to them.
+    // Vault ignores these fields in a batch, although the client expects its ciphertexts to be
+    // bound to them.
     if !body.context.is_empty() || !body.associated_data.is_empty() {
         return Err(invalid_request(
             "with batch_input, set context and associated_data in each item",

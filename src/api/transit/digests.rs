@@ -1,7 +1,7 @@
 //! Handlers of `hmac`, `verify`, `hash` and `random` in the Vault transit API.
 //!
-//! An HMAC is that of the KES API. It uses SHA-256, doesn't change with a rotation, and is labelled as version 1.
-//! Only a key from Vault has one for each imported version.
+//! An HMAC is that of the KES API. It uses SHA-256, doesn't change with a rotation, and is labelled
+//! as version 1. Only a key from Vault has one for each imported version.
 
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
@@ -148,7 +148,8 @@ async fn verify(
     Ok(actual[..].ct_eq(&expected).into())
 }
 
-/// Returns the key version and the HMAC of `input`, or `None` if `version` gives no HMACs. 0 selects the default version.
+/// Returns the key version and the HMAC of `input`, or `None` if `version` gives no HMACs. 0
+/// selects the default version.
 async fn sum(
     api: &Api,
     request: &RoutedRequest<'_>,

@@ -1,5 +1,5 @@
-//! Handlers of the Vault transit API that use a key. Each parses the request, calls [`Keys`](keswick_keys::Keys), and
-//! writes the response.
+//! Handlers of the Vault transit API that use a key. Each parses the request, calls
+//! [`Keys`](keswick_keys::Keys), and writes the response.
 //!
 //! Hot path: a request for a single item never waits if the key is cached.
 
@@ -200,7 +200,8 @@ fn rewrap_input(body: TransitRequest) -> Result<Transit<Rewrap>, ApiError> {
     ))
 }
 
-/// Runs the operation `R` for each item of the batch in `body`. `input` converts an item, and `result` its output.
+/// Runs the operation `R` for each item of the batch in `body`. `input` converts an item, and
+/// `result` its output.
 async fn respond_to_batch<'r, R>(
     api: &Api,
     request: &'r RoutedRequest<'r>,
@@ -267,7 +268,8 @@ pub(super) fn validate_request(request: TransitRequest) -> Result<TransitRequest
     }
 }
 
-/// Returns the key version with which `request` wants to encrypt or sign, or `None` if it names none.
+/// Returns the key version with which `request` wants to encrypt or sign, or `None` if it names
+/// none.
 pub(super) fn requested_version(request: &TransitRequest) -> Result<Option<u32>, ApiError> {
     match request
         .key_version
@@ -279,7 +281,8 @@ pub(super) fn requested_version(request: &TransitRequest) -> Result<Option<u32>,
     }
 }
 
-/// Checks that a new `ciphertext` has the `requested` key version, if any. Only the latest version encrypts.
+/// Checks that a new `ciphertext` has the `requested` key version, if any. Only the latest version
+/// encrypts.
 fn check_version(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -322,7 +325,8 @@ fn ciphertext_of(request: &mut TransitRequest) -> Result<(u32, Vec<u8>), ApiErro
         .ok_or_else(|| invalid_request("missing ciphertext to decrypt"))
 }
 
-/// Returns the KES context for `request`, and the query with `version` that keeps its two parts apart.
+/// Returns the KES context for `request`, and the query with `version` that keeps its two parts
+/// apart.
 fn context_of(request: TransitRequest, version: u32) -> (Vec<u8>, TransitQuery) {
     let context_bytes = request.context.len().try_into().unwrap_or(u32::MAX);
     (

@@ -71,7 +71,8 @@ pub(super) fn status_and_text(
         ApiError::MethodNotAllowed { .. } => fixed(405, "unsupported operation"),
         ApiError::InvalidBody => fixed(400, "failed to decode JSON input"),
         error => match (call, status_and_message(error)) {
-            // Vault has no status for a conflict with the state of a key, such as its protection against deletion.
+            // Vault has no status for a conflict with the state of a key, such as its protection
+            // against deletion.
             (
                 TransitOperation::DeleteKey
                 | TransitOperation::Hmac(_)
@@ -106,7 +107,8 @@ fn wrong_purpose_text(call: TransitOperation, key_type: &str) -> String {
     }
 }
 
-/// Returns Vault's status and text for a missing key. Only reading and listing keys respond with 404.
+/// Returns Vault's status and text for a missing key. Only reading and listing keys respond
+/// with 404.
 fn missing_key_error(call: TransitOperation) -> (u16, Cow<'static, str>) {
     match call {
         TransitOperation::Sign(_) => (400, "signing key not found".into()),

@@ -1,4 +1,5 @@
-//! Handler of `auth/MOUNT/login` for the mounts of `transit.login`, which exchanges a JWT for a login token.
+//! Handler of `auth/MOUNT/login` for the mounts of `transit.login`, which exchanges a JWT for a
+//! login token.
 
 use keswick_access::audit::Detail;
 use keswick_login::{LoginError, LoginToken, Mount};

@@ -169,8 +169,8 @@ pub(super) async fn configure(
         is_protected: settings.deletion_allowed.map(|is_allowed| !is_allowed),
     };
 
-    // Ceph 18 and 19 delete a key only after an empty response, as older releases of Vault sent it. Other clients read the
-    // key from the response, and unlike Ceph they send a user agent.
+    // Ceph 18 and 19 delete a key only after an empty response, as older releases of Vault sent it.
+    // Other clients read the key from the response, and unlike Ceph they send a user agent.
     let is_ceph = (wanted.every, wanted.is_protected) == (None, Some(false))
         && request.head.headers.text("user-agent").is_none();
 
@@ -215,7 +215,8 @@ pub(super) async fn configure(
     )))
 }
 
-/// Accepts a `requested` minimum version only if `key` has it already. An unknown key is assumed to have version 1.
+/// Accepts a `requested` minimum version only if `key` has it already. An unknown key is assumed to
+/// have version 1.
 fn check_min_decryption_version(
     requested: Option<u64>,
     key: Option<&KeyDescription>,
@@ -273,8 +274,8 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     Ok(data_reply(request, &json!({ "keys": names })))
 }
 
-/// Describes a key after a successful change. Returns `None` if the client lacks permission or the lookup fails.
-/// Returning an error instead would make the client repeat the change.
+/// Describes a key after a successful change. Returns `None` if the client lacks permission or the
+/// lookup fails. Returning an error instead would make the client repeat the change.
 async fn describe_after_change(
     api: &Api,
     permission: Option<Permission<'_, Describe>>,
@@ -283,8 +284,8 @@ async fn describe_after_change(
     known.ok().map(|known| key_data(&known))
 }
 
-/// Validates key settings and returns the rotation period in hours, if one is set. Rejects unsupported features instead
-/// of silently ignoring them.
+/// Validates key settings and returns the rotation period in hours, if one is set. Rejects
+/// unsupported features instead of silently ignoring them.
 fn check_settings(settings: &TransitKeySettings) -> Result<Option<u32>, ApiError> {
     if settings.exportable == Some(true) || settings.allow_plaintext_backup == Some(true) {
         return Err(invalid_request("keys cannot be exported"));

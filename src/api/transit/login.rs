@@ -1,6 +1,6 @@
-//! Vault login and token endpoints. A token is an API key, a [`ChildToken`] that an API key has signed, a login token
-//! that a server has signed, or a placeholder for the connection's client certificate. The server therefore stores no
-//! tokens. Only child tokens and login tokens expire.
+//! Vault login and token endpoints. A token is an API key, a [`ChildToken`] that an API key has
+//! signed, a login token that a server has signed, or a placeholder for the connection's client
+//! certificate. The server therefore stores no tokens. Only child tokens and login tokens expire.
 
 use keswick_access::Refusal;
 use keswick_base::clock::Timestamp;
@@ -20,8 +20,8 @@ use crate::message::reply::Reply;
 use crate::request::dispatch::PERMISSION_AGE_MAX;
 use crate::request::routed_request::RoutedRequest;
 
-/// Default and maximum lifetime of a child token, in seconds. Logins report this lifetime too, and clients then log in
-/// again, although their tokens never expire.
+/// Default and maximum lifetime of a child token, in seconds. Logins report this lifetime too, and
+/// clients then log in again, although their tokens never expire.
 const TOKEN_LEASE_SECONDS: u64 = 32 * 24 * 3600;
 
 /// Placeholder token for a client that authenticates with its certificate.
@@ -33,7 +33,8 @@ const NOT_REVOCABLE: &str = "this token can't be revoked, because it stands for 
                              certificate; remove its identity from the policy in the \
                              configuration, or with 'kes identity rm IDENTITY'";
 
-/// Returns the error of `auth/token/revoke-self`, which says how to end the client's access instead.
+/// Returns the error of `auth/token/revoke-self`, which says how to end the client's access
+/// instead.
 pub(super) fn not_revocable(request: &RoutedRequest<'_>) -> ApiError {
     invalid_request(match request.common.identity().login_role() {
         Some(_) => {
@@ -44,13 +45,14 @@ pub(super) fn not_revocable(request: &RoutedRequest<'_>) -> ApiError {
     })
 }
 
-/// Returns the request's Vault token. Returns `None` if the token is missing or is the placeholder for certificate
-/// authentication.
+/// Returns the request's Vault token. Returns `None` if the token is missing or is the placeholder
+/// for certificate authentication.
 ///
-/// A token that is blank or not UTF-8 is returned as an empty text. Otherwise a client that has failed to read its token
-/// would act with the rights of its certificate.
+/// A token that is blank or not UTF-8 is returned as an empty text. Otherwise a client that has
+/// failed to read its token would act with the rights of its certificate.
 pub(super) fn api_key_token(headers: &dyn Headers) -> Option<&str> {
-    // Some clients send an empty token header in addition to the real one, or use `Authorization: Bearer` instead.
+    // Some clients send an empty token header in addition to the real one, or use
+    // `Authorization: Bearer` instead.
     let [first, second] = headers.values("x-vault-token");
     let bearer = || {
         let value = headers.last("authorization")?;
@@ -66,7 +68,8 @@ pub(super) fn api_key_token(headers: &dyn Headers) -> Option<&str> {
     (token != CERTIFICATE_TOKEN).then_some(token)
 }
 
-/// Verifies a login token again if its request has waited, because a reload may have changed the role in the meantime.
+/// Verifies a login token again if its request has waited, because a reload may have changed the
+/// role in the meantime.
 pub(super) fn check_login_after_delay(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -84,7 +87,8 @@ pub(super) fn check_login_after_delay(
     Ok(())
 }
 
-/// Handles an AppRole login. The role ID is the client's identity, and the secret ID is its API key.
+/// Handles an AppRole login. The role ID is the client's identity, and the secret ID is its API
+/// key.
 pub(super) async fn approle_login(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -108,14 +112,15 @@ pub(super) async fn approle_login(
     Ok(token_reply(api, request, key.to_text().expose(), &identity))
 }
 
-/// Handles token renewal and certificate login. Returns the client's current token, or the placeholder for its
-/// certificate.
+/// Handles token renewal and certificate login. Returns the client's current token, or the
+/// placeholder for its certificate.
 pub(super) async fn renew(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let identity = require_known_identity(api, request).await?;
     Ok(token_reply(api, request, current_token(request), identity))
 }
 
-/// Handles `auth/token/create`. The new token has the rights of the client, so further restrictions are rejected.
+/// Handles `auth/token/create`. The new token has the rights of the client, so further restrictions
+/// are rejected.
 pub(super) async fn create_token(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -139,8 +144,9 @@ pub(super) async fn create_token(
         return Ok(token_reply(api, request, child.expose(), identity));
     }
 
-    // A client with a certificate or a child token gets its current token back. The placeholder for a certificate grants
-    // nothing on its own, and a child token is acceptable if it expires within the requested lifetime.
+    // A client with a certificate or a child token gets its current token back. The placeholder for
+    // a certificate grants nothing on its own, and a child token is acceptable if it expires within
+    // the requested lifetime.
     match ChildToken::verify(parent) {
         Some(child) if seconds_until(child.expires_at) > seconds => Err(invalid_request(
             "a child token cannot create a token that expires earlier; use the API key as the \
@@ -150,7 +156,8 @@ pub(super) async fn create_token(
     }
 }
 
-/// Returns the requested lifetime of a new token in seconds. Rejects the settings that a child token can't have.
+/// Returns the requested lifetime of a new token in seconds. Rejects the settings that a child
+/// token can't have.
 fn token_lifetime(settings: &TokenSettings) -> Result<u64, ApiError> {
     let is_set = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     let unsupported = [
@@ -174,7 +181,8 @@ fn token_lifetime(settings: &TokenSettings) -> Result<u64, ApiError> {
     Ok(limits.fold(TOKEN_LEASE_SECONDS, u64::min))
 }
 
-/// Returns the token with which the client has authenticated, or the placeholder for its certificate.
+/// Returns the token with which the client has authenticated, or the placeholder for its
+/// certificate.
 fn current_token<'a>(request: &RoutedRequest<'a>) -> &'a str {
     let token = api_key_token(request.head.headers).filter(|token| !token.is_empty());
     token.unwrap_or(CERTIFICATE_TOKEN)
@@ -191,8 +199,8 @@ fn expiry(api: &Api, token: &str) -> Option<i64> {
     Some(verified.map_or(Timestamp::now().seconds, |token| token.expires_at))
 }
 
-/// Returns the seconds until the Unix time `expires_at`. The result is never 0, which clients would take for an unlimited
-/// lifetime.
+/// Returns the seconds until the Unix time `expires_at`. The result is never 0, which clients would
+/// take for an unlimited lifetime.
 pub(super) fn seconds_until(expires_at: i64) -> u64 {
     let left = expires_at.saturating_sub(Timestamp::now().seconds);
     left.max(1).unsigned_abs()
@@ -238,7 +246,8 @@ pub(super) async fn require_known_identity<'a>(
     }
 }
 
-/// Returns whether `identity` is the admin or has a policy. Fails if this node can't get the current policies.
+/// Returns whether `identity` is the admin or has a policy. Fails if this node can't get the
+/// current policies.
 pub(super) async fn is_known(api: &Api, identity: &Identity) -> Result<bool, ApiError> {
     if api.authorizer.is_known_identity(identity) {
         return Ok(true);

@@ -1,8 +1,9 @@
-//! The Vault transit API, implemented with the operations of the KES API, for object stores and databases that don't
-//! support KES.
+//! The Vault transit API, implemented with the operations of the KES API, for object stores and
+//! databases that don't support KES.
 //!
-//! Each request is translated to the KES path of its operation. Policies, audit records, metrics and traces see that
-//! path, so a policy rule has the same effect in every API. Only the bodies and error messages are Vault's.
+//! Each request is translated to the KES path of its operation. Policies, audit records, metrics
+//! and traces see that path, so a policy rule has the same effect in every API. Only the bodies and
+//! error messages are Vault's.
 
 mod batch;
 mod digests;
@@ -41,11 +42,12 @@ use crate::route::{Route, RouteMatch, index_of};
 /// Maximum body size of key settings, logins and requests for random bytes.
 const SETTINGS_BYTES_MAX: usize = 4096;
 
-/// Additional body size for requests with a ciphertext, so that the largest accepted plaintext can be decrypted again.
+/// Additional body size for requests with a ciphertext, so that the largest accepted plaintext can
+/// be decrypted again.
 const CIPHERTEXT_EXTRA_BYTES: usize = 4096;
 
-/// Finds the Vault route for a request. Returns `None` if the path belongs to another API, and `Some(None)` for an
-/// unsupported Vault path.
+/// Finds the Vault route for a request. Returns `None` if the path belongs to another API, and
+/// `Some(None)` for an unsupported Vault path.
 pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<TransitRoute<'a>>> {
     let routes = api.routes.load();
     let settings = routes
@@ -60,7 +62,8 @@ pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<Trans
     Some(found.filter(|_| is_root))
 }
 
-/// Returns whether a Vault client requests a path that no API serves. Such a client can't parse the 404 of the KES API.
+/// Returns whether a Vault client requests a path that no API serves. Such a client can't parse the
+/// 404 of the KES API.
 fn is_for_another_engine(api: &Api, head: &RequestHead<'_>) -> bool {
     let has = |header| head.headers.last(header).is_some();
     (has("x-vault-request") || has("x-vault-token"))
@@ -170,7 +173,8 @@ impl FrontEndOperation for TransitOperation {
             return Err(ApiError::BodyTooLarge(limit));
         }
 
-        // Public routes return no secrets, and clients that are configured to wrap responses call them too.
+        // Public routes return no secrets, and clients that are configured to wrap responses call
+        // them too.
         if wants_wrapped_response(request.head) && self.access() != Some(Access::Public) {
             return Err(invalid_request(
                 "response wrapping is not supported; send the request without a wrap TTL",
@@ -231,7 +235,8 @@ fn no_content() -> Reply {
     }
 }
 
-/// Returns whether the client requests response wrapping, which replaces the response with a one-time token.
+/// Returns whether the client requests response wrapping, which replaces the response with a
+/// one-time token.
 fn wants_wrapped_response(head: &RequestHead<'_>) -> bool {
     let is_set = |ttl: &[u8]| weak::seconds(&String::from_utf8_lossy(ttl).into()) != Some(0);
     head.headers

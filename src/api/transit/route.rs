@@ -53,7 +53,8 @@ pub(super) enum TransitOperation {
     Unsupported,
 }
 
-/// The number of optional arguments at the end of a request's path, such as the algorithm in `hash/sha2-512`.
+/// The number of optional arguments at the end of a request's path, such as the algorithm in
+/// `hash/sha2-512`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PathArguments(u8);
 
@@ -93,7 +94,8 @@ const SERVER_ROUTES: [(&str, &str, TransitOperation); 11] = [
     ),
 ];
 
-/// The routes below the mount that name a key: method, path before and after the name, and operation.
+/// The routes below the mount that name a key: method, path before and after the name, and
+/// operation.
 const KEY_ROUTES: [(&str, &str, &str, TransitOperation); 15] = [
     ("PUT", "decrypt/", "", TransitOperation::Decrypt),
     ("PUT", "datakey/plaintext/", "", data_key(true)),
@@ -188,7 +190,8 @@ pub(crate) struct TransitRoute<'a> {
 }
 
 impl TransitOperation {
-    /// Returns the equivalent KES operation. The Vault request shares its policies, limits and metrics.
+    /// Returns the equivalent KES operation. The Vault request shares its policies, limits and
+    /// metrics.
     fn operation(self) -> Operation {
         Operation::Key(match self {
             Self::Encrypt => keswick_keys::Operation::Encrypt,
@@ -222,7 +225,8 @@ impl TransitOperation {
         })
     }
 
-    /// Returns the policy path of an operation that the KES API lacks, and `None` for other operations.
+    /// Returns the policy path of an operation that the KES API lacks, and `None` for other
+    /// operations.
     fn own_policy_path(self) -> Option<&'static str> {
         match self {
             Self::Hash(_) => Some(HASH_PATH),
@@ -231,7 +235,8 @@ impl TransitOperation {
         }
     }
 
-    /// Returns which clients may call this operation, or `None` to use the access level of the equivalent KES route.
+    /// Returns which clients may call this operation, or `None` to use the access level of the
+    /// equivalent KES route.
     pub(super) fn access(self) -> Option<Access> {
         match self {
             Self::Health
@@ -254,7 +259,8 @@ impl TransitOperation {
 }
 
 impl TransitSettings {
-    /// Returns whether the percent-encoded `path` belongs to the Vault API, even if no handler serves it.
+    /// Returns whether the percent-encoded `path` belongs to the Vault API, even if no handler
+    /// serves it.
     pub(super) fn has(&self, path: &str) -> bool {
         path.strip_prefix("/v1/").is_some_and(|rest| {
             rest.starts_with("sys/")
@@ -263,15 +269,16 @@ impl TransitSettings {
         })
     }
 
-    /// Strips the mount prefix from `path`, which must not include `/v1/`. Returns `None` if the path is outside all
-    /// mounts.
+    /// Strips the mount prefix from `path`, which must not include `/v1/`. Returns `None` if the
+    /// path is outside all mounts.
     fn strip_mount<'a>(&self, path: &'a str) -> Option<&'a str> {
         self.mounts
             .iter()
             .find_map(|mount| path.strip_prefix(mount)?.strip_prefix('/'))
     }
 
-    /// Translates a Vault request to the KES API. Returns `None` if no handler serves the request path.
+    /// Translates a Vault request to the KES API. Returns `None` if no handler serves the request
+    /// path.
     pub(super) fn find<'a>(&self, head: &RequestHead<'a>) -> Option<TransitRoute<'a>> {
         let path = head.path.strip_prefix("/v1/")?;
         let method = match head.method {
@@ -287,7 +294,8 @@ impl TransitSettings {
             let &(expected, _, call) = SERVER_ROUTES.iter().find(|(_, known, _)| *known == path)?;
             let is_allowed = method == expected || (method, expected) == ("HEAD", "GET");
             let mut route = transit_route(only_if(is_allowed, call), "");
-            // No policy is checked for these routes, so logs and audit records can show their real paths.
+            // No policy is checked for these routes, so logs and audit records can show their real
+            // paths.
             if path.starts_with("auth/") {
                 route.path = Cow::Borrowed(head.path);
             }
@@ -324,12 +332,14 @@ impl TransitSettings {
     }
 }
 
-/// Returns the configured mount whose login has the request path `path`, or `None` for all other paths.
+/// Returns the configured mount whose login has the request path `path`, or `None` for all other
+/// paths.
 pub(super) fn login_mount<'a>(logins: &'a Logins, path: &str) -> Option<&'a Mount> {
     logins.mount(path.strip_prefix("/v1/auth/")?.strip_suffix("/login")?)
 }
 
-/// Returns the route of a login with a JWT, or `None` for other requests. Logs and audit records show its real path.
+/// Returns the route of a login with a JWT, or `None` for other requests. Logs and audit records
+/// show its real path.
 pub(super) fn find_login<'a>(logins: &Logins, head: &RequestHead<'a>) -> Option<TransitRoute<'a>> {
     login_mount(logins, head.path)?;
 
@@ -392,7 +402,8 @@ fn wants_list(head: &RequestHead<'_>) -> bool {
     weak::boolean(&parameter(head.query, "list").into()) == Some(true)
 }
 
-/// Builds a KES list pattern that matches all keys. The listing resumes at the `after` query parameter, if present.
+/// Builds a KES list pattern that matches all keys. The listing resumes at the `after` query
+/// parameter, if present.
 fn pattern(head: &RequestHead<'_>) -> String {
     match parameter(head.query, "after") {
         Some(name) => format!("*~{name}"),

@@ -70,7 +70,8 @@ pub(super) async fn sign_or_verify(
         )),
         Some(_) => {
             let run = async |item| {
-                // Quick signatures are made on this thread. Let its other connections continue between them.
+                // Quick signatures are made on this thread. Let its other connections continue
+                // between them.
                 tokio::task::yield_now().await;
 
                 let item = validate_request(item)?;

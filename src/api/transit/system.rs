@@ -17,7 +17,8 @@ use crate::request::routed_request::RoutedRequest;
 
 /// Handles `sys/health`, which tells load balancers whether this node can serve clients.
 pub(super) fn health(api: &Api, query: Option<&str>) -> Reply {
-    // Use the last known phase: this route is public, so it must not trigger requests to the keystore or other nodes.
+    // Use the last known phase: this route is public, so it must not trigger requests to the
+    // keystore or other nodes.
     let phase = phase::last_known(api);
     let is_ready = phase == Phase::Ready;
     let is_sealed = api.seal_status().is_some();
@@ -44,7 +45,8 @@ pub(super) fn health(api: &Api, query: Option<&str>) -> Reply {
     }
 }
 
-/// Returns the status for a node in `phase`. Only a node that still decrypts counts as a standby. Invalid parameters are ignored.
+/// Returns the status for a node in `phase`. Only a node that still decrypts counts as a standby.
+/// Invalid parameters are ignored.
 fn health_status(phase: Phase, query: Option<&str>) -> u16 {
     let code = |name| {
         parameter(query, name)?
@@ -84,7 +86,8 @@ pub(super) fn init_status() -> Reply {
     plain_reply(&json!({ "initialized": true }))
 }
 
-/// Handles `sys/leader`. Every node serves all requests, so clients must not look for an active one.
+/// Handles `sys/leader`. Every node serves all requests, so clients must not look for an active
+/// one.
 pub(super) fn leader() -> Reply {
     plain_reply(&json!({
         "ha_enabled": false,

@@ -1,6 +1,8 @@
-//! Chooses the permission for a request to `verify`. Its body has either an HMAC or a signature, and each needs its own right.
+//! Chooses the permission for a request to `verify`. Its body has either an HMAC or a signature,
+//! and each needs its own right.
 //!
-//! The body is therefore read before the request is authorized. A large body is kept only for a client with one of the rights.
+//! The body is therefore read before the request is authorized. A large body is kept only for a
+//! client with one of the rights.
 
 use keswick_access::Peer;
 use keswick_base::limits::SMALL_BODY_BYTES_MAX;

@@ -1,14 +1,16 @@
-//! Replaces the files that a server maintains itself. `output_file` writes those that a user names. All functions block.
+//! Replaces the files that a server maintains itself. `output_file` writes those that a user names.
+//! All functions block.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// Calls `write` with a new file at `temporary`, and renames that file to `path`. A fixed `temporary` ensures that
-/// crashes leave at most one file behind.
+/// Calls `write` with a new file at `temporary`, and renames that file to `path`. A fixed
+/// `temporary` ensures that crashes leave at most one file behind.
 ///
-/// To survive a power failure, `write` must sync the file, and the caller must then call [`sync_directory`].
+/// To survive a power failure, `write` must sync the file, and the caller must then call
+/// [`sync_directory`].
 ///
 /// # Errors
 ///

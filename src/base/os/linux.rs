@@ -25,7 +25,8 @@ pub const NAME: &str = "linux";
 /// Error message for cluster nodes, or `None` if they can run on this system.
 pub const CLUSTER_REFUSAL: Option<&str> = None;
 
-/// Warning for servers with a configuration file, or `None` if this system has all their protections.
+/// Warning for servers with a configuration file, or `None` if this system has all their
+/// protections.
 pub const SERVER_WARNING: Option<&str> = None;
 
 /// Advice on how to keep keys out of swap.
@@ -38,7 +39,8 @@ pub const BOOT_CLOCK: ClockId = ClockId::Boottime;
 /// The `nice` value of background threads.
 const BACKGROUND_NICENESS: i32 = 10;
 
-/// Ticks per second of the CPU times in `/proc` (`USER_HZ`). This is independent of the kernel's internal tick rate.
+/// Ticks per second of the CPU times in `/proc` (`USER_HZ`). This is independent of the kernel's
+/// internal tick rate.
 const TICKS_PER_SECOND: u32 = 100;
 
 /// Prevents other processes of the same user from tracing this process and reading its memory.
@@ -53,11 +55,12 @@ pub fn disable_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Locks all memory, but only if the memlock limit doesn't apply to this process. Under a limit, a later allocation
-/// would fail and abort the process. Returns whether memory is locked.
+/// Locks all memory, but only if the memlock limit doesn't apply to this process. Under a limit, a
+/// later allocation would fail and abort the process. Returns whether memory is locked.
 ///
-/// Being root or having `CAP_IPC_LOCK` proves nothing, because the limit still applies in a user namespace. A finite
-/// limit is therefore briefly set to zero, so that locking succeeds only if the process is exempt.
+/// Being root or having `CAP_IPC_LOCK` proves nothing, because the limit still applies in a user
+/// namespace. A finite limit is therefore briefly set to zero, so that locking succeeds only if the
+/// process is exempt.
 pub fn lock_memory() -> bool {
     let unlimited = Rlimit {
         current: None,
@@ -75,7 +78,8 @@ pub fn lock_memory() -> bool {
         return false;
     }
 
-    // ONFAULT locks pages when they are first used, rather than all memory reserved for thread stacks.
+    // ONFAULT locks pages when they are first used, rather than all memory reserved for thread
+    // stacks.
     let all = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
     let is_locked = mlockall(all).is_ok();
     let _ = setrlimit(Resource::Memlock, limit);
@@ -103,7 +107,8 @@ fn lists_swap_area(swaps: &str) -> bool {
     swaps.lines().nth(1).is_some()
 }
 
-/// Returns the value to which a process may raise its `limit` on open files, or `None` for no limit.
+/// Returns the value to which a process may raise its `limit` on open files, or `None` for no
+/// limit.
 pub fn open_files_max(limit: Rlimit) -> Option<u64> {
     limit.maximum
 }
@@ -123,7 +128,8 @@ pub fn may_ignore_hangup() -> bool {
         .is_none_or(|mask| mask & 1 == 1)
 }
 
-/// Returns the processes that the calling thread has started, or `None` on a system that has no such list.
+/// Returns the processes that the calling thread has started, or `None` on a system that has no
+/// such list.
 pub fn children_of_thread() -> Option<Vec<Pid>> {
     let children = std::fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
     let ids = children.split_whitespace();
@@ -151,8 +157,8 @@ pub fn sync_file(file: &File) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Reserves disk space for `bytes` at `offset` without changing the file's length. Returns `false` if the file system
-/// doesn't support preallocation.
+/// Reserves disk space for `bytes` at `offset` without changing the file's length. Returns `false`
+/// if the file system doesn't support preallocation.
 ///
 /// # Errors
 ///
@@ -165,8 +171,8 @@ pub fn preallocate(file: &File, offset: u64, bytes: u64) -> io::Result<bool> {
     }
 }
 
-/// Evicts a synced range of `file` from the page cache, so that the next read comes from the disk. If `bytes` is `None`,
-/// the range extends to the end of the file.
+/// Evicts a synced range of `file` from the page cache, so that the next read comes from the disk.
+/// If `bytes` is `None`, the range extends to the end of the file.
 pub fn drop_cached_pages(file: &File, offset: u64, bytes: Option<NonZeroU64>) {
     // Ignore the error: the file remains usable if the file system can't drop cached pages.
     let _ = fadvise(file, offset, bytes, Advice::DontNeed);
@@ -177,7 +183,8 @@ pub fn modified_nanos(file: &Stat) -> i64 {
     i64::try_from(file.st_mtime_nsec).unwrap_or_default()
 }
 
-/// Lets `socket` bind `address` although the host doesn't have that address yet. Returns whether the system supports this.
+/// Lets `socket` bind `address` although the host doesn't have that address yet. Returns whether
+/// the system supports this.
 ///
 /// # Errors
 ///
@@ -213,7 +220,8 @@ pub fn processors() -> Option<usize> {
         .filter(|count| *count > 0)
 }
 
-/// Returns the resource usage of this process, or `None` on a system where it isn't measured. Unreadable values are zero.
+/// Returns the resource usage of this process, or `None` on a system where it isn't measured.
+/// Unreadable values are zero.
 pub fn process_stats() -> Option<ProcessStats> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let field = |name| status_field(&status, name);
@@ -237,8 +245,8 @@ fn processor_time(stat: &str) -> Duration {
     Duration::from_secs(ticks) / TICKS_PER_SECOND
 }
 
-/// Returns the lowest memory limit of the machine and of this process's control groups in bytes, or `None` if no
-/// limit is known.
+/// Returns the lowest memory limit of the machine and of this process's control groups in bytes, or
+/// `None` if no limit is known.
 pub fn memory_limit() -> Option<u64> {
     lowest_limit(read_or_empty)
 }
@@ -311,7 +319,8 @@ fn control_groups(read: &impl Fn(&Path) -> String, controller: &str) -> Vec<Path
     directories
 }
 
-/// Finds the lowest limit. `read` returns the content of a file, which is empty if the file can't be read.
+/// Finds the lowest limit. `read` returns the content of a file, which is empty if the file can't
+/// be read.
 fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
     let groups = control_groups(&read, "memory").into_iter();
     let files = groups

@@ -1,6 +1,7 @@
 //! The functions and settings that are specific to macOS. `linux.rs` describes the purpose of each.
 //!
-//! Every protection that a server lacks here must be named in a warning, and in `docs/start/installation.md`.
+//! Every protection that a server lacks here must be named in a warning, and in
+//! `docs/start/installation.md`.
 
 use std::fs::File;
 use std::io;
@@ -21,8 +22,8 @@ use super::process_stats::ProcessStats;
 /// Name of the system, as Go spells it.
 pub const NAME: &str = "darwin";
 
-/// Error message for cluster nodes. sled ignores the errors of its background syncs, and only on Linux does it call the
-/// function with which the storage records them.
+/// Error message for cluster nodes. sled ignores the errors of its background syncs, and only on
+/// Linux does it call the function with which the storage records them.
 pub const CLUSTER_REFUSAL: Option<&str> = Some(
     "the database of a cluster node needs Linux, because a failed write could go unnoticed on \
      macOS; use Docker (see deploy/containers.md)",
@@ -60,8 +61,8 @@ pub fn has_swap() -> bool {
     true
 }
 
-/// Returns the value to which a process may raise its `limit` on open files, or `None` if it already has no limit. macOS
-/// may reject a higher value even if the hard limit allows it.
+/// Returns the value to which a process may raise its `limit` on open files, or `None` if it
+/// already has no limit. macOS may reject a higher value even if the hard limit allows it.
 pub fn open_files_max(limit: Rlimit) -> Option<u64> {
     let accepted = limit.maximum.unwrap_or(u64::MAX).min(OPEN_FILES_MAX);
     limit.current.map(|current| current.max(accepted))
@@ -72,8 +73,8 @@ pub fn lower_thread_priority() {}
 
 /// Returns whether this process ignores SIGHUP, or can't tell.
 ///
-/// Calling `sigaction` would need `unsafe` code. A child process inherits ignored signals, so this function starts a shell
-/// that sends SIGHUP to itself.
+/// Calling `sigaction` would need `unsafe` code. A child process inherits ignored signals, so this
+/// function starts a shell that sends SIGHUP to itself.
 pub fn may_ignore_hangup() -> bool {
     let shell = Command::new("/bin/sh")
         .args(["-c", "kill -s HUP $$"])
@@ -91,7 +92,8 @@ pub fn children_of_thread() -> Option<Vec<Pid>> {
 ///
 /// # Errors
 ///
-/// The operating system's error if the data can't be written, or if the file system can't flush the drive's cache.
+/// The operating system's error if the data can't be written, or if the file system can't flush the
+/// drive's cache.
 pub fn sync_to_disk(file: BorrowedFd<'_>) -> Result<(), Errno> {
     fcntl_fullfsync(file)
 }
@@ -111,7 +113,8 @@ pub fn sync_file(file: &File) -> io::Result<()> {
     }
 }
 
-/// Reserves no space and returns `false`, because the `fallocate` of rustix would append zeros to the file.
+/// Reserves no space and returns `false`, because the `fallocate` of rustix would append zeros to
+/// the file.
 ///
 /// # Errors
 ///
@@ -143,12 +146,14 @@ pub fn kernel_host_name() -> Option<String> {
     names.nodename().to_str().ok().map(str::to_owned)
 }
 
-/// Returns `None`, which means that the ID of the current boot is unknown. Only cluster nodes use it.
+/// Returns `None`, which means that the ID of the current boot is unknown. Only cluster nodes use
+/// it.
 pub fn boot_id() -> Option<String> {
     None
 }
 
-/// Returns the number of logical CPUs of the machine, or `None` if it is unknown. Every process may use all of them.
+/// Returns the number of logical CPUs of the machine, or `None` if it is unknown. Every process may
+/// use all of them.
 pub fn processors() -> Option<usize> {
     std::thread::available_parallelism().ok().map(usize::from)
 }

@@ -1,7 +1,7 @@
 //! Files, disks and settings of the operating system.
 //!
-//! Everything that differs between systems is in [`system`], which has one file for each. The files have the same public
-//! items.
+//! Everything that differs between systems is in [`system`], which has one file for each. The files
+//! have the same public items.
 
 pub mod atomic_file;
 pub mod free_space;

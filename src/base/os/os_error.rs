@@ -4,8 +4,8 @@ use std::error::Error;
 use std::io;
 use std::path::Path;
 
-/// Formats an error like `open keys/x: permission denied`: the operation, the path, and the system's message without
-/// the error number.
+/// Formats an error like `open keys/x: permission denied`: the operation, the path, and the
+/// system's message without the error number.
 pub fn describe(operation: &str, path: &Path, error: &io::Error) -> String {
     format!("{operation} {}: {}", path.display(), reason(error))
 }
@@ -29,8 +29,8 @@ pub fn strip_error_number(text: &str) -> String {
     }
 }
 
-/// Returns the root cause of `error`, or `None` if it has no source. With HTTP clients, the outer errors only say that
-/// a request to some address failed.
+/// Returns the root cause of `error`, or `None` if it has no source. With HTTP clients, the outer
+/// errors only say that a request to some address failed.
 pub fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
     std::iter::successors(error.source(), |cause| (*cause).source()).last()
 }

@@ -1,5 +1,5 @@
-//! Writes a file whose path the user has chosen. The file appears only when it is complete, and it replaces nothing but a
-//! regular file. All functions block.
+//! Writes a file whose path the user has chosen. The file appears only when it is complete, and it
+//! replaces nothing but a regular file. All functions block.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Write};
@@ -28,11 +28,13 @@ const NAME_BYTES_MAX: usize = 240;
 pub enum IfExists {
     /// Fail with [`ErrorKind::AlreadyExists`].
     Fail,
-    /// Replace a regular file, or the regular file that a symbolic link leads to. Fail for anything else.
+    /// Replace a regular file, or the regular file that a symbolic link leads to. Fail for anything
+    /// else.
     Replace,
 }
 
-/// A file that is being written under a temporary name. Dropping it before it is published removes the file.
+/// A file that is being written under a temporary name. Dropping it before it is published removes
+/// the file.
 pub struct OutputFile {
     file: File,
     path: PathBuf,
@@ -46,7 +48,8 @@ impl OutputFile {
     ///
     /// # Errors
     ///
-    /// Fails if `if_exists` doesn't permit writing to `path`, or if no file can be created in its directory.
+    /// Fails if `if_exists` doesn't permit writing to `path`, or if no file can be created in its
+    /// directory.
     pub fn create(path: &Path, mode: u32, if_exists: IfExists) -> io::Result<Self> {
         let path = match if_exists {
             IfExists::Fail if exists(path)? => return Err(Errno::EXIST.into()),
@@ -65,17 +68,20 @@ impl OutputFile {
         })
     }
 
-    /// Returns the final path of the file. If a symbolic link was followed, this is the link's target.
+    /// Returns the final path of the file. If a symbolic link was followed, this is the link's
+    /// target.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Returns the open temporary file, for example to change its owner or to write from another thread.
+    /// Returns the open temporary file, for example to change its owner or to write from another
+    /// thread.
     pub fn as_file(&self) -> &File {
         &self.file
     }
 
-    /// Chooses another final path in the same directory. The caller must have checked what a file there contains.
+    /// Chooses another final path in the same directory. The caller must have checked what a file
+    /// there contains.
     pub fn set_path(&mut self, path: PathBuf) {
         self.path = path;
     }
@@ -91,12 +97,13 @@ impl OutputFile {
         sync_parent(&path)
     }
 
-    /// Syncs the content and gives the file its final name. The name is durable only after [`sync_parent`].
+    /// Syncs the content and gives the file its final name. The name is durable only after
+    /// [`sync_parent`].
     ///
     /// # Errors
     ///
-    /// Fails if the disk reports a failure, or if a file that must not be replaced has appeared. The final path is then
-    /// unchanged.
+    /// Fails if the disk reports a failure, or if a file that must not be replaced has appeared.
+    /// The final path is then unchanged.
     pub fn publish(mut self) -> io::Result<()> {
         super::system::sync_file(&self.file)?;
         if let Some(temporary) = &self.temporary {
@@ -123,7 +130,8 @@ impl Write for OutputFile {
 impl Drop for OutputFile {
     fn drop(&mut self) {
         if let Some(temporary) = &self.temporary {
-            // Ignore the error: it can't be reported here, and the `.tmp` suffix identifies a leftover file.
+            // Ignore the error: it can't be reported here, and the `.tmp` suffix identifies a
+            // leftover file.
             let _ = fs::remove_file(temporary);
         }
     }
@@ -137,7 +145,8 @@ pub fn temporary_sibling(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Returns up to `bytes` bytes from the start of the regular file at `path`. A missing file counts as empty.
+/// Returns up to `bytes` bytes from the start of the regular file at `path`. A missing file counts
+/// as empty.
 ///
 /// # Errors
 ///
@@ -171,7 +180,8 @@ pub fn rename_without_replacing(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Syncs the directory that contains `path`. Until then, a power failure can remove a new file or directory.
+/// Syncs the directory that contains `path`. Until then, a power failure can remove a new file or
+/// directory.
 ///
 /// # Errors
 ///
@@ -180,7 +190,8 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
 
     match sync_directory(parent_of(path)) {
-        // Ignore these errors: a writable directory may be unreadable, and some file systems can't sync a directory.
+        // Ignore these errors: a writable directory may be unreadable, and some file systems can't
+        // sync a directory.
         Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
             Ok(())
         }
@@ -217,7 +228,8 @@ fn is_regular_file(metadata: io::Result<fs::Metadata>) -> io::Result<bool> {
 ///
 /// Fails unless that path is a regular file or an unused name.
 pub fn replaceable_target(path: &Path) -> io::Result<PathBuf> {
-    // Let the kernel follow the links first, because it refuses links that other users have placed in shared directories.
+    // Let the kernel follow the links first, because it refuses links that other users have placed
+    // in shared directories.
     is_regular_file(fs::metadata(path))?;
 
     let mut target = path.to_owned();

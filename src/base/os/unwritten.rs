@@ -1,8 +1,8 @@
 //! Repairs files whose content on disk differs from the page cache after a failed write.
 //!
-//! If the kernel can't write a page of a file, it reports the error once and then treats the page as written. Programs
-//! keep reading the new content from the page cache, and the next fsync succeeds, but the content is lost when the
-//! machine restarts.
+//! If the kernel can't write a page of a file, it reports the error once and then treats the page
+//! as written. Programs keep reading the new content from the page cache, and the next fsync
+//! succeeds, but the content is lost when the machine restarts.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -12,15 +12,16 @@ use std::path::Path;
 
 use super::system;
 
-/// Chunk size for comparing a file's cached content with the disk. It is far larger than a folio (an aligned block of
-/// the page cache), because the kernel evicts only whole folios.
+/// Chunk size for comparing a file's cached content with the disk. It is far larger than a folio
+/// (an aligned block of the page cache), because the kernel evicts only whole folios.
 const PART_BYTES: usize = 4 << 20;
 
-/// Rewrites the parts of the file at `path` that differ between the page cache and the disk, and syncs the file.
-/// Blocks, and reads the whole file from the disk. No other thread or process may write to the file during the call.
+/// Rewrites the parts of the file at `path` that differ between the page cache and the disk, and
+/// syncs the file. Blocks, and reads the whole file from the disk. No other thread or process may
+/// write to the file during the call.
 ///
-/// Pages that another process has mapped stay in the page cache, so they can't be compared with the disk. On macOS,
-/// all pages stay, so the file is only synced.
+/// Pages that another process has mapped stay in the page cache, so they can't be compared with the
+/// disk. On macOS, all pages stay, so the file is only synced.
 ///
 /// # Errors
 ///
@@ -39,12 +40,12 @@ pub fn rewrite_lost_pages(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Implements [`rewrite_lost_pages`] and returns the number of bytes rewritten. The `drop_cached` callback evicts the
-/// chunk at a given offset from the page cache.
+/// Implements [`rewrite_lost_pages`] and returns the number of bytes rewritten. The `drop_cached`
+/// callback evicts the chunk at a given offset from the page cache.
 fn rewrite_lost_pages_with(path: &Path, drop_cached: impl Fn(&File, u64)) -> io::Result<u64> {
     let file = File::open(path)?;
-    // Sync first, because only clean pages can be evicted. Ignore the error: the comparison finds whatever wasn't
-    // written.
+    // Sync first, because only clean pages can be evicted. Ignore the error: the comparison finds
+    // whatever wasn't written.
     let _ = file.sync_all();
 
     let length = file.metadata()?.len();
@@ -58,8 +59,8 @@ fn rewrite_lost_pages_with(path: &Path, drop_cached: impl Fn(&File, u64)) -> io:
         let cached = &mut cached[..bytes];
         let stored = &mut stored[..bytes];
 
-        // Skip unreadable chunks, because the page cache has no copy to repair them from. The caller sees the error if
-        // it reads such a chunk later.
+        // Skip unreadable chunks, because the page cache has no copy to repair them from. The
+        // caller sees the error if it reads such a chunk later.
         if file.read_exact_at(cached, offset).is_ok() {
             drop_cached(&file, offset);
             let is_stored = file.read_exact_at(stored, offset).is_ok() && cached == stored;

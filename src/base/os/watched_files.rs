@@ -5,7 +5,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-/// Device, inode, size and change time of a file. Writing or replacing the file changes at least one of them.
+/// Device, inode, size and change time of a file. Writing or replacing the file changes at least
+/// one of them.
 type FileVersion = (u64, u64, u64, i64, i64);
 
 /// Files and directories, and their versions at the last check. Symbolic links are followed.
@@ -16,7 +17,8 @@ pub struct WatchedFiles {
 }
 
 impl WatchedFiles {
-    /// Starts watching `paths`. Must be called before the files are read, or a change could be missed.
+    /// Starts watching `paths`. Must be called before the files are read, or a change could be
+    /// missed.
     pub fn new(paths: Vec<PathBuf>) -> Self {
         let versions = versions(&paths);
         Self { paths, versions }
@@ -51,7 +53,8 @@ fn versions(paths: &[PathBuf]) -> Vec<Option<FileVersion>> {
     versions
 }
 
-/// A value that is read from files, and read again when they have changed. The last valid value is kept.
+/// A value that is read from files, and read again when they have changed. The last valid value is
+/// kept.
 pub struct Reloaded<T> {
     state: Mutex<(WatchedFiles, T)>,
     read: Box<dyn Fn() -> Result<T, String> + Send + Sync>,
@@ -74,7 +77,8 @@ impl<T: Clone> Reloaded<T> {
         })
     }
 
-    /// Returns the current value. Accesses the file system, so it is meant for rare events such as a new connection.
+    /// Returns the current value. Accesses the file system, so it is meant for rare events such as
+    /// a new connection.
     pub fn current(&self) -> T {
         // Ignore poisoning: the value is replaced as a whole.
         let (files, value) = &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner);

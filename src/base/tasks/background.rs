@@ -5,7 +5,8 @@ use std::io;
 use super::supervision::supervise;
 use crate::os::system;
 
-/// Runs `work` on a new thread with low CPU priority, if the system allows that. A panic in `work` stops the server.
+/// Runs `work` on a new thread with low CPU priority, if the system allows that. A panic in `work`
+/// stops the server.
 ///
 /// # Errors
 ///

@@ -14,14 +14,16 @@ pub fn next_pause(previous: Duration, longest: Duration) -> Duration {
     exponential_backoff(previous, 1, longest)
 }
 
-/// Returns a random duration from zero up to, but not including, `time`. The value is not cryptographically secure.
+/// Returns a random duration from zero up to, but not including, `time`. The value is not
+/// cryptographically secure.
 pub fn random_up_to(time: Duration) -> Duration {
     // Each `RandomState` has new random keys.
     let [byte, ..] = RandomState::new().hash_one(()).to_le_bytes();
     time * u32::from(byte) / 256
 }
 
-/// Randomly lengthens or shortens `time` by up to the fraction `part`, so that clients don't retry at the same time.
+/// Randomly lengthens or shortens `time` by up to the fraction `part`, so that clients don't retry
+/// at the same time.
 pub fn with_jitter(time: Duration, part: f64) -> Duration {
     time.mul_f64(1.0 - part) + random_up_to(time.mul_f64(2.0 * part))
 }

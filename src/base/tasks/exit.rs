@@ -2,16 +2,17 @@
 
 /// Drop guard that reports when the actor that owns it stops.
 ///
-/// If an actor dies, the node must stop, because a restart is safer than running with unknown state. Each actor
-/// therefore gets a watch whose callback stops the node. An actor that stops on request calls [`Self::disarm`] first.
+/// If an actor dies, the node must stop, because a restart is safer than running with unknown
+/// state. Each actor therefore gets a watch whose callback stops the node. An actor that stops on
+/// request calls [`Self::disarm`] first.
 pub struct ActorExitGuard {
     actor: &'static str,
     tell: Option<Box<dyn FnOnce(&'static str) + Send>>,
 }
 
 impl ActorExitGuard {
-    /// Creates a watch that passes the actor's name to the `tell` callback on drop. The callback may run during a
-    /// panic, so it must not block or panic.
+    /// Creates a watch that passes the actor's name to the `tell` callback on drop. The callback
+    /// may run during a panic, so it must not block or panic.
     pub fn new(actor: &'static str, tell: impl FnOnce(&'static str) + Send + 'static) -> Self {
         Self {
             actor,

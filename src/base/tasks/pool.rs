@@ -1,4 +1,5 @@
-//! A fixed number of low-priority threads with a bounded queue, for computations that must not delay other requests.
+//! A fixed number of low-priority threads with a bounded queue, for computations that must not
+//! delay other requests.
 
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -37,8 +38,8 @@ impl Pool {
         Self { queue }
     }
 
-    /// Runs `work` on one of the threads. Returns `None` if the queue is full. If the caller is cancelled while the job
-    /// waits in the queue, the job is skipped.
+    /// Runs `work` on one of the threads. Returns `None` if the queue is full. If the caller is
+    /// cancelled while the job waits in the queue, the job is skipped.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

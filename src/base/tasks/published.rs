@@ -1,4 +1,5 @@
-//! A value that one writer publishes and many readers load. Actors use it to share state without messages.
+//! A value that one writer publishes and many readers load. Actors use it to share state without
+//! messages.
 
 use std::sync::Arc;
 

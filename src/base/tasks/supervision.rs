@@ -1,7 +1,8 @@
-//! Detects panics in background tasks and threads, so that the server stops instead of running without one of its parts.
+//! Detects panics in background tasks and threads, so that the server stops instead of running
+//! without one of its parts.
 //!
-//! The record of a panic is global, because it concerns the whole process, and because openraft starts its tasks through a
-//! function that takes no context.
+//! The record of a panic is global, because it concerns the whole process, and because openraft
+//! starts its tasks through a function that takes no context.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -11,8 +12,8 @@ use tokio::sync::watch;
 
 static HAS_PANICKED: LazyLock<watch::Sender<bool>> = LazyLock::new(watch::Sender::default);
 
-/// Runs `work`. If it panics, records that for [`until_panic`] and continues unwinding. A panic that `work` catches itself
-/// is not recorded.
+/// Runs `work`. If it panics, records that for [`until_panic`] and continues unwinding. A panic
+/// that `work` catches itself is not recorded.
 pub fn supervise<T>(work: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         HAS_PANICKED.send_replace(true);
@@ -20,7 +21,8 @@ pub fn supervise<T>(work: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Wraps `future`, so that a panic in it is recorded for [`until_panic`]. The future may complete or be cancelled.
+/// Wraps `future`, so that a panic in it is recorded for [`until_panic`]. The future may complete
+/// or be cancelled.
 pub fn supervise_future<F: Future>(future: F) -> impl Future<Output = F::Output> {
     let mut future = Box::pin(future);
     poll_fn(move |context| supervise(|| future.as_mut().poll(context)))

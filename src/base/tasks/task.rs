@@ -1,8 +1,8 @@
 //! Starts tokio tasks.
 //!
-//! These functions box the future or closure before they pass it to tokio. The compiler then generates tokio's task
-//! code once per result type instead of once per call site. Without boxing, task code would make up a fifth of this
-//! crate's machine code.
+//! These functions box the future or closure before they pass it to tokio. The compiler then
+//! generates tokio's task code once per result type instead of once per call site. Without boxing,
+//! task code would make up a fifth of this crate's machine code.
 
 use std::pin::Pin;
 
@@ -29,8 +29,8 @@ pub fn spawn_on<T: Send + 'static>(
     spawn_unsupervised_on(runtime, supervise_future(future))
 }
 
-/// Runs `future` as a task of the current runtime. A panic ends only this task. Use it for the work of a single request or
-/// keystore call, whose input must not be able to stop the server.
+/// Runs `future` as a task of the current runtime. A panic ends only this task. Use it for the work
+/// of a single request or keystore call, whose input must not be able to stop the server.
 ///
 /// # Panics
 ///

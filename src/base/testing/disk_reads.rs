@@ -10,7 +10,8 @@ pub fn disk_reads() -> u64 {
     read.expect("a counter").parse().expect("a number")
 }
 
-/// Creates a temporary folder next to the test executable, which is on a real disk. `/tmp` may be in memory.
+/// Creates a temporary folder next to the test executable, which is on a real disk. `/tmp` may be
+/// in memory.
 pub fn folder_on_disk() -> TempDir {
     let program = std::env::current_exe().expect("this program");
     tempfile::tempdir_in(program.parent().expect("its folder")).expect("folder")

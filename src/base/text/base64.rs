@@ -1,7 +1,7 @@
 //! Base64 as the KES protocol uses it: RFC 4648, standard alphabet, padded.
 //!
-//! The decoder is as lenient as clients expect: it skips `\r` and `\n`, and allows non-zero trailing bits in the last
-//! group. Any other deviation is an error that reports its offset.
+//! The decoder is as lenient as clients expect: it skips `\r` and `\n`, and allows non-zero
+//! trailing bits in the last group. Any other deviation is an error that reports its offset.
 
 use std::fmt;
 
@@ -85,7 +85,8 @@ fn is_line_break(byte: u8) -> bool {
     byte == b'\r' || byte == b'\n'
 }
 
-/// Returns the offset of the first invalid byte, ignoring line breaks. Returns `None` if `text` is valid.
+/// Returns the offset of the first invalid byte, ignoring line breaks. Returns `None` if `text` is
+/// valid.
 fn first_illegal(text: &[u8]) -> Option<usize> {
     let mut group = 0; // Characters seen in the current group of four.
     let mut at = 0;
@@ -104,8 +105,8 @@ fn first_illegal(text: &[u8]) -> Option<usize> {
     (group != 0).then(|| at - group)
 }
 
-/// Validates the padding at offset `at`. `group` is the number of data characters in the last four-character group.
-/// Returns the error offset if the padding is invalid.
+/// Validates the padding at offset `at`. `group` is the number of data characters in the last
+/// four-character group. Returns the error offset if the padding is invalid.
 fn illegal_padding(text: &[u8], at: usize, group: usize) -> Option<usize> {
     let next_after = |from: usize| {
         (from..text.len())

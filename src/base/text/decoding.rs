@@ -23,7 +23,8 @@ impl Deref for Utf8<'_> {
     }
 }
 
-/// Decodes a file according to its byte-order mark. Invalid text is returned unchanged, for the caller to reject.
+/// Decodes a file according to its byte-order mark. Invalid text is returned unchanged, for the
+/// caller to reject.
 pub fn utf8(file: &[u8]) -> Utf8<'_> {
     let decoded = match file {
         [0xef, 0xbb, 0xbf, rest @ ..] => return Utf8::Same(rest),
@@ -39,7 +40,8 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<Zeroizing<Vec<u8>>> {
         return None;
     };
 
-    // Reserve the maximum of three bytes per UTF-16 unit, so that no reallocation leaves an unwiped copy.
+    // Reserve the maximum of three bytes per UTF-16 unit, so that no reallocation leaves an unwiped
+    // copy.
     let mut text = Zeroizing::new(Vec::with_capacity(pairs.len() * 3));
     for char in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
         text.extend_from_slice(char.ok()?.encode_utf8(&mut [0; 4]).as_bytes());

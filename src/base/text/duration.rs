@@ -1,10 +1,11 @@
-//! Parses and formats Go-style durations, such as `1h30m`, `1.5h` and `-20s`. Unlike Go, the parser also accepts
-//! days of 24 hours, such as `90d`.
+//! Parses and formats Go-style durations, such as `1h30m`, `1.5h` and `-20s`. Unlike Go, the parser
+//! also accepts days of 24 hours, such as `90d`.
 
 use std::fmt;
 use std::time::Duration;
 
-/// Duration units and their lengths in nanoseconds. Longer names come first, because the parser tries them in order.
+/// Duration units and their lengths in nanoseconds. Longer names come first, because the parser
+/// tries them in order.
 const UNITS: [(&str, u64); 9] = [
     ("ns", 1),
     ("us", 1_000),
@@ -27,10 +28,11 @@ impl GoDuration {
         Self(nanos)
     }
 
-    /// Parses the grammar of Go's `time.ParseDuration`, plus the unit `d`: an optional sign, then `0` or one or more groups of a decimal
-    /// number and a unit, without spaces.
+    /// Parses the grammar of Go's `time.ParseDuration`, plus the unit `d`: an optional sign, then
+    /// `0` or one or more groups of a decimal number and a unit, without spaces.
     ///
-    /// Returns `None` if `text` is malformed or exceeds 292 years. Fractions of a nanosecond are truncated.
+    /// Returns `None` if `text` is malformed or exceeds 292 years. Fractions of a nanosecond are
+    /// truncated.
     pub fn parse(text: &str) -> Option<Self> {
         let (negative, mut rest) = match text.as_bytes().first()? {
             b'-' => (true, &text[1..]),

@@ -20,7 +20,8 @@ pub fn looks_like_secret(text: &str) -> bool {
         || !is_path && text.len() >= 16 && unusual >= 4
 }
 
-/// Returns `text`, or only its first characters if it looks like a secret that `redact_keys` doesn't recognize.
+/// Returns `text`, or only its first characters if it looks like a secret that `redact_keys`
+/// doesn't recognize.
 pub fn shorten_secret(text: &str) -> String {
     match looks_like_secret(text) && !has_key_prefix(text) {
         true => text.chars().take(6).chain(['…']).collect(),

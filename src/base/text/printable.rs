@@ -41,11 +41,11 @@ pub fn escape_lines_for_display(text: &str) -> Cow<'_, str> {
     })
 }
 
-/// Returns the JSON document `json` with control and invisible characters escaped, such as `\u202e`. Its values are
-/// unchanged.
+/// Returns the JSON document `json` with control and invisible characters escaped, such as
+/// `\u202e`. Its values are unchanged.
 pub fn escape_json_for_display(json: &str) -> Cow<'_, str> {
-    // Skip ASCII control characters: JSON encoders already escape them in strings, and newlines between values must
-    // stay.
+    // Skip ASCII control characters: JSON encoders already escape them in strings, and newlines
+    // between values must stay.
     let is_escaped = |char| is_deceptive(char) && char > ' ';
     escape_with(json, is_escaped, |out, char| {
         for unit in char.encode_utf16(&mut [0; 2]) {

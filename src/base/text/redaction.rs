@@ -1,12 +1,13 @@
-//! Removes secrets from text that is displayed or logged: credentials in URLs, and keys that users enter by mistake
-//! instead of a name.
+//! Removes secrets from text that is displayed or logged: credentials in URLs, and keys that users
+//! enter by mistake instead of a name.
 
 use std::borrow::Cow;
 
 /// Maximum length of a redacted text, in characters.
 const CHARS_MAX: usize = 500;
 
-/// Returns `text` as one line of limited length. Removes user, password, query and fragment from all URLs.
+/// Returns `text` as one line of limited length. Removes user, password, query and fragment from
+/// all URLs.
 pub fn redact_urls(text: &str) -> String {
     let mut kept = String::with_capacity(text.len());
     let mut rest = text;
@@ -62,14 +63,14 @@ const KEY_PREFIXES: [&str; 7] = [
     NODE_KEY_PREFIX,
 ];
 
-/// Returns whether `text` starts with the prefix of an API key, root key, key share, join secret or node key. The rest
-/// of the text is not validated.
+/// Returns whether `text` starts with the prefix of an API key, root key, key share, join secret or
+/// node key. The rest of the text is not validated.
 pub fn has_key_prefix(text: &str) -> bool {
     KEY_PREFIXES.iter().any(|prefix| text.starts_with(prefix))
 }
 
-/// Replaces the secret part of all API keys, root keys, key shares, join secrets and node keys in `text`, as in
-/// `kes:v1:…`.
+/// Replaces the secret part of all API keys, root keys, key shares, join secrets and node keys in
+/// `text`, as in `kes:v1:…`.
 pub fn redact_keys(text: &str) -> Cow<'_, str> {
     // Fast path: most texts contain no key.
     let Some(first) = text.find("kes:") else {
@@ -103,13 +104,14 @@ pub fn redact_keys(text: &str) -> Cow<'_, str> {
     Cow::Owned(kept)
 }
 
-/// Returns whether `char` can occur in an encoded key: any base64 alphabet, possibly percent-encoded.
+/// Returns whether `char` can occur in an encoded key: any base64 alphabet, possibly
+/// percent-encoded.
 fn is_key_char(char: char) -> bool {
     char.is_ascii_alphanumeric() || matches!(char, '+' | '/' | '-' | '_' | '=' | '%')
 }
 
-/// Removes the credentials, query and fragment from a URL that is given without its scheme. A trailing colon is treated
-/// as punctuation and kept.
+/// Removes the credentials, query and fragment from a URL that is given without its scheme. A
+/// trailing colon is treated as punctuation and kept.
 fn redact_url(url: &str) -> String {
     let (url, ending) = match url.find(['?', '#']) {
         // A trailing colon could be part of the query, but is assumed to be punctuation.

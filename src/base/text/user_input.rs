@@ -1,4 +1,5 @@
-//! Cleans up values that users type or paste. `docker run --env-file` keeps quotes, and pasting adds whitespace.
+//! Cleans up values that users type or paste. `docker run --env-file` keeps quotes, and pasting
+//! adds whitespace.
 
 use crate::text::printable::is_deceptive;
 
@@ -7,7 +8,8 @@ pub fn trim_input(text: &str) -> &str {
     text.trim_matches(|char: char| char.is_whitespace() || is_quote(char) || is_deceptive(char))
 }
 
-/// Returns whether `char` is a quote, including the typographic quotes that editors and chat programs substitute.
+/// Returns whether `char` is a quote, including the typographic quotes that editors and chat
+/// programs substitute.
 pub fn is_quote(char: char) -> bool {
     matches!(char, '"' | '\'' | '`' | '“' | '”' | '„' | '‘' | '’' | '‚')
 }

@@ -38,7 +38,8 @@ pub(crate) struct GrantArgs {
     /// Key name, or the start of key names followed by '*'; can be repeated
     #[arg(long, value_name = "PATTERN")]
     pub(crate) keys: Vec<String>,
-    /// What the application may do: encrypt (the default), sign, object-store (what MinIO needs) or monitor (see the status)
+    /// What the application may do: encrypt (the default), sign, object-store (what MinIO needs) or
+    /// monitor (see the status)
     #[arg(long, value_name = "NAME")]
     pub(crate) preset: Option<Preset>,
     /// Directory for the credentials; APPLICATION-access by default
@@ -47,10 +48,12 @@ pub(crate) struct GrantArgs {
     /// Replace the rules of an existing policy, for all identities that have it
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Give access to the API key in the directory even if it has none now, for example after it was revoked
+    /// Give access to the API key in the directory even if it has none now, for example after it
+    /// was revoked
     #[arg(long)]
     pub(crate) reuse: bool,
-    /// Connect MinIO through 'kes sidecar' on its own host, so that it doesn't wait for a failed machine
+    /// Connect MinIO through 'kes sidecar' on its own host, so that it doesn't wait for a failed
+    /// machine
     #[arg(long)]
     pub(crate) sidecar: bool,
     /// Port of the sidecar on 127.0.0.1; 7370 by default
@@ -59,7 +62,8 @@ pub(crate) struct GrantArgs {
     /// Remove the sidecar, and connect MinIO to the servers directly
     #[arg(long, conflicts_with_all = ["sidecar", "sidecar_port"])]
     pub(crate) no_sidecar: bool,
-    /// Protect MinIO's existing default key against removal, and make it essential if 'cluster.without_quorum' is set
+    /// Protect MinIO's existing default key against removal, and make it essential if
+    /// 'cluster.without_quorum' is set
     #[arg(long)]
     pub(crate) protect: bool,
     /// Absolute path to which you copy the directory on the application's hosts, for 'service.env'

@@ -40,7 +40,8 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    /// Reads the API key in `directory`, or generates one if the directory is missing or empty. Writes nothing.
+    /// Reads the API key in `directory`, or generates one if the directory is missing or empty.
+    /// Writes nothing.
     pub(super) fn read_or_generate(given: &Path, args: &GrantArgs) -> Result<Self, Failure> {
         let (directory, directory_text) = absolute_directory(given)?;
         let is_new = !files::has_entries(&directory)?;
@@ -76,8 +77,9 @@ impl Credentials {
         Ok(())
     }
 
-    /// Creates the files of the identity that are missing, and replaces the files that describe the `servers`.
-    /// Only an object store has a `default_key`. Returns what has changed in an existing directory.
+    /// Creates the files of the identity that are missing, and replaces the files that describe the
+    /// `servers`. Only an object store has a `default_key`. Returns what has changed in an existing
+    /// directory.
     pub(super) fn write(
         &self,
         application: &str,
@@ -129,11 +131,13 @@ impl Credentials {
         Ok(changes)
     }
 
-    /// Creates the directory and the missing files of the identity. Returns whether any was missing.
+    /// Creates the directory and the missing files of the identity. Returns whether any was
+    /// missing.
     fn create_identity_files(&self) -> Result<bool, Failure> {
         let (private_key, certificate) = key_pair::for_client(&self.key, key_pair::LONG_LIFETIME)?;
         let mut missing = Vec::new();
-        // Write the API key first, so that a repeated command can complete the directory after a crash.
+        // Write the API key first, so that a repeated command can complete the directory after a
+        // crash.
         for (name, content) in [
             (API_KEY_FILE, api_key_line(&self.key)),
             ("client.key", private_key),
@@ -303,7 +307,8 @@ fn read_variables(path: &Path) -> Result<Option<WrittenEnvironment>, Failure> {
     }))
 }
 
-/// Writes a file. An existing one keeps its owner and permissions where possible, so that the application can still read it.
+/// Writes a file. An existing one keeps its owner and permissions where possible, so that the
+/// application can still read it.
 fn replace_or_create(path: &Path, text: &str) -> Result<(), Failure> {
     Ok(
         files::rewrite(path, text)
@@ -311,7 +316,8 @@ fn replace_or_create(path: &Path, text: &str) -> Result<(), Failure> {
     )
 }
 
-/// Describes the differences between two environment files, and warns of those that can stop the application.
+/// Describes the differences between two environment files, and warns of those that can stop the
+/// application.
 fn compare(old: &WrittenEnvironment, new: &WrittenEnvironment) -> Vec<String> {
     let mut changes = Vec::new();
     let mut ca_files = [old, new]
@@ -344,8 +350,8 @@ fn warn_of(change: &str, effect: &str) -> String {
     change.to_owned()
 }
 
-/// Returns where the application finds the certificates that this command trusts, and their PEM text if they are copied.
-/// Those of the system and those in a directory are not copied.
+/// Returns where the application finds the certificates that this command trusts, and their PEM
+/// text if they are copied. Those of the system and those in a directory are not copied.
 fn trusted_certificates() -> Result<(Option<String>, Option<String>), Failure> {
     match connect::ca_file() {
         None => Ok((None, None)),

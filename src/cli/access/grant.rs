@@ -1,4 +1,5 @@
-//! `kes access grant`. A repeated command changes only what its flags ask for, and the servers and trusted certificates.
+//! `kes access grant`. A repeated command changes only what its flags ask for, and the servers and
+//! trusted certificates.
 
 use std::path::{Path, PathBuf};
 
@@ -51,7 +52,8 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         policy => Some(policy.or_failure(&grant.context)?),
     };
 
-    // A further identity of the application gets the settings of the first one, if those are at hand.
+    // A further identity of the application gets the settings of the first one, if those are at
+    // hand.
     let usual = policy
         .as_ref()
         .and_then(|_| read_environment(&usual_directory).ok()?);
@@ -79,8 +81,8 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         None => return Err(arguments.usage("'--protect' needs the preset 'object-store'")),
     };
 
-    // Change the server before writing the files. An API key in a file that has no access was then revoked, and was not left
-    // behind by an interrupted command.
+    // Change the server before writing the files. An API key in a file that has no access was then
+    // revoked, and was not left behind by an interrupted command.
     let is_granted = grant
         .change_server((!has_rules).then_some(&wanted.rules), is_assigned)
         .await?;
@@ -158,7 +160,8 @@ struct Wanted {
 }
 
 impl Wanted {
-    /// Completes the `given` preset and `keys` from the existing `policy` and `environment`, or returns a usage error.
+    /// Completes the `given` preset and `keys` from the existing `policy` and `environment`, or
+    /// returns a usage error.
     fn new<'a>(
         given: Option<Preset>,
         mut keys: Vec<&'a str>,
@@ -224,7 +227,8 @@ impl Wanted {
         }
     }
 
-    /// Warns if this shell has another default key. `env` keeps that one, but `service.env` doesn't.
+    /// Warns if this shell has another default key. `env` keeps that one, but `service.env`
+    /// doesn't.
     fn warn_if_default_key_is_overridden(&self) {
         let own = std::env::var(DEFAULT_KEY).unwrap_or_default();
         if let Some(key) = self
@@ -241,7 +245,8 @@ impl Wanted {
         }
     }
 
-    /// Warns if the rules allow encrypting with a signing key, or signing with an encryption key. Skips patterns and missing keys.
+    /// Warns if the rules allow encrypting with a signing key, or signing with an encryption key.
+    /// Skips patterns and missing keys.
     async fn warn_of_wrong_purposes(&self, client: &Client) {
         let purposes = [
             (
@@ -293,7 +298,8 @@ struct Grant<'a> {
 }
 
 impl Grant<'_> {
-    /// Describes how `rules` differ from the existing `policy`. Fails if they would replace other rules, unless `force` is set.
+    /// Describes how `rules` differ from the existing `policy`. Fails if they would replace other
+    /// rules, unless `force` is set.
     fn rule_changes(
         &self,
         policy: Option<&PolicyResponse>,
@@ -326,7 +332,8 @@ impl Grant<'_> {
         }
     }
 
-    /// Writes the `rules`, if any, and assigns the policy. Returns `false` if the server has no cluster and needs a change.
+    /// Writes the `rules`, if any, and assigns the policy. Returns `false` if the server has no
+    /// cluster and needs a change.
     async fn change_server(
         &self,
         rules: Option<&WritePolicyRequest>,
@@ -387,7 +394,8 @@ impl Grant<'_> {
         )
     }
 
-    /// Returns whether the identity in `directory` has the policy. Fails if it has other rights, or may have been revoked.
+    /// Returns whether the identity in `directory` has the policy. Fails if it has other rights, or
+    /// may have been revoked.
     async fn is_assigned(&self, directory: &Path, reuse: bool) -> Result<bool, Failure> {
         let directory = directory.display();
         match self.client.describe_identity(self.identity).await {
@@ -404,7 +412,8 @@ impl Grant<'_> {
                 )))
             }
             Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => {
-                // A server without a cluster gets no assignment from this command, so nothing can be revived there.
+                // A server without a cluster gets no assignment from this command, so nothing can
+                // be revived there.
                 match reuse
                     || matches!(
                         self.client.cluster_status().await,

@@ -1,4 +1,5 @@
-//! `kes access ls`: lists every policy as an application, with the identities and login roles that have it.
+//! `kes access ls`: lists every policy as an application, with the identities and login roles that
+//! have it.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
 //! `kes access`: gives an application an identity and a policy in one step, or ends its access.
 //!
-//! The server has no state for applications. An application is a policy of the same name, and the identities that have it.
+//! The server has no state for applications. An application is a policy of the same name, and the
+//! identities that have it.
 
 pub(crate) mod args;
 mod credentials;

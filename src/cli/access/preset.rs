@@ -17,7 +17,8 @@ pub(crate) enum Preset {
     ObjectStore,
     /// Signs and verifies with existing keys, and reads their public keys.
     Sign,
-    /// A person on call, who sees the state of the cluster, and can neither use keys nor change anything.
+    /// A person on call, who sees the state of the cluster, and can neither use keys nor change
+    /// anything.
     Monitor,
 }
 
@@ -84,7 +85,8 @@ impl Preset {
     }
 }
 
-/// Returns the patterns of the keys with which `policy` may generate data keys or, if there are none, sign.
+/// Returns the patterns of the keys with which `policy` may generate data keys or, if there are
+/// none, sign.
 pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
     let keys_for = |operation| {
         let patterns = policy

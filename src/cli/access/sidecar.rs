@@ -1,4 +1,5 @@
-//! The files of a sidecar: an edge server on an application's host, with the application's identity.
+//! The files of a sidecar: an edge server on an application's host, with the application's
+//! identity.
 
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -13,7 +13,8 @@ pub(crate) fn parse(text: &str) -> Result<GoDuration, String> {
     GoDuration::parse(text).ok_or_else(|| parse_error_text(text))
 }
 
-/// Returns the error message for an invalid duration: missing unit, unknown unit or other syntax error.
+/// Returns the error message for an invalid duration: missing unit, unknown unit or other syntax
+/// error.
 fn parse_error_text(text: &str) -> String {
     let is_number = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = text.trim_start_matches(['-', '+']);

@@ -1,4 +1,5 @@
-//! Finds the command that a user means by a word from another program, or from another level of this one.
+//! Finds the command that a user means by a word from another program, or from another level of
+//! this one.
 
 use std::collections::VecDeque;
 
@@ -27,7 +28,8 @@ const SYNONYMS: [(&str, &[&str]); 14] = [
     ("doctor", &["diagnose"]),
 ];
 
-/// Returns what `typed`, which is no subcommand of `parent`, probably stands for. Names two commands if both fit.
+/// Returns what `typed`, which is no subcommand of `parent`, probably stands for. Names two
+/// commands if both fit.
 pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {
     let root = Cli::command();
     let mut paths = Vec::new();

@@ -37,7 +37,8 @@ const GROUPS: [(&str, &str, &str); 13] = [
     ("kes cluster", "Setup", "save-id upgrade migrate"),
 ];
 
-/// Splits the list `Commands` in the `help` text of `command` into its groups. Subcommands without a group come last.
+/// Splits the list `Commands` in the `help` text of `command` into its groups. Subcommands without
+/// a group come last.
 pub(super) fn group_commands(command: &str, help: &str) -> String {
     let groups = Vec::from_iter(GROUPS.iter().filter(|(parent, ..)| *parent == command));
     let Some(list) = help

@@ -1,7 +1,7 @@
 //! The list of all commands. The flags and help texts of each are in the `args.rs` of its folder.
 //!
-//! [`self::usage`] parses the command line by the rules of spf13/pflag, on which scripts rely. Each command checks its
-//! own positional arguments, because it has its own message for a missing one.
+//! [`self::usage`] parses the command line by the rules of spf13/pflag, on which scripts rely. Each
+//! command checks its own positional arguments, because it has its own message for a missing one.
 
 pub(crate) mod duration;
 pub(crate) mod flags;

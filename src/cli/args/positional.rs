@@ -24,8 +24,8 @@ impl<'a> Arguments<'a> {
         Failure::usage(&self.command, message)
     }
 
-    /// Takes the next argument, or returns a usage error if it is missing. `what` names the argument in the error
-    /// message.
+    /// Takes the next argument, or returns a usage error if it is missing. `what` names the
+    /// argument in the error message.
     pub(crate) fn required(&mut self, what: &str) -> Result<&'a str, Failure> {
         match self.rest.next() {
             Some(argument) => Ok(argument),

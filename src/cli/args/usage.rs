@@ -16,7 +16,8 @@ use crate::terminal::output::quote;
 /// Commands whose error messages have no `--help` hint.
 const WITHOUT_HINT: [&str; 2] = ["kes ls", "kes identity"];
 
-/// Commands whose `--help` hint names the wrong command. The mistakes are kept because scripts match the messages.
+/// Commands whose `--help` hint names the wrong command. The mistakes are kept because scripts
+/// match the messages.
 const MISPLACED_HINTS: [(&str, &str); 2] = [
     ("kes identity info", "kes policy ls"),
     ("kes policy info", "kes policy show"),
@@ -28,7 +29,8 @@ const MISPLACED_HINTS: [(&str, &str); 2] = [
 ///
 /// [`Failure::Help`] if help is requested, or [`Failure::Usage`] if the arguments are invalid.
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Failure> {
-    // These commands would take `help` for an argument: `kes init` would create a cluster in a directory of that name.
+    // These commands would take `help` for an argument: `kes init` would create a cluster in a
+    // directory of that name.
     if let [_, command, word] = arguments
         && let Some(command @ ("identity" | "init" | "log")) = command.to_str()
         && word == "help"
@@ -66,8 +68,8 @@ pub(crate) fn help(command: &str) -> String {
 
 /// Makes `command` and its subcommands parse flags as pflag does.
 ///
-/// Boolean flags take a value only after `=`, and the last occurrence of a flag wins. The argument after a flag that
-/// needs a value is always taken as that value.
+/// Boolean flags take a value only after `=`, and the last occurrence of a flag wins. The argument
+/// after a flag that needs a value is always taken as that value.
 fn apply_pflag_rules(command: Command) -> Command {
     let command = command
         .args_override_self(true)
@@ -120,7 +122,8 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
             invalid_value(error, &command, arguments)
         }
         _ => {
-            // Keep only the first paragraph. The others show the usage and suggest `--help`, which the hint does too.
+            // Keep only the first paragraph. The others show the usage and suggest `--help`, which
+            // the hint does too.
             let text = error.render().to_string();
             let first = text.split("\n\n").next().unwrap_or_default();
             let words = first.trim_start_matches("error: ").split_whitespace();
@@ -134,8 +137,8 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
     }
 }
 
-/// Returns the command that an error's `--help` hint should name. Returns `None` if the failed command, `path`, shows
-/// no hint.
+/// Returns the command that an error's `--help` hint should name. Returns `None` if the failed
+/// command, `path`, shows no hint.
 pub(crate) fn hint(path: &str) -> Option<String> {
     if WITHOUT_HINT.contains(&path) {
         return None;
@@ -144,7 +147,8 @@ pub(crate) fn hint(path: &str) -> Option<String> {
     Some(misplaced.map_or(path, |(_, other)| other).to_owned())
 }
 
-/// Returns the path and definition of the subcommand that `arguments` select. Subcommand names must precede any flags.
+/// Returns the path and definition of the subcommand that `arguments` select. Subcommand names must
+/// precede any flags.
 fn selected_command(arguments: &[OsString]) -> (String, Command) {
     let mut path = "kes".to_owned();
     let mut command = Cli::command();
@@ -169,7 +173,8 @@ fn context(error: &clap::Error, kind: ContextKind) -> String {
     }
 }
 
-/// Formats the command or flag that is most similar to the `typed` one. Returns an empty string if none is similar.
+/// Formats the command or flag that is most similar to the `typed` one. Returns an empty string if
+/// none is similar.
 fn suggestion(error: &clap::Error, kind: ContextKind, typed: &str) -> String {
     let similar = match error.get(kind) {
         Some(ContextValue::String(name)) => std::slice::from_ref(name),
@@ -184,7 +189,8 @@ fn suggestion(error: &clap::Error, kind: ContextKind, typed: &str) -> String {
         .unwrap_or_default()
 }
 
-/// Formats the error for an unknown flag. Like pflag, shows a group of short flags starting at the unknown one.
+/// Formats the error for an unknown flag. Like pflag, shows a group of short flags starting at the
+/// unknown one.
 fn unknown_flag(flag: &str, arguments: &[OsString]) -> String {
     let name = flag.split('=').next().unwrap_or(flag);
     let Some(short) = name.strip_prefix('-').filter(|rest| !rest.starts_with('-')) else {

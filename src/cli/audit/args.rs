@@ -28,7 +28,8 @@ pub(crate) enum AuditCommand {
                   $ kes audit search --outcome denied --json kes-cluster/node1"
 )]
 pub(crate) struct AuditSearchArgs {
-    /// Only this key (not an alias), also as the second key of a request; a final '*' matches any rest
+    /// Only this key (not an alias), also as the second key of a request; a final '*' matches any
+    /// rest
     #[arg(long, value_name = "NAME", value_parser = parse_key)]
     pub(crate) key: Option<String>,
     /// Only this application or policy, 'admin', or identity (8 digits are enough)

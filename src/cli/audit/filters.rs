@@ -1,4 +1,5 @@
-//! Parses the filters of `kes audit search`. A value that can't match is rejected, because its empty result would mislead.
+//! Parses the filters of `kes audit search`. A value that can't match is rejected, because its
+//! empty result would mislead.
 
 use std::collections::BTreeSet;
 

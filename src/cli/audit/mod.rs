@@ -42,8 +42,8 @@ fn show_key(args: &AuditKeyArgs) -> Result<(), Failure> {
     }
 }
 
-/// Returns whether `file` is a head file, key file or temporary file. The shell pattern `audit.jsonl.*` matches these
-/// too, but they are not logs.
+/// Returns whether `file` is a head file, key file or temporary file. The shell pattern
+/// `audit.jsonl.*` matches these too, but they are not logs.
 fn is_auxiliary_file(file: &Path) -> bool {
     let extension = file.extension().and_then(OsStr::to_str);
     matches!(extension, Some("head" | "key" | "new"))

@@ -129,7 +129,8 @@ pub(super) fn in_files(paths: &[PathBuf], query: &AuditQuery) -> Vec<SearchedLog
     logs
 }
 
-/// Starts a search at each of the client's `endpoints`. Adds an entry for each log that they know of, but that none searches.
+/// Starts a search at each of the client's `endpoints`. Adds an entry for each log that they know
+/// of, but that none searches.
 pub(super) async fn at_servers(
     client: &Client,
     endpoints: &[String],

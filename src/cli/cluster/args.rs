@@ -179,7 +179,8 @@ pub(crate) enum MigrateCommand {
 /// Flags of `kes cluster migrate cut-over`.
 #[derive(Args)]
 pub(crate) struct CutOverArgs {
-    /// Switch to the cluster even if the old keystore is lost, or to the keystore even if the cluster cannot keep copies
+    /// Switch to the cluster even if the old keystore is lost, or to the keystore even if the
+    /// cluster cannot keep copies
     #[arg(short, long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -220,7 +221,8 @@ pub(crate) struct ServerCommandArgs {
 /// The flag that describes the object store of an `s3://` URL.
 #[derive(Args)]
 pub(crate) struct ObjectStoreFlag {
-    /// For an s3:// URL, use 'cluster.snapshots.s3' of this configuration instead of the AWS environment variables
+    /// For an s3:// URL, use 'cluster.snapshots.s3' of this configuration instead of the AWS
+    /// environment variables
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 }
@@ -321,7 +323,8 @@ pub(crate) struct PromoteArgs {
                   Examples:\n    $ kes cluster remove node4"
 )]
 pub(crate) struct RemoveArgs {
-    /// Remove the member even if too few of the remaining voters are reachable for a quorum, or a member rejects the leader
+    /// Remove the member even if too few of the remaining voters are reachable for a quorum, or a
+    /// member rejects the leader
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Ignore names that do not match any member
@@ -431,7 +434,8 @@ pub(crate) struct RecoverArgs {
                   $ kes cluster snapshot show s3://backups/kes/before-upgrade"
 )]
 pub(crate) struct SnapshotShowArgs {
-    /// Use the root keys, unseal services and object store of this configuration; /etc/kes/config.yml unless '--key' is given
+    /// Use the root keys, unseal services and object store of this configuration;
+    /// /etc/kes/config.yml unless '--key' is given
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Use the root keys in this file instead. Wrapped keys need the services of '--config'
@@ -538,7 +542,8 @@ pub(crate) struct RootKeyNewArgs {
     /// Write the root key to this file, which must not exist yet
     #[arg(long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
-    /// Output the root key only in wrapped form, using the 'cluster.root_key.unseal' services in this configuration
+    /// Output the root key only in wrapped form, using the 'cluster.root_key.unseal' services in
+    /// this configuration
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// With '--config', wrap the root key only with this service; may be repeated

@@ -1,4 +1,5 @@
-//! `kes cluster join-secret`, which creates the secret that cluster nodes use to authenticate each other.
+//! `kes cluster join-secret`, which creates the secret that cluster nodes use to authenticate each
+//! other.
 
 use keswick_crypto::at_rest::JoinSecret;
 use zeroize::Zeroizing;

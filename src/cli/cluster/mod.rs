@@ -1,7 +1,7 @@
 //! `kes cluster`, which manages the members, snapshot files and root key of a cluster.
 //!
-//! Arguments are converted to a request before connecting, and a request returns its output as a string. Both steps can
-//! therefore be tested without starting a process.
+//! Arguments are converted to a request before connecting, and a request returns its output as a
+//! string. Both steps can therefore be tested without starting a process.
 
 pub(crate) mod args;
 mod join_secret;
@@ -75,7 +75,8 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
     }
 }
 
-/// Returns whether `--json` was given to a command that prints JSON in a pipe and text on a terminal.
+/// Returns whether `--json` was given to a command that prints JSON in a pipe and text on a
+/// terminal.
 fn has_json_flag(command: &ClusterCommand) -> bool {
     match command {
         ClusterCommand::Upgrade(args) => args.json,
@@ -313,8 +314,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Builds the plan for a subcommand that contacts a server. The `request` callback consumes the positional
-    /// arguments. Leftover arguments cause a usage error.
+    /// Builds the plan for a subcommand that contacts a server. The `request` callback consumes the
+    /// positional arguments. Leftover arguments cause a usage error.
     fn server_request(
         command: &str,
         call: &'a ServerCommandArgs,
@@ -428,7 +429,8 @@ impl Request<'_> {
 
 /// Removes members one at a time, because each removal needs a majority of the remaining voters.
 async fn remove(client: &Client, removal: &MemberRemovalArgs<'_>) -> Result<(), Failure> {
-    // Ignore the error: a removal must not depend on the status, and reports an unreachable server itself.
+    // Ignore the error: a removal must not depend on the status, and reports an unreachable server
+    // itself.
     let status = client.cluster_status().await.unwrap_or_default();
 
     // Remove the responding node last, because it accepts no further request afterwards.
@@ -448,7 +450,8 @@ async fn remove(client: &Client, removal: &MemberRemovalArgs<'_>) -> Result<(), 
     Ok(())
 }
 
-/// Warns if a removed member may not have learned of its removal. `member` is its status before the removal.
+/// Warns if a removed member may not have learned of its removal. `member` is its status before the
+/// removal.
 fn warn_if_still_serving(member: &MemberStatus) {
     /// Feature level of the first release whose nodes stop serving when they are removed.
     const STOPS_FROM_LEVEL: u64 = 3;
@@ -469,7 +472,8 @@ fn warn_if_still_serving(member: &MemberStatus) {
     );
 }
 
-/// Warns on standard error if the cluster now has two voters, or voters at two sites. Returns an empty string for standard output.
+/// Warns on standard error if the cluster now has two voters, or voters at two sites. Returns an
+/// empty string for standard output.
 async fn warn_about_voters(client: &Client) -> String {
     let members = site::members_with_sites(client).await;
     let voters = members.iter().filter(|member| member.voter);

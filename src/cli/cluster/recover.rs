@@ -1,5 +1,5 @@
-//! `kes cluster recover`, which inspects a stopped node's data directory and can turn the node into a single-member
-//! cluster.
+//! `kes cluster recover`, which inspects a stopped node's data directory and can turn the node into
+//! a single-member cluster.
 
 use std::path::Path;
 
@@ -35,7 +35,8 @@ struct Report<'a> {
     damage: &'a [String],
 }
 
-/// A node's last Raft log entry. The node with the highest term, and then the highest index, is the most up to date.
+/// A node's last Raft log entry. The node with the highest term, and then the highest index, is the
+/// most up to date.
 #[derive(Serialize)]
 struct LastRaftEntry {
     term: u64,
@@ -58,7 +59,8 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
         let recovered = recover(config, args.data.as_deref(), recovery).await;
         let node = recovered.map_err(|error| Failure::Refused(error.to_string()))?;
 
-        // Print the report first, because the recovery may have taken effect even if saving the snapshot file fails.
+        // Print the report first, because the recovery may have taken effect even if saving the
+        // snapshot file fails.
         print_report(&node, args.json)?;
         let saved = args.save.as_ref().map_or(Ok(()), |path| node.save(path));
         saved.map_err(|error| Failure::Refused(error.to_string()))

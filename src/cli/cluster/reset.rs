@@ -1,7 +1,9 @@
-//! `kes cluster reset`, which moves a removed member's data directory aside so that the server can join again.
+//! `kes cluster reset`, which moves a removed member's data directory aside so that the server can
+//! join again.
 //!
-//! A current member must never lose its data directory, because a committed entry may depend on its copy for a
-//! majority. Another server with a quorum must therefore confirm that the node is no longer a member.
+//! A current member must never lose its data directory, because a committed entry may depend on its
+//! copy for a majority. Another server with a quorum must therefore confirm that the node is no
+//! longer a member.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,12 +20,12 @@ use keswick_wire::cluster::ClusterHealth;
 use crate::failure::Failure;
 use crate::terminal::output::print_stderr;
 
-/// Timeout for a server to confirm that the node was removed. No server may respond when the whole cluster is starting,
-/// because every node may be running this command.
+/// Timeout for a server to confirm that the node was removed. No server may respond when the whole
+/// cluster is starting, because every node may be running this command.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Moves the data directory aside once a server has confirmed that the node was removed. Without confirmation, returns
-/// an error, or only prints a note if `if_removed` is set.
+/// Moves the data directory aside once a server has confirmed that the node was removed. Without
+/// confirmation, returns an error, or only prints a note if `if_removed` is set.
 pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Result<(), Failure> {
     // Check first, because `DataDir::open` would initialize a new data directory.
     match path.join("node.json").try_exists() {
@@ -75,8 +77,8 @@ pub(super) fn is_in_use(path: &Path) -> bool {
     path.join("node.json").exists() && matches!(DataDir::open(path), Err(DirError::InUse { .. }))
 }
 
-/// Confirms with a server that node `id` is not a member of its cluster. Returns the ID of that cluster, or the reason if
-/// the server doesn't confirm it.
+/// Confirms with a server that node `id` is not a member of its cluster. Returns the ID of that
+/// cluster, or the reason if the server doesn't confirm it.
 async fn ensure_removed(client: &Client, id: NodeId) -> Result<String, String> {
     let unconfirmed = |reason: &str| format!("no server confirms that it was removed: {reason}");
     let status = match tokio::time::timeout(RESPONSE_TIMEOUT, client.cluster_status()).await {
@@ -103,12 +105,13 @@ async fn ensure_removed(client: &Client, id: NodeId) -> Result<String, String> {
     }
 }
 
-/// Checks that the data directory at `path` doesn't belong to another cluster than `cluster_id`. A node is not a member of
-/// any other cluster either.
+/// Checks that the data directory at `path` doesn't belong to another cluster than `cluster_id`. A
+/// node is not a member of any other cluster either.
 async fn ensure_same_cluster(path: &Path, cluster_id: &str) -> Result<(), String> {
     let storage = match Storage::open(path, Arc::new(NoopDiskHooks)) {
         Ok(storage) => storage,
-        // No node can start with a damaged database. It is only renamed, so `kes cluster recover` can still read it.
+        // No node can start with a damaged database. It is only renamed, so `kes cluster recover`
+        // can still read it.
         Err(OpenError::Unusable { .. } | OpenError::Untrustworthy { .. }) => return Ok(()),
         Err(error) => {
             return Err(format!(
@@ -133,7 +136,8 @@ async fn ensure_same_cluster(path: &Path, cluster_id: &str) -> Result<(), String
     }
 }
 
-/// Returns the paths to which earlier resets have moved the data directory at the absolute `path`, by their numbers.
+/// Returns the paths to which earlier resets have moved the data directory at the absolute `path`,
+/// by their numbers.
 fn former_paths(path: &Path) -> io::Result<BTreeMap<u32, PathBuf>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(path.parent().ok_or(io::ErrorKind::InvalidInput)?)? {
@@ -160,7 +164,8 @@ fn former_path(path: &Path, number: u32) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Durably renames the directory, and returns the new path. Its number is above all others, so that the newest data can be found.
+/// Durably renames the directory, and returns the new path. Its number is above all others, so that
+/// the newest data can be found.
 fn move_aside(path: &Path) -> io::Result<PathBuf> {
     let path = std::path::absolute(path)?;
     let last = former_paths(&path)?.into_keys().next_back().unwrap_or(0);

@@ -1,4 +1,5 @@
-//! `kes cluster root-key`, which creates, wraps and rotates the key that encrypts all records of a cluster.
+//! `kes cluster root-key`, which creates, wraps and rotates the key that encrypts all records of a
+//! cluster.
 
 use std::path::Path;
 
@@ -126,8 +127,8 @@ pub(super) async fn wrap_key(
     Ok(wrapped)
 }
 
-/// Prints wrapped root keys, or writes them to a new file. The file is world-readable, because wrapped keys are not
-/// secret.
+/// Prints wrapped root keys, or writes them to a new file. The file is world-readable, because
+/// wrapped keys are not secret.
 pub(super) fn print_wrapped(
     output: &Output,
     keys: &[WrappedRootKey],
@@ -162,8 +163,8 @@ pub(super) fn print_wrapped(
     }
 }
 
-/// Writes the root key to a new file and returns the message to print. Never overwrites a file, because losing a root
-/// key means losing all keys.
+/// Writes the root key to a new file and returns the message to print. Never overwrites a file,
+/// because losing a root key means losing all keys.
 fn write_key_file(
     output: &Output,
     path: &Path,
@@ -195,7 +196,8 @@ fn format_key(output: &Output, key: &SecretString, advice: Advice) -> Zeroizing<
     })
 }
 
-/// Makes the cluster re-encrypt all records with its next root key. Then saves a snapshot file if `--save` is given.
+/// Makes the cluster re-encrypt all records with its next root key. Then saves a snapshot file if
+/// `--save` is given.
 pub(super) async fn rotate(
     client: &Client,
     output: &Output,

@@ -1,5 +1,5 @@
-//! Commands for root key shares: `kes cluster root-key split` creates them, `kes cluster unseal` sends them to servers,
-//! and `kes cluster root-key combine` reconstructs the root key.
+//! Commands for root key shares: `kes cluster root-key split` creates them, `kes cluster unseal`
+//! sends them to servers, and `kes cluster root-key combine` reconstructs the root key.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, IsTerminal as _};
@@ -90,11 +90,13 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
         ),
         false => output.print(&text),
     };
-    // Without its shares, the file must not reach a node. Ignore the error of the removal: the command fails anyway.
+    // Without its shares, the file must not reach a node. Ignore the error of the removal: the
+    // command fails anyway.
     printed.inspect_err(|_| drop(std::fs::remove_file(&args.out)))
 }
 
-/// Formats the shares for printing: with labels and advice on a terminal, and otherwise one per line.
+/// Formats the shares for printing: with labels and advice on a terminal, and otherwise one per
+/// line.
 fn format_shares(output: &Output, shares: &[KeyShare], threshold: u8) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::with_capacity(1024 + shares.len() * 128));
     for share in shares {
@@ -119,7 +121,8 @@ fn format_shares(output: &Output, shares: &[KeyShare], threshold: u8) -> Zeroizi
 /// Runs `kes cluster root-key combine`.
 pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
     Arguments::new("kes cluster root-key combine", &args.rest).finish()?;
-    // Reserve the maximum capacity, because a reallocation would leave unwiped copies of the shares.
+    // Reserve the maximum capacity, because a reallocation would leave unwiped copies of the
+    // shares.
     let mut entered: Vec<KeyShare> = Vec::with_capacity(u8::MAX.into());
 
     // Fail early, before the users have typed in their key shares.
@@ -165,7 +168,8 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
     )))
 }
 
-/// Reconstructs the root key without one of the `shares`, and prints which share doesn't belong to the others.
+/// Reconstructs the root key without one of the `shares`, and prints which share doesn't belong to
+/// the others.
 fn combine_all_but_one(shares: &[KeyShare]) -> Option<RootKey> {
     shares.iter().find_map(|left_out| {
         let mut others = Vec::with_capacity(shares.len());
@@ -200,8 +204,8 @@ impl ShareReader {
         }
     }
 
-    /// Reads the next key share, or returns `None` at the end of the input. On a terminal, prompts again after an
-    /// invalid share and treats an empty line as the end.
+    /// Reads the next key share, or returns `None` at the end of the input. On a terminal, prompts
+    /// again after an invalid share and treats an empty line as the end.
     fn next(&mut self, prompt: &str) -> Result<Option<KeyShare>, Failure> {
         loop {
             if self.is_terminal {
@@ -217,7 +221,8 @@ impl ShareReader {
                 continue;
             }
 
-            // Reserve the capacity up front, because a reallocation would leave an unwiped copy of the share.
+            // Reserve the capacity up front, because a reallocation would leave an unwiped copy of
+            // the share.
             let mut line = Zeroizing::new(String::with_capacity(LINE_BYTES_MAX));
             self.line += 1;
             let read = io::stdin().lock().read_line(&mut line);

@@ -17,8 +17,8 @@ use crate::terminal::output::{Output, print_labeled_error};
 use crate::terminal::progress::with_progress;
 use crate::terminal::units::size;
 
-/// Saves a snapshot file and prints any warnings. Returns a summary if the output is a terminal, or with `json`.
-/// `config` describes the object store if `path` is a URL.
+/// Saves a snapshot file and prints any warnings. Returns a summary if the output is a terminal, or
+/// with `json`. `config` describes the object store if `path` is a URL.
 pub(super) async fn save(
     client: &Client,
     output: &Output,
@@ -130,7 +130,8 @@ fn warnings(summary: &SnapshotSummary) -> Vec<String> {
     warnings
 }
 
-/// Warning for a restore into a cluster whose configuration may lack its external keystore. Clients would create their keys again.
+/// Warning for a restore into a cluster whose configuration may lack its external keystore. Clients
+/// would create their keys again.
 const NO_KEYS_WARNING: &str = "no keys were restored, so keep all clients stopped. If the snapshot \
                                is older than the keys, merge a newer one. If they are in an \
                                external keystore that these nodes do not use, add the section \
@@ -186,7 +187,8 @@ pub(super) async fn restore(
 /// Maximum number of key names per category that are shown on a terminal. The JSON output has more.
 const NAMES_SHOWN: usize = 20;
 
-/// Imports the keys from a snapshot file that the cluster doesn't have. With `--dry-run`, only lists them.
+/// Imports the keys from a snapshot file that the cluster doesn't have. With `--dry-run`, only
+/// lists them.
 pub(super) async fn merge(
     client: &Client,
     output: &Output,

@@ -41,8 +41,8 @@ pub(super) struct BucketPath {
 }
 
 impl BucketPath {
-    /// Returns the snapshot with the URL `path`, or `None` if `path` names a file. The configuration file `config`, or else
-    /// the environment, describes the object store.
+    /// Returns the snapshot with the URL `path`, or `None` if `path` names a file. The
+    /// configuration file `config`, or else the environment, describes the object store.
     pub(super) fn object(path: &Path, config: Option<&Path>) -> Result<Option<Self>, Failure> {
         let Some(text) = path.to_str().filter(|_| is_url(path)) else {
             return Ok(None);
@@ -90,8 +90,8 @@ impl BucketPath {
         Ok(objects)
     }
 
-    /// Saves a snapshot of the cluster, and reads it back. Replaces an existing object only with `force`.
-    /// After an error or a signal, removes the parts that were uploaded.
+    /// Saves a snapshot of the cluster, and reads it back. Replaces an existing object only with
+    /// `force`. After an error or a signal, removes the parts that were uploaded.
     pub(super) async fn save(
         &self,
         client: &Client,
@@ -237,7 +237,8 @@ fn parse(text: &str) -> Result<S3Url, Failure> {
     S3Url::parse(text).map_err(|problem| Failure::Refused(format!("the URL {problem}")))
 }
 
-/// Returns the object store of `cluster.snapshots.s3` in the configuration file `path`, or `None` without that section.
+/// Returns the object store of `cluster.snapshots.s3` in the configuration file `path`, or `None`
+/// without that section.
 fn configured_store(path: &Path) -> Result<Option<S3Config>, Failure> {
     let config = keswick_config::load(path).map_err(|error| Failure::Refused(error.to_string()))?;
     let snapshots = config.cluster.and_then(|cluster| cluster.snapshots);
@@ -271,7 +272,8 @@ fn store_of_environment() -> Result<S3Config, Failure> {
     })
 }
 
-/// Returns what is known about the key of an object store, or `None` if it is not a key of the cluster behind `client`.
+/// Returns what is known about the key of an object store, or `None` if it is not a key of the
+/// cluster behind `client`.
 async fn dependency_on(client: &Client, encryption: ObjectEncryption) -> Option<BucketEncryption> {
     let key = match encryption {
         ObjectEncryption::Independent => return None,

@@ -1,5 +1,5 @@
-//! `kes cluster snapshot ls`: lists the scheduled snapshots of all members, and counts the keys without a backup. Also
-//! lists a bucket without a server.
+//! `kes cluster snapshot ls`: lists the scheduled snapshots of all members, and counts the keys
+//! without a backup. Also lists a bucket without a server.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -64,7 +64,8 @@ struct Listing {
 struct NodeFiles {
     node: String,
     host: String,
-    /// Value of `cluster.snapshots.directory`, or the URL of the folder in the bucket. Empty without a schedule.
+    /// Value of `cluster.snapshots.directory`, or the URL of the folder in the bucket. Empty
+    /// without a schedule.
     directory: String,
     /// The files, newest first. `None` if they are unknown.
     files: Option<Vec<File>>,

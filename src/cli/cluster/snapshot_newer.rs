@@ -1,5 +1,6 @@
-//! Checks after a restore whether the nodes' snapshot locations already have files with the restored cluster's ID. Newer
-//! files may have keys that the cluster lacks, or come from a cluster that is still running.
+//! Checks after a restore whether the nodes' snapshot locations already have files with the
+//! restored cluster's ID. Newer files may have keys that the cluster lacks, or come from a cluster
+//! that is still running.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -32,8 +33,8 @@ struct EarlierFiles {
     is_complete: bool,
 }
 
-/// Prints what the operator must know about other snapshots. The restore of `path`, which is `object` if it is a URL,
-/// has started at `began`.
+/// Prints what the operator must know about other snapshots. The restore of `path`, which is
+/// `object` if it is a URL, has started at `began`.
 pub(super) async fn report_other_snapshots(
     client: &Client,
     path: &Path,
@@ -76,7 +77,8 @@ pub(super) async fn report_other_snapshots(
     }
 }
 
-/// Returns the Unix time of the restored snapshot, or `None` if it came from a pipe. A copy may have a later time.
+/// Returns the Unix time of the restored snapshot, or `None` if it came from a pipe. A copy may
+/// have a later time.
 async fn time_of(path: &Path, object: Option<&BucketPath>) -> Option<i64> {
     match (
         scheduled_snapshot_time(&path.file_name()?.to_string_lossy()),

@@ -18,7 +18,8 @@ use crate::block_on_without_ctrl_c_handler;
 use crate::failure::Failure;
 use crate::terminal::output::{Output, print_labeled_error};
 
-/// The content of a snapshot file, as `--json` prints it. All names in it are validated, and safe to print.
+/// The content of a snapshot file, as `--json` prints it. All names in it are validated, and safe
+/// to print.
 #[derive(Serialize)]
 struct Content<'a> {
     cluster_id: String,
@@ -83,8 +84,8 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
     })
 }
 
-/// Opens the root keys in the file `key`, or else those of `config`. Only warns of a key that stays closed while another one
-/// opens, because the snapshot may not need it.
+/// Opens the root keys in the file `key`, or else those of `config`. Only warns of a key that stays
+/// closed while another one opens, because the snapshot may not need it.
 async fn open_root_keys(
     config: Option<&Path>,
     key: Option<&Path>,

@@ -1,4 +1,5 @@
-//! Tests of the arguments and the output of `kes cluster`, on terminals and pipes, against a mock server.
+//! Tests of the arguments and the output of `kes cluster`, on terminals and pipes, against a mock
+//! server.
 
 use keswick_client::test_server::{Server, http_response, json};
 use keswick_client::{ClientConfig, Credentials, TrustedServerCertificates};
@@ -503,8 +504,8 @@ async fn members_are_removed_in_order_and_if_exists_skips_missing_ones() {
     assert_eq!(server.request_lines()[4..7], lines(&["n5", "n4", "n3"]));
 }
 
-/// Returns a status response with the given `health`. It lists the node of `directory` as a member if `is_member` is
-/// set.
+/// Returns a status response with the given `health`. It lists the node of `directory` as a member
+/// if `is_member` is set.
 fn status_for(directory: &Path, is_member: bool, health: &str) -> String {
     let id = DataDir::open(directory)
         .expect("a data directory")

@@ -1,6 +1,7 @@
 //! Finds the candidates for shell completion: commands, flags, their values, and names of keys.
 //!
-//! As with MinIO KES, the shell runs this program with `COMP_LINE` in the environment, and reads one candidate per line.
+//! As with MinIO KES, the shell runs this program with `COMP_LINE` in the environment, and reads
+//! one candidate per line.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,7 +31,8 @@ const MINIO_KES_COMMANDS: [&str; 15] = [
     "ls", "rm", "encrypt", "decrypt", "dek",
 ];
 
-/// Returns the completion candidates for `COMP_LINE`, or `None` if the shell is not requesting completion.
+/// Returns the completion candidates for `COMP_LINE`, or `None` if the shell is not requesting
+/// completion.
 pub(crate) fn requested_candidates(env: EnvLookup<'_>) -> Option<Vec<String>> {
     let shell = env("SHELL")?;
     if !(shell.ends_with("bash") || shell.ends_with("zsh")) {
@@ -60,7 +62,8 @@ fn server_flag(line: &str) -> Option<&str> {
     None
 }
 
-/// Returns the candidates that complete or follow the last word of `line`. `key_names` lists the keys with a prefix.
+/// Returns the candidates that complete or follow the last word of `line`. `key_names` lists the
+/// keys with a prefix.
 fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>) -> Vec<String> {
     let mut words: Vec<&str> = line.split_whitespace().skip(1).collect();
     let last = if line.ends_with(char::is_whitespace) {
@@ -131,7 +134,8 @@ fn flag_values(flag: &str) -> &'static [&'static str] {
     }
 }
 
-/// Queries the server for the names of keys. Returns no names after an error, which a shell has no place to show.
+/// Queries the server for the names of keys. Returns no names after an error, which a shell has no
+/// place to show.
 fn key_names(flags: &ConnectionFlags, selection: KeySelection, prefix: &str) -> Vec<String> {
     harden(true);
 

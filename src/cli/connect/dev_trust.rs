@@ -1,8 +1,10 @@
-//! Lets commands such as `kes key create my-key` trust the same user's development server without `-k`.
+//! Lets commands such as `kes key create my-key` trust the same user's development server without
+//! `-k`.
 //!
-//! A development server generates a new certificate at each start and stores it in a directory that only its user can
-//! write. The client trusts exactly that certificate, and only for a loopback endpoint with the server's port. An
-//! attacker who can write to this directory could also replace the client.
+//! A development server generates a new certificate at each start and stores it in a directory that
+//! only its user can write. The client trusts exactly that certificate, and only for a loopback
+//! endpoint with the server's port. An attacker who can write to this directory could also replace
+//! the client.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -33,7 +35,8 @@ pub(crate) fn store(port: u16, certificate: &CertificateDer<'_>) -> io::Result<P
 
 /// Removes the stored certificate of the development server on `port`.
 pub(crate) fn remove(port: u16) {
-    // Ignore the error: a leftover certificate is harmless, because its private key no longer exists.
+    // Ignore the error: a leftover certificate is harmless, because its private key no longer
+    // exists.
     let _ = fs::remove_file(file(&directory(), port));
 }
 
@@ -42,13 +45,14 @@ pub(crate) fn load(port: u16) -> Option<CertificateDer<'static>> {
     load_from(&directory(), port)
 }
 
-/// Returns the development server certificate to trust for `endpoint`, if any. The endpoint is `host:port` or
-/// `https://host:port`.
+/// Returns the development server certificate to trust for `endpoint`, if any. The endpoint is
+/// `host:port` or `https://host:port`.
 pub(crate) fn certificate_for(endpoint: &str) -> Option<CertificateDer<'static>> {
     loopback_port(endpoint).and_then(load)
 }
 
-/// Returns the path where a development server stores its API key: `kes-dev-apikey.txt` in the temporary directory.
+/// Returns the path where a development server stores its API key: `kes-dev-apikey.txt` in the
+/// temporary directory.
 pub(crate) fn api_key_path() -> PathBuf {
     std::env::temp_dir().join("kes-dev-apikey.txt")
 }

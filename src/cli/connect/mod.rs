@@ -1,7 +1,8 @@
 //! Builds a client from environment variables, which select the server and the credentials.
 //!
-//! If a setting has several variables, the first one that is *set* wins, even if it is empty. MinIO KES behaves the
-//! same way, and scripts clear a setting by setting its variable to the empty string.
+//! If a setting has several variables, the first one that is *set* wins, even if it is empty. MinIO
+//! KES behaves the same way, and scripts clear a setting by setting its variable to the empty
+//! string.
 
 pub(crate) mod dev_trust;
 
@@ -40,7 +41,8 @@ pub(crate) const CERT_FILE: [&str; 3] = [
     "MINIO_KES_CLIENT_CERT",
 ];
 
-/// Variable that names the certificates to trust. Unlike `SSL_CERT_FILE`, it affects no other program.
+/// Variable that names the certificates to trust. Unlike `SSL_CERT_FILE`, it affects no other
+/// program.
 const CA_FILE: &str = "KES_CA_FILE";
 
 /// Endpoint that is used if no server is configured.
@@ -150,8 +152,8 @@ pub(crate) fn connect_with_api_key(
     connection(flags, &settings, settings.credentials()?)
 }
 
-/// Builds a client like [`connect`] for a process that runs for months. It uses a renewed client certificate, unless the
-/// private key is encrypted.
+/// Builds a client like [`connect`] for a process that runs for months. It uses a renewed client
+/// certificate, unless the private key is encrypted.
 pub(crate) fn connect_for_service(flags: &ConnectionFlags) -> Result<Connection, Failure> {
     let settings = Settings::from_environment(flags, None);
     let credentials = match settings.credentials()? {
@@ -199,14 +201,16 @@ pub(crate) fn api_key_from_environment() -> Result<ApiKey, ConnectError> {
     }
 }
 
-/// Returns the file or directory with the trusted certificates, or `None` if the system's certificates are trusted.
+/// Returns the file or directory with the trusted certificates, or `None` if the system's
+/// certificates are trusted.
 pub(crate) fn ca_file() -> Option<PathBuf> {
     let file = std::env::var(CA_FILE).unwrap_or_default();
     let file = user_input::trim_input(&file);
     (!file.is_empty()).then(|| file.into())
 }
 
-/// Returns the identity with which the command has contacted a server, or `None` if that is unknown.
+/// Returns the identity with which the command has contacted a server, or `None` if that is
+/// unknown.
 pub(crate) fn used_identity() -> Option<&'static Identity> {
     IDENTITY.get()?.as_ref()
 }
@@ -241,7 +245,8 @@ fn connection(
     Ok(Connection { client, endpoints })
 }
 
-/// Chooses how to verify server certificates. Without `KES_CA_FILE`, also trusts this user's development server.
+/// Chooses how to verify server certificates. Without `KES_CA_FILE`, also trusts this user's
+/// development server.
 fn trust(flags: &ConnectionFlags, endpoints: &[String]) -> TrustedServerCertificates {
     if flags.insecure {
         return TrustedServerCertificates::Insecure;
@@ -258,8 +263,8 @@ fn trust(flags: &ConnectionFlags, endpoints: &[String]) -> TrustedServerCertific
 
 /// Unvalidated connection settings from flags and the environment.
 ///
-/// An empty value counts as missing. However, a variable that is set to the empty string still overrides the older
-/// variables for the same setting.
+/// An empty value counts as missing. However, a variable that is set to the empty string still
+/// overrides the older variables for the same setting.
 struct Settings {
     server: Option<String>,
     api_key: String,
@@ -300,7 +305,8 @@ impl Settings {
         }
     }
 
-    /// Returns the endpoints without their scheme. An empty list yields one empty endpoint, which the client rejects.
+    /// Returns the endpoints without their scheme. An empty list yields one empty endpoint, which
+    /// the client rejects.
     fn endpoints(&self) -> Vec<String> {
         let list = self.server.as_deref().unwrap_or(DEFAULT_SERVER);
         let endpoints = user_input::split_list(list).map(keswick_client::without_scheme);
@@ -332,7 +338,8 @@ impl Settings {
     }
 }
 
-/// Parses an API key from a flag or a variable. Invalid UTF-8 has already been turned into replacement characters.
+/// Parses an API key from a flag or a variable. Invalid UTF-8 has already been turned into
+/// replacement characters.
 fn parse_api_key(text: &str) -> Result<ApiKey, ConnectError> {
     match text.contains(char::REPLACEMENT_CHARACTER) {
         true => Err(ConnectError::ApiKeyEncoding),
@@ -349,7 +356,8 @@ fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectErr
     })?;
     if let Some(first) = chain.first() {
         certificate::identity_of(first).map_err(ConnectError::Certificate)?;
-        // Warn about a CA certificate here, because a server only reports that a certificate is required.
+        // Warn about a CA certificate here, because a server only reports that a certificate is
+        // required.
         if certificate::is_ca(first).unwrap_or(false) {
             let file = cert_file.display();
             let warning = format!(

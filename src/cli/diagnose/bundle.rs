@@ -17,7 +17,8 @@ use crate::terminal::output::json;
 /// Folder in the archive that has all files.
 const FOLDER: &str = "kes-bundle/";
 
-/// Characters that are encoded in the name of a node's folder, so that a server can't choose another path.
+/// Characters that are encoded in the name of a node's folder, so that a server can't choose
+/// another path.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 
 /// Writes an archive with the named `summaries`, and a folder for each node that has reported.

@@ -32,7 +32,8 @@ pub(crate) enum FileCommand {
                       $ kes file decrypt documents.tar.age | tar -x"
     )]
     Decrypt {
-        /// Use this key instead of the one that the file names, for example if it was restored under another name
+        /// Use this key instead of the one that the file names, for example if it was restored
+        /// under another name
         #[arg(long, value_name = "NAME")]
         key: Option<String>,
         #[command(flatten)]

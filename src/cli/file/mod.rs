@@ -1,4 +1,5 @@
-//! `kes file`: encrypts and decrypts files of any size, as streams in the age format. Only a data key comes from the server.
+//! `kes file`: encrypts and decrypts files of any size, as streams in the age format. Only a data
+//! key comes from the server.
 
 pub(crate) mod args;
 mod recipient;

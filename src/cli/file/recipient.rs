@@ -5,9 +5,9 @@
 //! ENCRYPTED-FILE-KEY
 //! ```
 //!
-//! The server generates a data key with the context [`CONTEXT`]. The second argument is its ciphertext in base64. The body
-//! is age's file key, encrypted with the data key by ChaCha20-Poly1305. The nonce is zero, because each file has its own
-//! data key.
+//! The server generates a data key with the context [`CONTEXT`]. The second argument is its
+//! ciphertext in base64. The body is age's file key, encrypted with the data key by
+//! ChaCha20-Poly1305. The nonce is zero, because each file has its own data key.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -23,7 +23,8 @@ use keswick_base::text::base64;
 /// First word of the recipient's entry (stanza) in the header of a file.
 const TAG: &str = "keswick";
 
-/// Context of all data keys for files. A crafted file therefore can't make the server decrypt other ciphertexts.
+/// Context of all data keys for files. A crafted file therefore can't make the server decrypt other
+/// ciphertexts.
 pub(super) const CONTEXT: &[u8] = b"keswick/age/v1";
 
 /// A data key as it is stored in the header of a file.
@@ -38,10 +39,12 @@ impl EncryptedDataKey {
     ///
     /// # Errors
     ///
-    /// [`DecryptError::NoMatchingKeys`] if the file is for other recipients, and other errors for an invalid header.
+    /// [`DecryptError::NoMatchingKeys`] if the file is for other recipients, and other errors for
+    /// an invalid header.
     pub(super) fn read(start: &[u8]) -> Result<Self, DecryptError> {
         let finder = StanzaFinder::default();
-        // age shows its stanzas only to an identity, so start a decryption that is expected to fail.
+        // age shows its stanzas only to an identity, so start a decryption that is expected to
+        // fail.
         let attempt = Decryptor::new_buffered(start)?.decrypt(std::iter::once(&finder as _));
         let found = finder.0.into_inner();
         found.ok_or_else(|| attempt.err().unwrap_or(DecryptError::InvalidHeader))

@@ -1,5 +1,5 @@
-//! Streams one file into another on a separate thread, with progress at a terminal. An output file appears only when it is
-//! complete, and is removed after an error or a signal.
+//! Streams one file into another on a separate thread, with progress at a terminal. An output file
+//! appears only when it is complete, and is removed after an error or a signal.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal as _, Read, Write};
@@ -30,8 +30,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Pause between two syncs of an output file that is being written.
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long the end of a pipe is held back. Ctrl-C also ends the program that writes to the pipe, and this process may see the
-/// end of its input before it has handled its own signal.
+/// How long the end of a pipe is held back. Ctrl-C also ends the program that writes to the pipe,
+/// and this process may see the end of its input before it has handled its own signal.
 const SIGNAL_DELAY: Duration = Duration::from_millis(10);
 
 /// An open input file, or standard input.
@@ -62,7 +62,8 @@ impl Input {
         })
     }
 
-    /// Makes the end of a pipe wait for the returned future. If the future is dropped, reading fails instead.
+    /// Makes the end of a pipe wait for the returned future. If the future is dropped, reading
+    /// fails instead.
     fn hold_back_end(&mut self) -> impl Future<Output = ()> + use<> {
         let (report, reported) = oneshot::channel();
         let (confirm, confirmed) = oneshot::channel();
@@ -104,7 +105,8 @@ pub(super) enum StreamError {
     Write(io::Error),
 }
 
-/// Copies `from` into `to`. Unlike [`io::copy`], this wipes its buffer and reports which side has failed.
+/// Copies `from` into `to`. Unlike [`io::copy`], this wipes its buffer and reports which side has
+/// failed.
 pub(super) fn copy(from: &mut impl Read, to: &mut impl Write) -> Result<(), StreamError> {
     let mut buffer = Zeroizing::new(vec![0; BUFFER_BYTES]);
     loop {
@@ -203,15 +205,16 @@ pub(super) async fn run(
     }
 }
 
-/// Returns whether both handles refer to one regular file. A terminal or a socket can safely be input and output.
+/// Returns whether both handles refer to one regular file. A terminal or a socket can safely be
+/// input and output.
 fn is_same_regular_file(one: &File, other: &File) -> io::Result<bool> {
     let one = one.metadata()?;
     let other = other.metadata()?;
     Ok(one.is_file() && (one.dev(), one.ino()) == (other.dev(), other.ino()))
 }
 
-/// Calls `write`, and makes `file` durable. A second thread already syncs during the call, so that the disk and the cipher
-/// work at the same time.
+/// Calls `write`, and makes `file` durable. A second thread already syncs during the call, so that
+/// the disk and the cipher work at the same time.
 fn write_and_sync(
     file: &File,
     write: impl FnOnce() -> Result<(), StreamError>,

@@ -184,7 +184,8 @@ pub(crate) struct IdentityAwsArgs {
     pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) connection: ConnectionFlags,
-    /// Name of the key set as 'aws_kms.clients_key' in the server configuration; aws-kms-clients by default
+    /// Name of the key set as 'aws_kms.clients_key' in the server configuration; aws-kms-clients by
+    /// default
     #[arg(long, value_name = "NAME")]
     pub(crate) clients_key: Option<String>,
     /// Replace the secrets of all clients

@@ -21,7 +21,8 @@ pub(crate) struct Assignment {
     pub(crate) description: IdentityDescription,
 }
 
-/// Describes the `identities`, sorted by policy. Omits those that were removed after they were listed.
+/// Describes the `identities`, sorted by policy. Omits those that were removed after they were
+/// listed.
 pub(crate) async fn describe(
     client: &Client,
     identities: &[String],

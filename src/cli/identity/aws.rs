@@ -1,5 +1,5 @@
-//! `kes identity aws`: prints the credentials that an AWS KMS client uses to sign its requests, or replaces the
-//! secrets of all clients.
+//! `kes identity aws`: prints the credentials that an AWS KMS client uses to sign its requests, or
+//! replaces the secrets of all clients.
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
@@ -16,7 +16,8 @@ use crate::terminal::time;
 /// Time for which replaced secrets still work by default.
 const KEEP_OLD_SECONDS: u32 = 24 * 3600;
 
-/// Runs `kes identity aws`. Prints the environment variables that AWS clients read, in a form that a shell can source.
+/// Runs `kes identity aws`. Prints the environment variables that AWS clients read, in a form that
+/// a shell can source.
 pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
     if args.replace || args.keep_old.is_some() {
         return change_secrets(args).await;

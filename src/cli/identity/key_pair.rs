@@ -1,4 +1,5 @@
-//! Writes an API key as a TLS private key and a self-signed certificate. Also runs `kes identity cert`.
+//! Writes an API key as a TLS private key and a self-signed certificate. Also runs
+//! `kes identity cert`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -118,7 +119,8 @@ impl KeyPairFiles<'_> {
             return Ok(files::write_private(self.key, both.expose(), force)?);
         }
 
-        // Write the key last: unlike the certificate, it can't be created again if the rollback fails.
+        // Write the key last: unlike the certificate, it can't be created again if the rollback
+        // fails.
         Ok(files::write_all_private(
             &[(self.cert, certificate), (self.key, key)],
             force,

@@ -1,7 +1,7 @@
 //! `kes identity`: creates API keys, private keys and certificates, and computes their identities.
 //!
-//! Only `info`, `ls`, `aws` and `rm` contact a server. A private key is written only to the requested file, and an API
-//! key is shown once.
+//! Only `info`, `ls`, `aws` and `rm` contact a server. A private key is written only to the
+//! requested file, and an API key is shown once.
 
 pub(crate) mod args;
 pub(crate) mod assignments;
@@ -169,8 +169,8 @@ fn new_api_key_text(output: &Output, key: &ApiKey) -> String {
     )
 }
 
-/// Builds the output for `kes identity KEY|FILE`. For an API key or certificate, it shows the identity. For a private
-/// key, it shows the API key.
+/// Builds the output for `kes identity KEY|FILE`. For an API key or certificate, it shows the
+/// identity. For a private key, it shows the API key.
 fn computed_identity_text(output: &Output, argument: &str) -> Result<String, IdentityError> {
     let meant = user_input::trim_input(argument);
     match ApiKey::parse(meant) {
@@ -232,7 +232,8 @@ fn api_key_text(output: &Output, file: &str, key: &SecretString) -> String {
     emphasize(output, &block, key.expose())
 }
 
-/// Formats `lines` as a block: indented by one column, padded to equal width and surrounded by blank lines.
+/// Formats `lines` as a block: indented by one column, padded to equal width and surrounded by
+/// blank lines.
 fn block(lines: &[&str]) -> String {
     let width = lines
         .iter()
@@ -264,7 +265,8 @@ pub(crate) fn read_api_key(path: &Path) -> Result<ApiKey, IdentityError> {
     key.ok_or_else(|| IdentityError::NoApiKey(path.to_owned()))
 }
 
-/// Parses the contents of an API key file. Returns `None` if they don't start with the API key prefix.
+/// Parses the contents of an API key file. Returns `None` if they don't start with the API key
+/// prefix.
 fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyError> {
     let content = decoding::utf8(content.expose());
     let text = user_input::trim_input(std::str::from_utf8(&content).unwrap_or_default());
@@ -274,8 +276,8 @@ fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyErr
     }
 }
 
-/// Computes the identity for `kes identity of`. The argument is a prefixed API key, or the path to an API key file or
-/// certificate.
+/// Computes the identity for `kes identity of`. The argument is a prefixed API key, or the path to
+/// an API key file or certificate.
 pub(crate) fn identity_of(argument: &str) -> Result<Identity, IdentityError> {
     let meant = user_input::trim_input(argument);
     if meant.starts_with(API_KEY_PREFIX) {
@@ -322,7 +324,8 @@ fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
     }
 }
 
-/// Validates the flags of `kes identity new` and returns the output files, or `None` if no files are requested.
+/// Validates the flags of `kes identity new` and returns the output files, or `None` if no files
+/// are requested.
 fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Failure> {
     let refused = |message: &str| Err(Failure::Refused(message.to_owned()));
     match (&args.key, &args.cert) {
@@ -356,7 +359,8 @@ fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Fai
     }
 }
 
-/// Writes the private key and the certificate. An existing key is only replaced if both can be written.
+/// Writes the private key and the certificate. An existing key is only replaced if both can be
+/// written.
 fn write_key_pair(
     args: &IdentityNewArgs,
     to: &KeyPairFiles<'_>,
@@ -368,7 +372,8 @@ fn write_key_pair(
     to.write(&key_pem(key, args.encrypt)?, &certificate, args.force)
 }
 
-/// Creates the self-signed certificate that the flags describe. It is valid for both server and client authentication.
+/// Creates the self-signed certificate that the flags describe. It is valid for both server and
+/// client authentication.
 fn self_signed(
     args: &IdentityNewArgs,
     key: &ApiKey,
@@ -395,7 +400,8 @@ fn self_signed(
     Ok(certificate::self_signed(key, &request)?)
 }
 
-/// Encodes the private key as PEM. With `encrypt`, prompts twice for a password and encrypts the key.
+/// Encodes the private key as PEM. With `encrypt`, prompts twice for a password and encrypts the
+/// key.
 fn key_pem(key: &ApiKey, encrypt: bool) -> Result<SecretString, IdentityError> {
     let der: SecretBytes = key.to_pkcs8_der();
     if !encrypt {

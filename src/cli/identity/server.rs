@@ -22,7 +22,8 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let identity = match args.rest.as_slice() {
         [] => None,
         [identity] => Some(user_input::trim_input(identity)),
-        // Set the `--help` hint here, because the default hint for this command names the wrong command.
+        // Set the `--help` hint here, because the default hint for this command names the wrong
+        // command.
         _ => {
             let hint = Some("kes identity info".to_owned());
             return Err(Failure::Usage {

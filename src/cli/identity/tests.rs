@@ -1,4 +1,5 @@
-//! Tests of `kes identity` with the public playground key, in all its encodings, for terminals and pipes.
+//! Tests of `kes identity` with the public playground key, in all its encodings, for terminals and
+//! pipes.
 
 use std::fs;
 

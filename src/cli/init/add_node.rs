@@ -1,4 +1,5 @@
-//! `kes cluster add`: extends a directory of `kes init` by a node, and adds that node to the running cluster.
+//! `kes cluster add`: extends a directory of `kes init` by a node, and adds that node to the
+//! running cluster.
 //!
 //! Every step can be repeated. Existing secrets are never replaced.
 
@@ -74,7 +75,8 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         None => None,
     };
 
-    // Prepare all changes first, so that a configuration that can't be edited leaves nothing half-done.
+    // Prepare all changes first, so that a configuration that can't be edited leaves nothing
+    // half-done.
     let add_member = |other: &ExistingNode| {
         other.set(
             other.text.expose(),
@@ -186,13 +188,15 @@ impl ExistingNode {
         })
     }
 
-    /// Returns the node's directory as its configuration spells it, or `None` if the node has its data elsewhere.
+    /// Returns the node's directory as its configuration spells it, or `None` if the node has its
+    /// data elsewhere.
     fn home(&self) -> Option<&Path> {
         let home = self.cluster.path.parent()?;
         (home.canonicalize().ok()? == self.directory.canonicalize().ok()?).then_some(home)
     }
 
-    /// Returns whether the node runs on this machine, with the key pair that `authority` has put into its directory.
+    /// Returns whether the node runs on this machine, with the key pair that `authority` has put
+    /// into its directory.
     fn uses(&self, authority: &Authority) -> bool {
         self.home().is_some_and(|home| {
             self.tls.key == home.join(KEY_FILE) && self.tls.cert == home.join(CERTIFICATE_FILE)
@@ -287,7 +291,8 @@ fn plan(
     })
 }
 
-/// Checks that the node can get `site`. Unless it is an `existing` one, its configuration is derived from `model`.
+/// Checks that the node can get `site`. Unless it is an `existing` one, its configuration is
+/// derived from `model`.
 fn check_site(
     site: &str,
     existing: Option<&ExistingNode>,
@@ -308,8 +313,8 @@ fn check_site(
     }
 }
 
-/// Checks that `client` reaches the cluster of the `nodes`, and that `request` would not move one of its members. Returns
-/// the ID of the cluster's root key.
+/// Checks that `client` reaches the cluster of the `nodes`, and that `request` would not move one
+/// of its members. Returns the ID of the cluster's root key.
 async fn check_cluster(
     client: &Client,
     request: &JoinRequest,
@@ -365,7 +370,8 @@ async fn check_cluster(
     Err(Failure::Refused(format!("{problem}; nothing was changed")))
 }
 
-/// Creates the directory `home` of the new `node`, from the files of `model` and from its configuration `config`.
+/// Creates the directory `home` of the new `node`, from the files of `model` and from its
+/// configuration `config`.
 fn write_node(
     node: &PlannedNode,
     home: &Path,
@@ -423,7 +429,8 @@ fn write_node(
         );
 
     if node.home.is_some() && !authority.is_some_and(|authority| model.uses(authority)) {
-        // Without an authority, the nodes on one machine share a certificate, so that clients need no new one.
+        // Without an authority, the nodes on one machine share a certificate, so that clients need
+        // no new one.
         copied.extend([&model.tls.key, &model.tls.cert]);
     } else {
         let (key, chain) = new_key_pair(authority, &names_for(&node.host))?;
@@ -468,8 +475,8 @@ fn write_node(
     Ok(files::create_tree(&directories, &contents)?)
 }
 
-/// Adds the certificate and the URL of `node` to the files for clients in `directory`. Returns whether clients need that
-/// certificate, because no authority of this program has signed it.
+/// Adds the certificate and the URL of `node` to the files for clients in `directory`. Returns
+/// whether clients need that certificate, because no authority of this program has signed it.
 fn announce_to_clients(directory: &Path, home: &Path, node: &PlannedNode) -> Result<bool, Failure> {
     let mut needs_trust = false;
     if node.home.is_none() {
@@ -500,7 +507,8 @@ async fn join_when_running(
     node: &PlannedNode,
     request: &JoinRequest,
 ) -> Result<(), Failure> {
-    // Don't verify the certificate: any response counts, and the members authenticate the node when they add it.
+    // Don't verify the certificate: any response counts, and the members authenticate the node when
+    // they add it.
     let flags = ConnectionFlags {
         server: Some(node.url()),
         insecure: true,

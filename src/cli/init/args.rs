@@ -24,16 +24,19 @@ pub(crate) struct InitArgs {
     /// Comma-separated names or IP addresses of machines that each run one node as a service
     #[arg(long, value_name = "HOSTS", conflicts_with = "nodes")]
     pub(crate) hosts: Vec<String>,
-    /// Port for clients, 7373 by default. The next port is for other nodes; each further local node adds 10
+    /// Port for clients, 7373 by default. The next port is for other nodes; each further local node
+    /// adds 10
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..=i64::from(super::layout::PORT_MAX)))]
     pub(crate) port: Option<u16>,
     /// Record the clients' requests in an audit log of at most 1 GiB on each node
     #[arg(long)]
     pub(crate) audit: bool,
-    /// Prepare the restore of a lost cluster: keep the secrets, settings and nodes of this directory of 'kes init'
+    /// Prepare the restore of a lost cluster: keep the secrets, settings and nodes of this
+    /// directory of 'kes init'
     #[arg(long, value_name = "DIR")]
     pub(crate) from: Option<PathBuf>,
-    /// Use the root key in this file. Without '--from', the admin and the certificates are new, as for a rehearsal
+    /// Use the root key in this file. Without '--from', the admin and the certificates are new, as
+    /// for a rehearsal
     #[arg(long, value_name = "FILE")]
     pub(crate) root_key: Option<PathBuf>,
     #[arg(hide = true, num_args = 0..)]
@@ -122,7 +125,8 @@ pub(crate) struct RenewArgs {
     /// Directory that 'kes init' has written
     #[arg(long, value_name = "DIR", default_value = super::DEFAULT_DIRECTORY)]
     pub(crate) directory: PathBuf,
-    /// Add a host name or IP address to the certificates, such as that of a load balancer; may be repeated
+    /// Add a host name or IP address to the certificates, such as that of a load balancer; may be
+    /// repeated
     #[arg(long, value_name = "NAME", group = "step", value_parser = |name: &str| super::layout::check_host(name).map(|()| name.to_owned()))]
     pub(crate) add_name: Vec<String>,
     /// Step 1 of replacing the authority: create a new one, and add it to servers.crt
@@ -131,7 +135,8 @@ pub(crate) struct RenewArgs {
     /// Step 2, when all clients have that file: renew with the new authority
     #[arg(long, group = "step")]
     pub(crate) switch: bool,
-    /// Step 3, when all nodes have switched: remove the former authority and certificates from servers.crt
+    /// Step 3, when all nodes have switched: remove the former authority and certificates from
+    /// servers.crt
     #[arg(long, group = "step", conflicts_with = "nodes")]
     pub(crate) drop_old: bool,
     /// With '--drop-old', continue although a node is not reached

@@ -1,4 +1,5 @@
-//! The certificate authority, the trusted certificates and the nodes' key pairs in a directory of `kes init`.
+//! The certificate authority, the trusted certificates and the nodes' key pairs in a directory of
+//! `kes init`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use crate::files;
 use crate::identity::{IdentityError, key_pair};
 use crate::terminal::output::print_labeled_error;
 
-/// Name of the file with the key and the certificate of the authority. It never leaves the admin's directory.
+/// Name of the file with the key and the certificate of the authority. It never leaves the admin's
+/// directory.
 pub(super) const AUTHORITY_FILE: &str = "authority.key";
 
 /// Name of the file of an authority that signs nothing yet, because clients may not trust it.
@@ -54,7 +56,8 @@ pub(super) fn read_authority(path: &Path) -> Result<Option<Authority>, Failure> 
     })
 }
 
-/// Returns the authority of `directory`, or `None` if its key is missing or the clients don't trust it.
+/// Returns the authority of `directory`, or `None` if its key is missing or the clients don't trust
+/// it.
 pub(super) fn trusted_authority(directory: &Path) -> Result<Option<Authority>, Failure> {
     let Some(authority) = read_authority(&directory.join(AUTHORITY_FILE))? else {
         return Ok(None);
@@ -91,8 +94,9 @@ pub(super) fn add_trusted(directory: &Path, certificate: &Certificate) -> Result
     Ok(())
 }
 
-/// Returns whether a client with the `trusted` certificates accepts `chain` for `host`, or for any of its names without a
-/// `host`. Ignores the expiry, because an expired certificate can be renewed.
+/// Returns whether a client with the `trusted` certificates accepts `chain` for `host`, or for any
+/// of its names without a `host`. Ignores the expiry, because an expired certificate can be
+/// renewed.
 pub(super) fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Option<&str>) -> bool {
     let verify = || {
         let (own, issuers) = chain.split_first()?;
@@ -136,7 +140,8 @@ pub(super) fn names_for(host: &str) -> ServerNames {
         .with(host)
 }
 
-/// Returns a new private key as PEM, and its chain of certificates. Without an `authority`, the certificate is self-signed.
+/// Returns a new private key as PEM, and its chain of certificates. Without an `authority`, the
+/// certificate is self-signed.
 pub(super) fn new_key_pair(
     authority: Option<&Authority>,
     names: &ServerNames,

@@ -1,5 +1,6 @@
-//! `kes init --from`: prepares an empty cluster for a restore. It has the secrets and the settings of a kept directory, so that
-//! the admin and all clients keep their credentials. The kept directory is only read.
+//! `kes init --from`: prepares an empty cluster for a restore. It has the secrets and the settings
+//! of a kept directory, so that the admin and all clients keep their credentials. The kept
+//! directory is only read.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -38,7 +39,8 @@ pub(super) struct Prepared {
     pub(super) has_postponed_settings: bool,
 }
 
-/// Writes the new `directory`, which is absolute, from the directory `kept`. `root_key` replaces the kept root key file.
+/// Writes the new `directory`, which is absolute, from the directory `kept`. `root_key` replaces
+/// the kept root key file.
 pub(super) fn prepare(
     args: &InitArgs,
     kept: &Path,
@@ -146,7 +148,8 @@ fn installed_path(node: &PlannedNode, file: &str) -> String {
     format!("{}/{file}", node.home.as_deref().unwrap_or(SERVICE_HOME))
 }
 
-/// Gives `node` its own paths for what a server writes. A service that replaces a service keeps its paths.
+/// Gives `node` its own paths for what a server writes. A service that replaces a service keeps its
+/// paths.
 fn move_data(
     config: &mut NodeConfig,
     former: &PlannedNode,
@@ -192,7 +195,8 @@ fn move_addresses(
     config.comment_out("cluster.routes", "# ")
 }
 
-/// Disables the entries of `cluster.members` that are not among the `members`. A new cluster would wait for them.
+/// Disables the entries of `cluster.members` that are not among the `members`. A new cluster would
+/// wait for them.
 fn drop_other_members(config: &mut NodeConfig, members: &[String]) -> Result<(), Failure> {
     let listed = edit::settings(config.text.expose(), &["cluster", "members"]);
     for (name, _) in listed.map_err(|error| config.refused(&error))? {
@@ -253,7 +257,8 @@ impl NewDirectory<'_> {
         config.comment_out("cluster.root_key.value", "# ")
     }
 
-    /// Gives `node` a certificate that the clients trust, if that is possible. It keeps the names of the `former` node.
+    /// Gives `node` a certificate that the clients trust, if that is possible. It keeps the names
+    /// of the `former` node.
     fn add_key_pair(
         &mut self,
         config: &mut NodeConfig,
@@ -308,7 +313,8 @@ impl NewDirectory<'_> {
         config.set("tls.cert", &installed_path(node, CERTIFICATE_FILE))
     }
 
-    /// Copies the other kept files that `config` names, such as join secrets, and adjusts their paths.
+    /// Copies the other kept files that `config` names, such as join secrets, and adjusts their
+    /// paths.
     fn add_named_files(
         &mut self,
         config: &mut NodeConfig,
@@ -353,7 +359,8 @@ impl NewDirectory<'_> {
         Ok(())
     }
 
-    /// Warns of kept snapshots, which the new cluster will not see, and of root keys that differ and are not replaced.
+    /// Warns of kept snapshots, which the new cluster will not see, and of root keys that differ
+    /// and are not replaced.
     fn check_kept_files(&mut self, configs: &[NodeConfig], replaces_root_key: bool) {
         let has_snapshots = |config: &NodeConfig| {
             fs::read_dir(config.directory.join("snapshots"))

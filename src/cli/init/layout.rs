@@ -25,11 +25,13 @@ pub(super) struct PlannedNode {
     pub(super) host: String,
     /// Port for clients. The next port is for other nodes.
     pub(super) port: u16,
-    /// Absolute path of all files of a node on this machine, or `None` for a service with the paths of the packages.
+    /// Absolute path of all files of a node on this machine, or `None` for a service with the paths
+    /// of the packages.
     pub(super) home: Option<String>,
 }
 
-/// Returns the nodes that `args` asks for, or the message of a usage error. `directory` is absolute.
+/// Returns the nodes that `args` asks for, or the message of a usage error. `directory` is
+/// absolute.
 pub(super) fn plan(args: &InitArgs, directory: &str) -> Result<Vec<PlannedNode>, String> {
     plan_with_port(args, directory, args.port.unwrap_or(DEFAULT_PORT))
 }

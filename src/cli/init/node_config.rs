@@ -1,5 +1,5 @@
-//! Reads and edits the configuration of a node in a directory of `kes init`. The environment variables and the files that the
-//! configuration refers to need not exist on this machine.
+//! Reads and edits the configuration of a node in a directory of `kes init`. The environment
+//! variables and the files that the configuration refers to need not exist on this machine.
 
 use std::path::{Path, PathBuf};
 
@@ -40,7 +40,8 @@ impl NodeConfig {
         node_directories(directory)?.into_iter().map(read).collect()
     }
 
-    /// Returns the value of `setting`, or `None` if it is missing or names a variable that is not set.
+    /// Returns the value of `setting`, or `None` if it is missing or names a variable that is not
+    /// set.
     pub(super) fn get(&self, setting: &str) -> Option<String> {
         let (section, key) = split(setting);
         let settings = edit::settings(self.text.expose(), &section).ok()?;
@@ -77,7 +78,8 @@ impl NodeConfig {
             .map_or(Ok(()), |_| self.set("cluster.api", &node.url()))
     }
 
-    /// Returns where the node runs. Its `home` is spelled as in the configuration, even if the directory has moved since.
+    /// Returns where the node runs. Its `home` is spelled as in the configuration, even if the
+    /// directory has moved since.
     pub(super) fn node(&self) -> Result<PlannedNode, Failure> {
         let host_and_port = |setting| {
             let address = self.get(setting).unwrap_or_default();

@@ -1,7 +1,9 @@
-//! `kes cert renew`: renews the certificates of the nodes in a directory of `kes init`, or replaces their authority.
+//! `kes cert renew`: renews the certificates of the nodes in a directory of `kes init`, or replaces
+//! their authority.
 //!
-//! A new authority takes three steps: clients trust it, the nodes switch to it, and clients drop what they trusted before.
-//! Each step has its own flag, so that a repeated command never starts the next one.
+//! A new authority takes three steps: clients trust it, the nodes switch to it, and clients drop
+//! what they trusted before. Each step has its own flag, so that a repeated command never starts
+//! the next one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,7 +28,8 @@ use crate::files;
 use crate::identity::IdentityError;
 use crate::terminal::output::{Output, print_labeled_error, quote, shell_word};
 
-/// Folder for the replaced key pairs. It is outside the nodes' directories, which are installed as a whole.
+/// Folder for the replaced key pairs. It is outside the nodes' directories, which are installed as
+/// a whole.
 const FORMER_PAIRS: &str = "former-certificates";
 
 /// Timeout for connecting to a node, and for its handshake.
@@ -185,8 +188,8 @@ impl<'a> Directory<'a> {
         })
     }
 
-    /// Returns the certificate that `node` presents, or `None` if it is not reached. Fails if the certificate is not from
-    /// this directory.
+    /// Returns the certificate that `node` presents, or `None` if it is not reached. Fails if the
+    /// certificate is not from this directory.
     fn check_running_node(&self, node: &Node) -> Result<Option<Certificate>, Failure> {
         let PlannedNode {
             name, host, port, ..
@@ -292,7 +295,8 @@ impl<'a> Directory<'a> {
         }
     }
 
-    /// Renews all nodes with the `authority` that they use. With `switch`, renews only those that don't use it yet.
+    /// Renews all nodes with the `authority` that they use. With `switch`, renews only those that
+    /// don't use it yet.
     fn renew(&self, authority: &Authority, switch: bool) -> Result<String, Failure> {
         self.check_trusted(authority)?;
         let would_switch = |node: &&Node| {
@@ -416,7 +420,8 @@ impl<'a> Directory<'a> {
         )
     }
 
-    /// Returns whether the `trusted` certificate is a former authority, or that of a server which `authority` has not signed.
+    /// Returns whether the `trusted` certificate is a former authority, or that of a server which
+    /// `authority` has not signed.
     fn is_outdated(&self, authority: &Authority, trusted: &Certificate) -> bool {
         let was_used = self.nodes.iter().any(|node| node.former.contains(trusted));
         let is_foreign_ca =
@@ -424,7 +429,8 @@ impl<'a> Directory<'a> {
         !is_foreign_ca && trusted != authority.certificate() && !is_signed_by(authority, trusted)
     }
 
-    /// Removes the outdated certificates from the file for clients. With `force`, nodes need not be reachable.
+    /// Removes the outdated certificates from the file for clients. With `force`, nodes need not be
+    /// reachable.
     fn drop_old(&self, authority: &Authority, force: bool) -> Result<String, Failure> {
         self.check_trusted(authority)?;
         for node in &self.nodes {

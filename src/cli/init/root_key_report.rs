@@ -1,4 +1,5 @@
-//! Tells the operator what opens the root keys of newly written nodes, and what these nodes still need to start.
+//! Tells the operator what opens the root keys of newly written nodes, and what these nodes still
+//! need to start.
 
 use std::path::Path;
 
@@ -14,7 +15,8 @@ enum Line {
     Warning(String),
 }
 
-/// Prints the report on standard error. `active` is the ID of the root key of the cluster that the nodes will join, if any.
+/// Prints the report on standard error. `active` is the ID of the root key of the cluster that the
+/// nodes will join, if any.
 pub(super) fn print(nodes: &[NodeConfig], active: Option<&str>) {
     let lines = Vec::from_iter(nodes.iter().flat_map(|node| lines(node, active)));
     for (index, line) in lines.iter().enumerate() {
@@ -84,7 +86,8 @@ fn lines(node: &NodeConfig, active: Option<&str>) -> Vec<Line> {
     lines
 }
 
-/// Returns the keys of the root key file in the directory of `node`, or `None` if it has no such file.
+/// Returns the keys of the root key file in the directory of `node`, or `None` if it has no such
+/// file.
 fn root_keys(node: &NodeConfig) -> Option<Vec<KeyProtection>> {
     const SETTING: &str = "cluster.root_key.file";
     let path = node

@@ -1,4 +1,5 @@
-//! `kes cluster save-id`: writes `cluster.id` into configuration files. The ID exists only after the cluster's first start.
+//! `kes cluster save-id`: writes `cluster.id` into configuration files. The ID exists only after
+//! the cluster's first start.
 
 use std::path::{Path, PathBuf};
 
@@ -72,7 +73,8 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the configuration `text` with `id`. If the cluster's `members` are known, the file must name one of them.
+/// Returns the configuration `text` with `id`. If the cluster's `members` are known, the file must
+/// name one of them.
 fn with_id(
     path: &Path,
     text: &str,

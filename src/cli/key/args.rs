@@ -225,7 +225,8 @@ pub(crate) struct KeyCreateArgs {
     /// Succeed if the key exists already, and fail if it was removed and can be restored
     #[arg(long)]
     pub(crate) if_missing: bool,
-    /// Create a signing key: ecdsa-p256, -p384, -p521, -p256k1; ed25519; rsa-2048, -3072, -4096; mldsa-44, -65, -87
+    /// Create a signing key: ecdsa-p256, -p384, -p521, -p256k1; ed25519; rsa-2048, -3072, -4096;
+    /// mldsa-44, -65, -87
     #[arg(long = "type", value_name = "TYPE", value_parser = parse_key_type)]
     pub(crate) signing_type: Option<SigningKeyType>,
     #[command(flatten)]
@@ -235,7 +236,8 @@ pub(crate) struct KeyCreateArgs {
 /// Arguments of `kes key decrypt`.
 #[derive(Args)]
 pub(crate) struct KeyDecryptArgs {
-    /// Write the plaintext itself to this new file instead of printing base64; '-' is standard output
+    /// Write the plaintext itself to this new file instead of printing base64; '-' is standard
+    /// output
     #[arg(short, long, value_name = "FILE", conflicts_with = "json")]
     pub(crate) out: Option<PathBuf>,
     #[command(flatten)]
@@ -294,7 +296,8 @@ pub(crate) struct KeyHmacArgs {
 /// Arguments of `kes key rotate`.
 #[derive(Args)]
 pub(crate) struct KeyRotateArgs {
-    /// Schedule automatic rotation at this interval instead of rotating now: e.g. 90d, 2160h or never
+    /// Schedule automatic rotation at this interval instead of rotating now: e.g. 90d, 2160h or
+    /// never
     #[arg(long, value_name = "TIME", value_parser = parse_hours)]
     pub(crate) every: Option<u32>,
     /// Print one JSON object per key
@@ -337,7 +340,8 @@ pub(crate) struct KeyRestoreArgs {
     /// Restore the key under another name
     #[arg(long = "as", value_name = "NAME", conflicts_with = "add")]
     pub(crate) to: Option<String>,
-    /// Add the removed key to the current key of the same name, which can then decrypt data from both
+    /// Add the removed key to the current key of the same name, which can then decrypt data from
+    /// both
     #[arg(long)]
     pub(crate) add: bool,
     /// With --add, compute HMACs with the removed key instead of the current one
@@ -400,7 +404,8 @@ pub(crate) struct KeyVersionPurgeArgs {
 /// The `--skip-member-check` flag, shared by the purge commands.
 #[derive(Args)]
 pub(crate) struct MemberCheckFlag {
-    /// Purge even if a member has not confirmed the removal; data its clients encrypted since then is lost
+    /// Purge even if a member has not confirmed the removal; data its clients encrypted since then
+    /// is lost
     #[arg(long)]
     pub(crate) skip_member_check: bool,
 }
@@ -466,7 +471,8 @@ pub(crate) struct KeyListArgs {
     /// Show when each key was last used
     #[arg(short, long, conflicts_with_all = ["deleted", "quiet"])]
     pub(crate) long: bool,
-    /// List the keys that were not used for this time, such as 90d; exit with 1 if that is unknown for a key
+    /// List the keys that were not used for this time, such as 90d; exit with 1 if that is unknown
+    /// for a key
     #[arg(long, value_name = "TIME", value_parser = parse_unused, conflicts_with = "deleted")]
     pub(crate) unused: Option<u32>,
     #[command(flatten)]

@@ -135,7 +135,8 @@ fn ciphertext_arguments<'a>(
     Ok((name, ciphertext, context))
 }
 
-/// Returns the ciphertext in a file, or `None` if the file is neither base64 nor JSON with the field `ciphertext`.
+/// Returns the ciphertext in a file, or `None` if the file is neither base64 nor JSON with the
+/// field `ciphertext`.
 fn parse_ciphertext_file(content: &SecretBytes) -> Option<Vec<u8>> {
     let content = decoding::utf8(content.expose());
     let ciphertext = match content.trim_ascii() {
@@ -145,8 +146,8 @@ fn parse_ciphertext_file(content: &SecretBytes) -> Option<Vec<u8>> {
     ciphertext.filter(|ciphertext| !ciphertext.is_empty())
 }
 
-/// Returns the start of the error message for a failed `action`. Only a terminal gets the key's name, because scripts may
-/// match the message.
+/// Returns the start of the error message for a failed `action`. Only a terminal gets the key's
+/// name, because scripts may match the message.
 fn use_context(action: &str, name: &str) -> String {
     match io::stderr().is_terminal() {
         true => format!("failed to {action} with {}: ", quote(name)),
@@ -162,7 +163,8 @@ fn print_values(args: &KeyUseArgs, values: &[(&str, &str)]) -> Result<(), Failur
     }
 }
 
-/// Formats labelled values: aligned lines for a terminal, otherwise one JSON object without a trailing newline.
+/// Formats labelled values: aligned lines for a terminal, otherwise one JSON object without a
+/// trailing newline.
 fn values_text(terminal: bool, values: &[(&str, &str)]) -> Result<String, Failure> {
     if !terminal {
         return json_object(values);

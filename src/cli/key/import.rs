@@ -48,7 +48,8 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
         .or_failure(&format!("failed to import {}: ", quote(name)))
 }
 
-/// Parses a key in base64, which may follow `name` and a colon. Error messages contain nothing of the file.
+/// Parses a key in base64, which may follow `name` and a colon. Error messages contain nothing of
+/// the file.
 fn parse_key_file(name: &str, content: &SecretBytes) -> Result<SecretBytes, String> {
     let content = decoding::utf8(content.expose());
     let Ok(text) = std::str::from_utf8(&content) else {

@@ -1,5 +1,5 @@
-//! The `kes key` subcommands for the lifecycle of a key: rotating, disabling, removing, restoring and purging keys and
-//! their versions.
+//! The `kes key` subcommands for the lifecycle of a key: rotating, disabling, removing, restoring
+//! and purging keys and their versions.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
@@ -26,7 +26,8 @@ use crate::terminal::progress::with_progress;
 use crate::terminal::question::prompt_yes_no;
 use crate::terminal::time;
 
-/// Number of days for which a key counts as recently used. Removing such a key interactively requires confirmation.
+/// Number of days for which a key counts as recently used. Removing such a key interactively
+/// requires confirmation.
 const RECENT_DAYS: i64 = 7;
 
 /// Minimum number of digits to show when abbreviating a removed key's ID.
@@ -228,8 +229,8 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether the key `name` may be removed. Prompts the user if the key was used recently or is the
-/// default key of an object store, or if the removal may be final.
+/// Returns whether the key `name` may be removed. Prompts the user if the key was used recently or
+/// is the default key of an object store, or if the removal may be final.
 async fn confirm_removal(
     client: &Client,
     name: &str,
@@ -270,7 +271,8 @@ async fn confirm_removal(
     }
 }
 
-/// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if the session is not interactive.
+/// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if the session
+/// is not interactive.
 async fn confirm_purge(what: &str) -> Result<bool, Failure> {
     let question = format!("Remove {what} for good? It cannot be restored afterwards.");
     Ok(!is_interactive_session() || confirm_or_keep(&question, what).await?)
@@ -315,7 +317,8 @@ fn is_recent(at: &str) -> bool {
     at.is_some_and(|at| Timestamp::now().seconds - at.seconds < RECENT_DAYS * 24 * 3600)
 }
 
-/// Lists the removed (deleted but restorable) keys named `name`. Returns `None` if the request fails.
+/// Lists the removed (deleted but restorable) keys named `name`. Returns `None` if the request
+/// fails.
 async fn deleted_keys(client: &Client, name: &str) -> Option<Vec<DeletedKeyDescription>> {
     match client.deleted_keys(name).await {
         Ok(deleted) => Some(deleted),
@@ -325,7 +328,8 @@ async fn deleted_keys(client: &Client, name: &str) -> Option<Vec<DeletedKeyDescr
     }
 }
 
-/// Describes when the key `name` was removed and how to restore it. Returns `None` if it is not known to be restorable.
+/// Describes when the key `name` was removed and how to restore it. Returns `None` if it is not
+/// known to be restorable.
 pub(crate) async fn removal_text(client: &Client, name: &str) -> Option<String> {
     let page = client.deleted_keys_page(name).await.ok()?;
     let mut removed = page.keys.iter().filter(|key| key.name == name);
@@ -338,8 +342,8 @@ pub(crate) async fn removal_text(client: &Client, name: &str) -> Option<String> 
     ))
 }
 
-/// Tells the user whether and how a just-removed key can be restored. `before` lists previously removed keys with the
-/// same name.
+/// Tells the user whether and how a just-removed key can be restored. `before` lists previously
+/// removed keys with the same name.
 async fn print_restore_hint(client: &Client, name: &str, before: &[DeletedKeyDescription]) {
     let Some(deleted) = deleted_keys(client, name).await else {
         return;
@@ -467,9 +471,11 @@ fn report_pending_nodes(nodes: &[String]) {
     print_stderr("Snapshots that were saved before still have it\n");
 }
 
-/// Expands an ID prefix to the full ID of a removed key named `name`. Fails if no key or several keys match.
+/// Expands an ID prefix to the full ID of a removed key named `name`. Fails if no key or several
+/// keys match.
 ///
-/// If `with_added` is set and nothing matches, also searches removed keys that have been merged into the current key.
+/// If `with_added` is set and nothing matches, also searches removed keys that have been merged
+/// into the current key.
 async fn resolve_deleted_key_id(
     client: &Client,
     name: &str,
@@ -520,8 +526,8 @@ async fn resolve_deleted_key_id(
     }
 }
 
-/// Abbreviates a removed key's ID to the shortest prefix that is unique among `others`. Keeps at least
-/// `SHORT_ID_DIGITS_MIN` digits.
+/// Abbreviates a removed key's ID to the shortest prefix that is unique among `others`. Keeps at
+/// least `SHORT_ID_DIGITS_MIN` digits.
 fn shortest_unique_id<'a>(
     deleted: &'a DeletedKeyDescription,
     others: &[&DeletedKeyDescription],
@@ -581,7 +587,8 @@ pub(crate) async fn list_deleted(
     output.print(&text)
 }
 
-/// Describes a removed key that is part of the current key, with the versions that can be restored in it.
+/// Describes a removed key that is part of the current key, with the versions that can be restored
+/// in it.
 fn added_key_text(key: &DeletedKeyDescription) -> String {
     let versions = key
         .restorable_versions
@@ -597,7 +604,8 @@ fn added_key_text(key: &DeletedKeyDescription) -> String {
     format!("is part of the current key{}", String::from_iter(versions))
 }
 
-/// Formats the state, rotation schedule and last use of a key, one line each. Omits values that are not set.
+/// Formats the state, rotation schedule and last use of a key, one line each. Omits values that are
+/// not set.
 pub(crate) fn status_text(key: &KeyDescription) -> String {
     let mut text = String::new();
     let mut line = |label: &str, value: &str| text.push_str(&format!("\n{label:<11} {value}"));

@@ -149,7 +149,8 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     ))
 }
 
-/// Formats a table of key versions, latest first. Returns an empty string if the key was never rotated.
+/// Formats a table of key versions, latest first. Returns an empty string if the key was never
+/// rotated.
 fn versions_text(versions: &[KeyVersionDescription]) -> String {
     if versions.is_empty() {
         return String::new();

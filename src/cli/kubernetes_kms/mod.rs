@@ -1,4 +1,5 @@
-//! `kes kubernetes-kms`: runs the KMS plugin for a Kubernetes API server until a signal stops the process.
+//! `kes kubernetes-kms`: runs the KMS plugin for a Kubernetes API server until a signal stops the
+//! process.
 
 pub(crate) mod args;
 
@@ -23,7 +24,8 @@ pub(crate) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {
     };
     let mut interrupt = signal(SignalKind::interrupt()).map_err(signals)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(signals)?;
-    // Handle SIGHUP, which would otherwise end the process. Renewed certificates are used without a signal.
+    // Handle SIGHUP, which would otherwise end the process. Renewed certificates are used without a
+    // signal.
     let _hangup = signal(SignalKind::hangup()).map_err(signals)?;
 
     let client = connect::connect_for_service(&args.connection)?.client;

@@ -31,8 +31,8 @@ pub(crate) async fn run(args: &LogLevelArgs) -> Result<(), Failure> {
     }
 }
 
-/// Returns the level changes to request. Without arguments, returns one empty change, which only queries the current
-/// levels.
+/// Returns the level changes to request. Without arguments, returns one empty change, which only
+/// queries the current levels.
 fn changes(args: &LogLevelArgs) -> Result<Vec<ModuleLevelOverride>, Failure> {
     let seconds = args.time.to_std().map_or(0, |time| time.as_secs());
     if seconds == 0 {

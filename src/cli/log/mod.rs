@@ -85,7 +85,8 @@ struct EventPrinter<'a> {
 }
 
 impl EventPrinter<'_> {
-    /// Follows all servers, and returns the result of the last stream. Warns about each stream that ends before that.
+    /// Follows all servers, and returns the result of the last stream. Warns about each stream that
+    /// ends before that.
     async fn follow_all(&self, clients: &[Client], servers: &[String]) -> Result<(), Failure> {
         let streams =
             clients

@@ -1,4 +1,5 @@
-//! `kes ls`, and the helpers that it shares with the `ls` subcommands for keys, policies and identities.
+//! `kes ls`, and the helpers that it shares with the `ls` subcommands for keys, policies and
+//! identities.
 
 pub(crate) mod args;
 

@@ -48,7 +48,8 @@ fn name(command: &Command) -> &str {
     command.get_display_name().unwrap_or("kes")
 }
 
-/// Renders the page of `command`. `clap_mangen` would ignore its usage lines, and reflow its examples.
+/// Renders the page of `command`. `clap_mangen` would ignore its usage lines, and reflow its
+/// examples.
 fn page(command: &Command) -> io::Result<Vec<u8>> {
     let man = Man::new(command.clone())
         .title(name(command).to_uppercase())

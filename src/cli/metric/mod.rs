@@ -1,4 +1,5 @@
-//! `kes metric`: samples a server's metrics, and prints them as JSON lines or as a table that is redrawn in place.
+//! `kes metric`: samples a server's metrics, and prints them as JSON lines or as a table that is
+//! redrawn in place.
 
 pub(crate) mod args;
 
@@ -87,8 +88,8 @@ struct Sample {
     kes_http_request_active: u64,
     kes_log_audit_events: u64,
     kes_log_error_events: u64,
-    /// Cumulative request counts by upper latency bound in nanoseconds. The keys are strings and sort
-    /// lexicographically.
+    /// Cumulative request counts by upper latency bound in nanoseconds. The keys are strings and
+    /// sort lexicographically.
     kes_http_response_time: BTreeMap<String, u64>,
     /// Uptime in nanoseconds, truncated to whole seconds.
     kes_system_up_time: u64,
@@ -101,8 +102,8 @@ struct Sample {
 }
 
 impl Sample {
-    /// Parses the Prometheus text format. Skips unknown metric families, and sums the samples of a family that differ
-    /// only in labels.
+    /// Parses the Prometheus text format. Skips unknown metric families, and sums the samples of a
+    /// family that differ only in labels.
     fn parse(text: &str) -> Self {
         let mut sample = Self::default();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -155,7 +156,8 @@ impl Sample {
             .saturating_add(self.kes_http_request_failure)
     }
 
-    /// Estimates the mean response time in nanoseconds, counting each request at the upper bound of its bucket.
+    /// Estimates the mean response time in nanoseconds, counting each request at the upper bound of
+    /// its bucket.
     fn mean_latency(&self) -> u64 {
         let parsed = self.kes_http_response_time.iter();
         let mut buckets: Vec<(u64, u64)> = parsed
@@ -176,7 +178,8 @@ impl Sample {
     }
 }
 
-/// Truncates a metric value to an integer. Returns `None` if the value is negative, too large or not finite.
+/// Truncates a metric value to an integer. Returns `None` if the value is negative, too large or
+/// not finite.
 fn truncate_to_u64(value: f64) -> Option<u64> {
     format!("{:.0}", value.trunc()).parse().ok()
 }

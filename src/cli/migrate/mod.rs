@@ -1,23 +1,25 @@
 //! `kes migrate`: copies keys from one keystore to another in their stored form.
 //!
-//! The command accesses the keystores directly, and no server should write to the target while it runs. Values are
-//! copied byte for byte, and each copy is read back. Entries that are not keys are not copied.
+//! The command accesses the keystores directly, and no server should write to the target while it
+//! runs. Values are copied byte for byte, and each copy is read back. Entries that are not keys are
+//! not copied.
 //!
-//! No key is ever lost. The source is never written, and each value is read from it before the target is changed.
-//! Keystores have no update operation, so `--force` has to delete a key before creating it:
+//! No key is ever lost. The source is never written, and each value is read from it before the
+//! target is changed. Keystores have no update operation, so `--force` has to delete a key before
+//! creating it:
 //!
-//! * A target value that equals the source value is left alone. It is therefore safe to name the same keystore twice,
-//!   or to start over after an interruption.
-//! * A crash between delete and create leaves the name without a value at the target. The source still has the new
-//!   value, and running the command again writes it.
+//! * A target value that equals the source value is left alone. It is therefore safe to name the
+//!   same keystore twice, or to start over after an interruption.
+//! * A crash between delete and create leaves the name without a value at the target. The source
+//!   still has the new value, and running the command again writes it.
 //! * If the create fails, the old value is written back.
 //! * After Ctrl-C or an error, copies in flight run to completion.
 //!
-//! A target that was empty is marked as incomplete until all keys are copied, so that no server uses it after an
-//! interruption.
+//! A target that was empty is marked as incomplete until all keys are copied, so that no server
+//! uses it after an interruption.
 //!
-//! The names are listed first, and then several keys are copied concurrently. The slower keystore determines the total
-//! time. If its quota is used up, the command waits.
+//! The names are listed first, and then several keys are copied concurrently. The slower keystore
+//! determines the total time. If its quota is used up, the command waits.
 
 pub(crate) mod args;
 pub(crate) mod report;
@@ -52,8 +54,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of keys that are copied concurrently.
 const CONCURRENT_COPIES: usize = 16;
 
-/// Maximum number of unreadable source entries that are skipped. More than this indicates a failure of the keystore
-/// itself.
+/// Maximum number of unreadable source entries that are skipped. More than this indicates a failure
+/// of the keystore itself.
 const UNREADABLE_MAX: usize = 100;
 
 /// Error of a migration.
@@ -94,7 +96,8 @@ pub(crate) enum MigrateError {
          during the migration. The target stays marked as incomplete; run this again with '--merge'"
     )]
     Missing(String),
-    /// Two source keys map to the same name in a case-insensitive target, so one would replace the other.
+    /// Two source keys map to the same name in a case-insensitive target, so one would replace the
+    /// other.
     #[error(
         "key '{0}': the target ignores the case of names, and the source has a different key whose \
          name differs only in case; select one of them with a pattern"
@@ -103,7 +106,8 @@ pub(crate) enum MigrateError {
     /// Reading a key back from the target returned a different value than was written.
     #[error("key '{0}': the target returns a different value than was written")]
     Verification(String),
-    /// A key was deleted at the target, and then neither the new nor the old value could be written.
+    /// A key was deleted at the target, and then neither the new nor the old value could be
+    /// written.
     #[error("key '{name}': {source}; failed to restore the previous value: {restore}")]
     Restore {
         name: String,
@@ -248,10 +252,12 @@ pub(crate) struct Migration<'a> {
     pub(crate) on_conflict: OnConflict,
     /// Whether to only report what would be copied, without writing.
     pub(crate) dry_run: bool,
-    /// Whether to wait for recently created keys to appear in the source's listing, and then list it again (`--wait`).
+    /// Whether to wait for recently created keys to appear in the source's listing, and then list
+    /// it again (`--wait`).
     pub(crate) waits: bool,
     pub(crate) counts: MigrationCounts,
-    /// Lowercased names of source keys that differ only in case. Empty if the target keystore is case-sensitive.
+    /// Lowercased names of source keys that differ only in case. Empty if the target keystore is
+    /// case-sensitive.
     same_names: RefCell<HashSet<String>>,
     /// Whether the migration has stopped starting new copies, after Ctrl-C or the first error.
     stopping: Cell<bool>,
@@ -292,7 +298,8 @@ impl Migration<'_> {
         result
     }
 
-    /// Makes a keystore call, and repeats it while a quota is used up, unless the migration is stopping.
+    /// Makes a keystore call, and repeats it while a quota is used up, unless the migration is
+    /// stopping.
     async fn call<T, F>(&self, call: impl FnMut() -> F) -> Result<T, StoreError>
     where
         F: Future<Output = Result<T, StoreError>>,
@@ -354,8 +361,8 @@ impl Migration<'_> {
         }
     }
 
-    /// Copies the named keys concurrently, starting them in order. On failure, waits for the copies in flight and
-    /// returns the first error.
+    /// Copies the named keys concurrently, starting them in order. On failure, waits for the copies
+    /// in flight and returns the first error.
     async fn copy_all(&self, names: Vec<String>) -> Result<(), Failure> {
         let total = self.counts.total.get().unwrap_or_default();
         self.counts.total.set(Some(total + names.len() as u64));
@@ -409,17 +416,19 @@ impl Migration<'_> {
         Ok(names)
     }
 
-    /// Reads a key from the source keystore. Returns `None` if the entry is missing, unreadable or not a valid key.
+    /// Reads a key from the source keystore. Returns `None` if the entry is missing, unreadable or
+    /// not a valid key.
     ///
-    /// Such entries are skipped and listed in the summary. They neither stop the migration nor replace a key at the
-    /// target.
+    /// Such entries are skipped and listed in the summary. They neither stop the migration nor
+    /// replace a key at the target.
     async fn read(&self, name: KeyName<'_>) -> Result<Option<SecretBytes>, MigrateError> {
         let problem = match self.call(|| self.from.get_newest(name)).await {
             Ok(value) => match KeyVersion::decode(value.expose()) {
                 Ok(_) => return Ok(Some(value)),
                 Err(error) => error.to_string(),
             },
-            // Keys with dots in their names are stored under other entry names, so this entry belongs to another program.
+            // Keys with dots in their names are stored under other entry names, so this entry
+            // belongs to another program.
             Err(StoreError::NotFound) if has_dots(name.as_str()) => {
                 self.counts.foreign.borrow_mut().push(name.to_string());
                 return Ok(None);
@@ -488,7 +497,8 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Creates a key in the target keystore. Waits for a quota for as long as `may_wait` returns true.
+    /// Creates a key in the target keystore. Waits for a quota for as long as `may_wait` returns
+    /// true.
     async fn create(
         &self,
         name: KeyName<'_>,
@@ -514,8 +524,8 @@ impl Migration<'_> {
         }
     }
 
-    /// Handles a key that already exists in the target keystore, according to `on_conflict`. `found` is the result of
-    /// reading it there.
+    /// Handles a key that already exists in the target keystore, according to `on_conflict`.
+    /// `found` is the result of reading it there.
     async fn resolve(
         &self,
         name: KeyName<'_>,
@@ -546,18 +556,21 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Returns whether `name` collides with another source key because the target keystore is case-insensitive.
+    /// Returns whether `name` collides with another source key because the target keystore is
+    /// case-insensitive.
     fn has_case_collision(&self, name: KeyName<'_>) -> bool {
         let lower = name.as_str().to_ascii_lowercase();
         self.same_names.borrow().contains(&lower)
     }
 
-    /// Replaces the target's value for `name`. Writes the old value back if creating the new one fails.
+    /// Replaces the target's value for `name`. Writes the old value back if creating the new one
+    /// fails.
     async fn replace(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), MigrateError> {
         let previous = match self.call(|| self.to.get_newest(name)).await {
             Ok(previous) if previous == value => return Ok(()),
             Ok(previous) => Some(previous),
-            // The old value is corrupted or was deleted in the meantime, so there is nothing to write back.
+            // The old value is corrupted or was deleted in the meantime, so there is nothing to
+            // write back.
             Err(
                 StoreError::NotFound | StoreError::Deleted { .. } | StoreError::NotAuthentic { .. },
             ) => None,

@@ -15,11 +15,13 @@ pub(crate) struct MigrationCounts {
     pub(crate) total: Cell<Option<u64>>,
     /// Number of keys processed so far.
     pub(crate) done: Cell<u64>,
-    /// Number of keys copied. With `--force`, this includes keys that were already identical at the target.
+    /// Number of keys copied. With `--force`, this includes keys that were already identical at the
+    /// target.
     pub(crate) migrated: Cell<u64>,
     /// Number of keys skipped because the target has an identical key.
     pub(crate) same: Cell<u64>,
-    /// Names of keys that differ between source and target, including those that `--force` has replaced.
+    /// Names of keys that differ between source and target, including those that `--force` has
+    /// replaced.
     pub(crate) differing: RefCell<Vec<String>>,
     /// Key names that appear in the source's listing but have no value.
     pub(crate) absent: RefCell<Vec<String>>,

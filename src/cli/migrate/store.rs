@@ -12,8 +12,8 @@ use keswick_node::keystore::open;
 
 use super::MigrateError;
 
-/// Opens the source keystore, which must already exist. An incomplete keystore is accepted only with
-/// `allow_missing_keys`.
+/// Opens the source keystore, which must already exist. An incomplete keystore is accepted only
+/// with `allow_missing_keys`.
 ///
 /// # Errors
 ///

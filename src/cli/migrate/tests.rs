@@ -399,7 +399,8 @@ async fn a_corrupted_key_is_skipped_and_reported() {
     }
 }
 
-/// A manually deleted secret can stay in the listing. It is skipped, and the other keys are still copied.
+/// A manually deleted secret can stay in the listing. It is skipped, and the other keys are still
+/// copied.
 #[tokio::test]
 async fn a_listed_name_without_a_value_is_skipped_and_reported() {
     let from = FaultStore::new();

@@ -1,5 +1,5 @@
-//! Commands that change a cluster's policies and assignments: `kes policy create`, `assign` and `rm`, and
-//! `kes identity rm`.
+//! Commands that change a cluster's policies and assignments: `kes policy create`, `assign` and
+//! `rm`, and `kes identity rm`.
 //!
 //! A standalone server reads policies only from its configuration file, and rejects these requests.
 
@@ -26,7 +26,8 @@ use crate::failure::{Failure, OrFailure};
 use crate::files::{self, FileError};
 use crate::terminal::output::{print_labeled_error, quote};
 
-/// JSON fields allowed in a policy file: the rules, plus the metadata that `kes policy show` and older clients write.
+/// JSON fields allowed in a policy file: the rules, plus the metadata that `kes policy show` and
+/// older clients write.
 ///
 /// Unknown fields are rejected, because ignoring a misspelled `deny` would grant too much access.
 const POLICY_FILE_FIELDS: [&str; 6] = ["allow", "deny", "name", "created_at", "created_by", "info"];
@@ -160,7 +161,8 @@ pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Parses a policy file strictly, because the server would silently ignore the parts that it doesn't recognize.
+/// Parses a policy file strictly, because the server would silently ignore the parts that it
+/// doesn't recognize.
 fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
     let content = decoding::utf8(content.expose());
     let Members(members) = serde_json::from_slice(&content)?;
@@ -188,7 +190,8 @@ fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
     }
 
     let mut policy = parse_policy_request(&content).map_err(|_| PolicyFileError::Shape)?;
-    // Trim the rules. API paths never start or end with whitespace, so an untrimmed rule would never match.
+    // Trim the rules. API paths never start or end with whitespace, so an untrimmed rule would
+    // never match.
     for Patterns(patterns) in [&mut policy.allow, &mut policy.deny] {
         *patterns = patterns.iter().map(|rule| rule.trim().to_owned()).collect();
     }

@@ -33,7 +33,8 @@ pub(crate) async fn run(command: &PolicyCommand) -> Result<(), Failure> {
         PolicyCommand::Create(args) => change::create(args).await,
         PolicyCommand::Assign(args) => change::assign(args).await,
         PolicyCommand::Rm(args) => {
-            // For compatibility, a non-interactive call removes a policy even if it is still assigned.
+            // For compatibility, a non-interactive call removes a policy even if it is still
+            // assigned.
             let only_unused = !args.force && are_all_streams_terminals();
             change::remove(&args.names, only_unused).await
         }
@@ -115,7 +116,8 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     output.print(&text)
 }
 
-/// Returns the identities that have the `policy`. Unless `is_required` is set, returns `None` if that fails or takes long.
+/// Returns the identities that have the `policy`. Unless `is_required` is set, returns `None` if
+/// that fails or takes long.
 async fn identities_with(
     client: &Client,
     policy: &str,
@@ -137,8 +139,8 @@ async fn identities_with(
     Ok(Some(members.map(|one| one.identity).collect()))
 }
 
-/// Runs `kes policy ls`. The header and the error message deliberately say "keys" rather than "policies", because
-/// scripts may match the text.
+/// Runs `kes policy ls`. The header and the error message deliberately say "keys" rather than
+/// "policies", because scripts may match the text.
 async fn list(args: &ListArgs) -> Result<(), Failure> {
     let pattern = ls::pattern("kes policy ls", &args.rest)?.unwrap_or("*");
     let client = connect::connect(&args.connection)?.client;

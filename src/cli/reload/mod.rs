@@ -106,10 +106,11 @@ impl Summary {
     }
 }
 
-/// Returns a row for each member that is named in one of `reports`, but has not sent a report itself.
+/// Returns a row for each member that is named in one of `reports`, but has not sent a report
+/// itself.
 fn missing_members(reports: &[&ReloadReport]) -> Vec<Row> {
-    // Compare the IDs, because nodes of different clusters may have the same name. A node that is still starting knows
-    // only its name, and its own row is a failure already.
+    // Compare the IDs, because nodes of different clusters may have the same name. A node that is
+    // still starting knows only its name, and its own row is a failure already.
     let has_responded = |id: &str, name: &str| {
         let mut reports = reports.iter();
         reports

@@ -134,8 +134,8 @@ impl Banner {
         text
     }
 
-    /// Pads a label to 11 columns on a color terminal. Plain text uses 33 columns, because scripts may rely on that
-    /// width.
+    /// Pads a label to 11 columns on a color terminal. Plain text uses 33 columns, because scripts
+    /// may rely on that width.
     fn label(&self, output: &Output, label: &str) -> String {
         const BLUE: Style = Style::rgb(0x0026_8bd2);
         match (label, output.palette) {

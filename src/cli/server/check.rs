@@ -7,8 +7,8 @@ use keswick_node::{NodeError, check, harden, run_system};
 use crate::args::ServerArgs;
 use crate::terminal::output::{Output, print_labeled_error, print_note};
 
-/// Checks the configuration file given in `args`. Fails if a server would not start with it, and prints warnings for
-/// suspicious settings.
+/// Checks the configuration file given in `args`. Fails if a server would not start with it, and
+/// prints warnings for suspicious settings.
 pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     harden(false);
     let Some(path) = args.config.as_deref().filter(|_| !args.dev) else {

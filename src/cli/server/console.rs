@@ -13,8 +13,8 @@ use keswick_telemetry::traces::TracingState;
 
 use crate::terminal::output::print_labeled_error;
 
-/// Standard output and standard error of a running server. Writes go through the logging threads, so that a blocked
-/// console doesn't delay signals and reloads.
+/// Standard output and standard error of a running server. Writes go through the logging threads,
+/// so that a blocked console doesn't delay signals and reloads.
 pub(super) struct OutputStreams {
     pub(super) stdout: Console,
     stderr: Console,
@@ -53,7 +53,8 @@ pub(super) fn start_telemetry() -> Result<(Telemetry, OutputStreams), NodeError>
     Ok((telemetry, OutputStreams { stdout, stderr }))
 }
 
-/// Prints the reason for exiting to standard error, and waits at most `SHUTDOWN_GRACE` for the write.
+/// Prints the reason for exiting to standard error, and waits at most `SHUTDOWN_GRACE` for the
+/// write.
 ///
 /// The write runs on its own thread, so that the process exits even if standard error is blocked.
 pub(super) fn print_exit_reason(reason: &str) {

@@ -1,4 +1,5 @@
-//! `kes server`: starts a node, prints its startup banner, and handles signals until the node stops.
+//! `kes server`: starts a node, prints its startup banner, and handles signals until the node
+//! stops.
 
 pub(crate) mod args;
 mod banner;
@@ -27,15 +28,16 @@ use self::reload::ReloadTriggers;
 use self::signals::StopSignals;
 use super::args::ServerArgs;
 
-/// Exit code used when an actor dies or a background task panics. MinIO KES doesn't use this code, so orchestrators
-/// can recognize the cause.
+/// Exit code used when an actor dies or a background task panics. MinIO KES doesn't use this code,
+/// so orchestrators can recognize the cause.
 const EXIT_INTERNAL_ERROR: u8 = 70;
 
-/// Exit code used when a cluster node's disk fails. This is `EX_TEMPFAIL`, because the operator can repair the disk and
-/// no acknowledged write is lost.
+/// Exit code used when a cluster node's disk fails. This is `EX_TEMPFAIL`, because the operator can
+/// repair the disk and no acknowledged write is lost.
 const EXIT_STORAGE_FAILED: u8 = 75;
 
-/// Runs the server until a signal stops it, an actor dies, a background task panics or its storage fails.
+/// Runs the server until a signal stops it, an actor dies, a background task panics or its storage
+/// fails.
 pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     #[cfg(debug_assertions)]
     apply_test_overrides();
@@ -75,8 +77,8 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     }
 }
 
-/// Applies test overrides from environment variables. Tests can change the feature level to simulate a mixed-version
-/// cluster, speed up the cluster clock, and make the election task panic.
+/// Applies test overrides from environment variables. Tests can change the feature level to
+/// simulate a mixed-version cluster, speed up the cluster clock, and make the election task panic.
 #[cfg(debug_assertions)]
 fn apply_test_overrides() {
     if let Some(file) = std::env::var_os("KES_TEST_PANIC_FILE") {
@@ -112,8 +114,8 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
         _ if args.dev => start_development(args, telemetry, reloader, &mut banner).await?,
         config => {
             let path = config.clone().unwrap_or_default();
-            // Loading may block on the keystore, so listen for stop signals too. With our handlers installed, they no
-            // longer terminate the process by default.
+            // Loading may block on the keystore, so listen for stop signals too. With our handlers
+            // installed, they no longer terminate the process by default.
             let mut prepared = tokio::select! {
                 prepared = PreparedConfig::load_to_start(&path, &telemetry) => prepared?,
                 () = signals.stop() => return Ok(StopReason::Signal),
@@ -152,7 +154,8 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
     Box::pin(running).await
 }
 
-/// Returns the cache directory of the systemd service or of the user, or `None` if the environment names neither.
+/// Returns the cache directory of the systemd service or of the user, or `None` if the environment
+/// names neither.
 fn cache_directory() -> Option<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)

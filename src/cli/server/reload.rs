@@ -1,4 +1,5 @@
-//! Reloads the configuration of a running server after SIGHUP or a request to `/v1/reload`, one reload at a time.
+//! Reloads the configuration of a running server after SIGHUP or a request to `/v1/reload`, one
+//! reload at a time.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -26,7 +27,8 @@ pub(super) struct ReloadTriggers {
 }
 
 impl ReloadTriggers {
-    /// Installs the signal handler. Also returns the [`Reloader`] through which the API requests reloads.
+    /// Installs the signal handler. Also returns the [`Reloader`] through which the API requests
+    /// reloads.
     pub(super) fn listen(is_development: bool) -> Result<(Reloader, Self), NodeError> {
         let (reloader, sources) = if is_development {
             (Reloader::WithoutFile, None)
@@ -47,8 +49,8 @@ impl ReloadTriggers {
         ))
     }
 
-    /// Waits for SIGHUP during startup, and keeps it for [`Self::serve`]. Allows rejected logins again immediately, because
-    /// the startup may be waiting for one.
+    /// Waits for SIGHUP during startup, and keeps it for [`Self::serve`]. Allows rejected logins
+    /// again immediately, because the startup may be waiting for one.
     pub(super) async fn postpone_signal(&mut self) {
         let Some((hangup, _)) = &mut self.sources else {
             return pending().await;
@@ -58,7 +60,8 @@ impl ReloadTriggers {
         self.has_postponed_signal = true;
     }
 
-    /// Reloads the file `config` after each trigger. Dropping the future fails the waiting requests.
+    /// Reloads the file `config` after each trigger. Dropping the future fails the waiting
+    /// requests.
     pub(super) async fn serve(
         self,
         node: &Node,
@@ -95,7 +98,8 @@ impl ReloadTriggers {
     }
 }
 
-/// Reloads the configuration at `path`, and prints the outcome to the consoles. `trigger` names the cause of the reload.
+/// Reloads the configuration at `path`, and prints the outcome to the consoles. `trigger` names the
+/// cause of the reload.
 async fn reload(
     node: &Node,
     path: &Path,

@@ -14,8 +14,8 @@ pub(super) struct StopSignals {
 
 impl StopSignals {
     pub(super) fn listen() -> Result<Self, NodeError> {
-        // Install a handler for SIGXFSZ, so that a write beyond the file size limit (`ulimit -f`) fails instead of
-        // ending the process.
+        // Install a handler for SIGXFSZ, so that a write beyond the file size limit (`ulimit -f`)
+        // fails instead of ending the process.
         drop(listen_for(SignalKind::from_raw(
             FILE_SIZE_LIMIT_SIGNAL.as_raw(),
         ))?);

@@ -57,7 +57,8 @@ pub(crate) struct StatusArgs {
 }
 
 impl StatusArgs {
-    /// Returns the connection flags. This command declares them itself, because its `-s` means `--short`.
+    /// Returns the connection flags. This command declares them itself, because its `-s` means
+    /// `--short`.
     pub(crate) fn connection(&self) -> ConnectionFlags {
         ConnectionFlags {
             server: self.server.clone(),

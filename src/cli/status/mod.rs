@@ -22,7 +22,8 @@ use super::wait::{NotYet, wait_until};
 const DOT: Style = Style::rgb(0x0000_f700).bold();
 const ENDPOINT: Style = Style::rgb(0x0000_afaf).bold();
 
-/// Runs `kes status`. A server with an unreachable keystore counts as up, and the output shows the keystore's state.
+/// Runs `kes status`. A server with an unreachable keystore counts as up, and the output shows the
+/// keystore's state.
 pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
     if !args.rest.is_empty() {
         return Err(Failure::usage("kes status", "too many arguments"));
@@ -126,7 +127,8 @@ async fn check(what: Check, client: &Client) -> Result<(), ClientError> {
     }
 }
 
-/// Succeeds if all `servers` pass the health check `what`. Without a check, their status must be ready.
+/// Succeeds if all `servers` pass the health check `what`. Without a check, their status must be
+/// ready.
 async fn all_work(servers: &[Client], what: Option<Check>) -> Result<(), NotYet> {
     for server in servers {
         let Some(what) = what else {

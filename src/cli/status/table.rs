@@ -1,4 +1,5 @@
-//! `kes status` for several servers: one line per server. A failing server doesn't affect the other lines.
+//! `kes status` for several servers: one line per server. A failing server doesn't affect the other
+//! lines.
 
 use std::time::Duration;
 
@@ -170,14 +171,16 @@ impl Row {
     }
 }
 
-/// Formats a server's phase (its readiness state), followed by any further reasons why it is not ready.
+/// Formats a server's phase (its readiness state), followed by any further reasons why it is not
+/// ready.
 pub(crate) fn all_phases(status: &StatusResponse) -> String {
     let others = status.other_phases.iter().map(String::as_str);
     let phases = Vec::from_iter(std::iter::once(phase(status)).chain(others));
     escape_for_display(&phases.join(", ")).into_owned()
 }
 
-/// Returns a server's phase (its readiness state). Falls back to the keystore status if the server reports no phase.
+/// Returns a server's phase (its readiness state). Falls back to the keystore status if the server
+/// reports no phase.
 pub(super) fn phase(status: &StatusResponse) -> &str {
     match status.phase.as_str() {
         "" if status.keystore_unreachable => "keystore unreachable",

@@ -1,4 +1,5 @@
-//! Advice that follows an error message at a terminal. The messages themselves can't change, because scripts match them.
+//! Advice that follows an error message at a terminal. The messages themselves can't change,
+//! because scripts match them.
 
 use keswick_client::ClientError;
 use keswick_wire::error::{NOT_ALLOWED, parse_invalid_name};
@@ -6,7 +7,8 @@ use keswick_wire::error::{NOT_ALLOWED, parse_invalid_name};
 use crate::connect::{ConnectError, used_identity};
 use crate::failure::Failure;
 
-/// Returns what the user can do about `failure`, or `None` if there is nothing to add to its message.
+/// Returns what the user can do about `failure`, or `None` if there is nothing to add to its
+/// message.
 pub(crate) fn hint_for(failure: &Failure) -> Option<String> {
     // Many commands wrap the server's message in their own.
     if failure.to_string().contains(NOT_ALLOWED) {

@@ -1,7 +1,7 @@
 //! Command output: terminal mode, colors and Go-compatible JSON.
 //!
-//! Layout and colors are chosen independently. The *layout* is human-readable in terminal mode and machine-readable
-//! otherwise. *Colors* depend on what standard output supports.
+//! Layout and colors are chosen independently. The *layout* is human-readable in terminal mode and
+//! machine-readable otherwise. *Colors* depend on what standard output supports.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -148,8 +148,8 @@ fn color_code(palette: ColorSupport, rgb: [u8; 3]) -> String {
     match palette {
         ColorSupport::None => String::new(),
         ColorSupport::Ansi16 => {
-            // A color component counts as on if it exceeds a third of full intensity. The color is bright if any
-            // component exceeds three quarters.
+            // A color component counts as on if it exceeds a third of full intensity. The color is
+            // bright if any component exceeds three quarters.
             let bit = |component: u8, value: u8| if component > 85 { value } else { 0 };
             let [r, g, b] = rgb;
             let base = if rgb.iter().any(|&component| component > 191) {
@@ -184,7 +184,8 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Detects the output settings. Terminal mode is on if standard output *or* standard error is a terminal.
+    /// Detects the output settings. Terminal mode is on if standard output *or* standard error is a
+    /// terminal.
     pub(crate) fn detect() -> Self {
         let stdout = io::stdout().is_terminal();
         Self {
@@ -195,7 +196,8 @@ impl Output {
 
     /// Detects the output settings, with terminal mode on only if standard output is a terminal.
     ///
-    /// Use this for commands whose output is often captured with `$(...)` or a pipe in an interactive shell.
+    /// Use this for commands whose output is often captured with `$(...)` or a pipe in an
+    /// interactive shell.
     pub(crate) fn detect_captured() -> Self {
         Self {
             terminal: io::stdout().is_terminal(),
@@ -252,7 +254,8 @@ impl Output {
             .map_err(Failure::Output)
     }
 
-    /// Writes `value` as JSON. The output is indented only in terminal mode and if `may_indent` is set.
+    /// Writes `value` as JSON. The output is indented only in terminal mode and if `may_indent` is
+    /// set.
     ///
     /// # Errors
     ///
@@ -270,8 +273,8 @@ impl Output {
 
 /// Writes a line to standard error with a colored label such as `Error:` or `WARNING:`.
 ///
-/// For compatibility, color support is detected on standard output. Control characters are escaped, because parts of
-/// the message may come from a server.
+/// For compatibility, color support is detected on standard output. Control characters are escaped,
+/// because parts of the message may come from a server.
 pub(crate) fn print_labeled_error(label: &str, message: &str) {
     const RED: Style = Style::rgb(0x00ac_0000);
     let label = RED.paint(Output::detect().palette, &format!("{label} "));
@@ -285,7 +288,8 @@ pub(crate) fn print_note(message: &str) {
 
 /// Writes `text` to standard error and ignores write errors, which cannot be reported anywhere.
 ///
-/// API keys are redacted, so that a key that was passed as a name doesn't end up in the user's logs.
+/// API keys are redacted, so that a key that was passed as a name doesn't end up in the user's
+/// logs.
 pub(crate) fn print_stderr(text: &str) {
     let _ = io::stderr().lock().write_all(redact_keys(text).as_bytes());
 }
@@ -302,8 +306,8 @@ pub(crate) fn print_confirmation(line: &str) {
     }
 }
 
-/// Serializes `value` like Go's JSON encoder: with `<`, `>` and `&` escaped, and without a trailing newline. Also
-/// escapes characters that could mislead a reader on a terminal.
+/// Serializes `value` like Go's JSON encoder: with `<`, `>` and `&` escaped, and without a trailing
+/// newline. Also escapes characters that could mislead a reader on a terminal.
 ///
 /// # Errors
 ///

@@ -1,7 +1,7 @@
 //! Prompts for a password on the terminal, without echoing it.
 //!
-//! The prompt uses standard error, because standard input may carry data and standard output may be captured. A
-//! password is never read from a pipe.
+//! The prompt uses standard error, because standard input may carry data and standard output may be
+//! captured. A password is never read from a pipe.
 
 use std::io::{self, Write};
 
@@ -16,7 +16,8 @@ const PASSWORD_BYTES_MAX: usize = 4096;
 ///
 /// # Errors
 ///
-/// `inappropriate ioctl for device` if standard error is not a terminal, or the error from reading the terminal.
+/// `inappropriate ioctl for device` if standard error is not a terminal, or the error from reading
+/// the terminal.
 pub(crate) fn prompt_for_secret(prompt: &str) -> io::Result<SecretString> {
     let mut stderr = io::stderr();
     stderr.write_all(prompt.as_bytes())?;
@@ -32,7 +33,8 @@ pub(crate) fn prompt_for_secret(prompt: &str) -> io::Result<SecretString> {
 
 /// Guard that disables echo and line buffering of the terminal until it is dropped.
 ///
-/// It also disables the keys that send signals. Otherwise Ctrl-C would leave the shell without echo.
+/// It also disables the keys that send signals. Otherwise Ctrl-C would leave the shell without
+/// echo.
 struct NoEchoGuard(Termios);
 
 impl NoEchoGuard {
@@ -80,11 +82,13 @@ struct PasswordBuffer(Zeroizing<Vec<u8>>);
 
 impl PasswordBuffer {
     fn new() -> Self {
-        // Allocate the full capacity now, because reallocation would leave copies of the password in memory.
+        // Allocate the full capacity now, because reallocation would leave copies of the password
+        // in memory.
         Self(Zeroizing::new(Vec::with_capacity(PASSWORD_BYTES_MAX)))
     }
 
-    /// Processes one input byte. Returns the password or an error when the input ends, and `None` until then.
+    /// Processes one input byte. Returns the password or an error when the input ends, and `None`
+    /// until then.
     fn handle_byte(&mut self, byte: u8) -> Option<io::Result<SecretString>> {
         const CTRL_C: u8 = 0x03;
         const CTRL_D: u8 = 0x04;

@@ -17,8 +17,8 @@ pub(crate) const ERASE_LINE: &str = "\r\x1b[2K";
 /// Time until the progress line appears, and between its updates.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Awaits `request` of `client`. If standard error is a terminal, shows a line there with `activity`, the elapsed time and
-/// the transferred bytes of a snapshot, and erases it at the end.
+/// Awaits `request` of `client`. If standard error is a terminal, shows a line there with
+/// `activity`, the elapsed time and the transferred bytes of a snapshot, and erases it at the end.
 pub(crate) async fn with_progress<T>(
     activity: &str,
     client: &Client,
@@ -31,7 +31,8 @@ pub(crate) async fn with_progress<T>(
     with_progress_details(activity, transferred, request).await
 }
 
-/// Awaits `request` like [`with_progress`], and ends the progress line with the text from `details`.
+/// Awaits `request` like [`with_progress`], and ends the progress line with the text from
+/// `details`.
 pub(crate) async fn with_progress_details<T>(
     activity: &str,
     details: impl Fn() -> String,

@@ -11,8 +11,8 @@ use crate::failure::Failure;
 pub(crate) async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
     print_stderr(&format!("{question} [y/N] "));
 
-    // Read on a separate thread, so that the runtime can still handle Ctrl-C. The runtime would wait for a thread of its
-    // blocking pool.
+    // Read on a separate thread, so that the runtime can still handle Ctrl-C. The runtime would
+    // wait for a thread of its blocking pool.
     let (sender, line) = oneshot::channel();
     let read = move || drop(sender.send(io::stdin().lines().next().transpose()));
     let failed = |error: io::Error| Failure::Refused(error.to_string());

@@ -1,7 +1,7 @@
 //! Formats timestamps for command output: `2026-11-22 01:02:15`, without a time zone.
 //!
-//! Servers send RFC 3339. For compatibility, some commands show the time in the server's zone and others in the local
-//! zone.
+//! Servers send RFC 3339. For compatibility, some commands show the time in the server's zone and
+//! others in the local zone.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -10,7 +10,8 @@ use keswick_base::text::printable::escape_for_display;
 /// Timestamp that servers send for an unknown time.
 const UNKNOWN: &str = "0001-01-01T00:00:00Z";
 
-/// Returns whether a timestamp is set, meaning it is neither empty nor the "unknown time" placeholder.
+/// Returns whether a timestamp is set, meaning it is neither empty nor the "unknown time"
+/// placeholder.
 pub(crate) fn is_known(rfc3339: &str) -> bool {
     rfc3339 != UNKNOWN && !rfc3339.is_empty()
 }

@@ -2,8 +2,8 @@
 
 /// Formats an uptime in one or two units, always in the plural.
 ///
-/// The days are rounded instead of truncated, so 36 hours become `2 days 12 hours`. This is kept because scripts read
-/// the output.
+/// The days are rounded instead of truncated, so 36 hours become `2 days 12 hours`. This is kept
+/// because scripts read the output.
 pub(crate) fn uptime(seconds: u64) -> String {
     const MINUTE: u64 = 60;
     const HOUR: u64 = 60 * MINUTE;
@@ -31,7 +31,8 @@ fn div_round_ties_even(value: u64, unit: u64) -> u64 {
 
 /// Formats a size in decimal units with one fractional digit.
 ///
-/// As in MinIO KES, the fraction is rounded without carry, so a size just below `2.0MB` is shown as `1.0MB`.
+/// As in MinIO KES, the fraction is rounded without carry, so a size just below `2.0MB` is shown as
+/// `1.0MB`.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KB", "MB", "GB", "TB", "PB"];
     if bytes == 0 {
@@ -49,7 +50,8 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{}.{tenths}{}", bytes / unit, UNITS[index])
 }
 
-/// Formats a server's use of a resource with `format`. The amount is zero if the server doesn't measure it.
+/// Formats a server's use of a resource with `format`. The amount is zero if the server doesn't
+/// measure it.
 pub(crate) fn usage(amount: u64, format: fn(u64) -> String) -> String {
     match amount {
         0 => "unknown".to_owned(),

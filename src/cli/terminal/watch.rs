@@ -83,7 +83,8 @@ impl<'a> Screen<'a> {
 impl Drop for Screen<'_> {
     fn drop(&mut self) {
         if self.is_terminal {
-            // Print the last frame again on the normal screen. Ignore the error: a closed terminal needs no restoring.
+            // Print the last frame again on the normal screen. Ignore the error: a closed terminal
+            // needs no restoring.
             let _ = self
                 .output
                 .print(&format!("{LEAVE_ALTERNATE_SCREEN}{}", self.last));
@@ -91,8 +92,8 @@ impl Drop for Screen<'_> {
     }
 }
 
-/// Returns the control sequences that draw `text` over the previous frame. The screen is not cleared first, to avoid
-/// flicker.
+/// Returns the control sequences that draw `text` over the previous frame. The screen is not
+/// cleared first, to avoid flicker.
 fn redraw_sequence(text: &str) -> String {
     let lines = text.lines().map(|line| format!("{line}{CLEAR_LINE}\r\n"));
     format!("{HOME}{}{CLEAR_BELOW}", lines.collect::<String>())

@@ -1,9 +1,9 @@
 //! Claims: exclusive, time-limited locks on key names in an external keystore.
 //!
-//! A claim is stored in the replicated state ([`ClaimRecord`]), so only one node can hold it. The holder may use its
-//! claim for [`CLAIM_LEASE`] after proposing it. Another node may take the claim over once it has seen the same holder
-//! for [`CLAIM_TAKEOVER_AFTER`], which is longer. Each node measures these durations locally, so clocks need not be
-//! synchronized.
+//! A claim is stored in the replicated state ([`ClaimRecord`]), so only one node can hold it. The
+//! holder may use its claim for [`CLAIM_LEASE`] after proposing it. Another node may take the claim
+//! over once it has seen the same holder for [`CLAIM_TAKEOVER_AFTER`], which is longer. Each node
+//! measures these durations locally, so clocks need not be synchronized.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -27,8 +27,8 @@ pub(crate) struct HeldClaim {
 }
 
 impl HeldClaim {
-    /// Creates a claim (key name lock) for a new proposal. The lease starts now, because the proposal may commit
-    /// immediately.
+    /// Creates a claim (key name lock) for a new proposal. The lease starts now, because the
+    /// proposal may commit immediately.
     fn begin(name: &str) -> Result<Self, ProposeError> {
         Ok(Self {
             name: name.to_owned(),
@@ -53,7 +53,8 @@ impl HeldClaim {
         }
 
         let answer = tokio::time::timeout_at(self.until, call).await;
-        // A keystore that asks for pauses between retries can outlast the lease, so a migration waits and tries again.
+        // A keystore that asks for pauses between retries can outlast the lease, so a migration
+        // waits and tries again.
         answer.unwrap_or_else(|_elapsed| Err(cluster_unavailable(RetryLater(TIMED_OUT.to_owned()))))
     }
 }
@@ -73,8 +74,8 @@ struct HolderFirstSeen {
 /// Acquires and releases claims (cluster-wide locks on key names) for this node.
 pub(crate) struct Claims<R> {
     replica: R,
-    /// When this node first saw each lock's current holder, by key name. An entry is dropped after its lock is
-    /// released.
+    /// When this node first saw each lock's current holder, by key name. An entry is dropped after
+    /// its lock is released.
     sightings: Mutex<HashMap<String, HolderFirstSeen>>,
 }
 
@@ -98,7 +99,8 @@ impl<R: Replica> Claims<R> {
 
     /// Tries to lock a key name. Returns `None` if another request holds the lock.
     ///
-    /// Waits indefinitely while a migration is starting or ending, so the caller must apply a timeout.
+    /// Waits indefinitely while a migration is starting or ending, so the caller must apply a
+    /// timeout.
     pub(crate) async fn try_claim(
         &self,
         name: &str,
@@ -126,8 +128,8 @@ impl<R: Replica> Claims<R> {
         }
     }
 
-    /// Waits until the cluster grants key name locks again. `index` is the applied log index from before the lock was
-    /// refused.
+    /// Waits until the cluster grants key name locks again. `index` is the applied log index from
+    /// before the lock was refused.
     async fn until_not_paused(&self, mut index: u64) -> Result<(), ProposeError> {
         let is_paused = |state: &State| match state.key_location() {
             KeyLocation::Migrating(migration) => migration.step.is_draining(),
@@ -144,7 +146,8 @@ impl<R: Replica> Claims<R> {
         Ok(())
     }
 
-    /// Takes over the lock on a key name from `holder`. Returns `None` if `holder` no longer holds the lock.
+    /// Takes over the lock on a key name from `holder`. Returns `None` if `holder` no longer holds
+    /// the lock.
     pub(crate) async fn take_over(
         &self,
         name: &str,
@@ -179,15 +182,15 @@ impl<R: Replica> Claims<R> {
         }
     }
 
-    /// Re-reads a lock that this node holds, or returns `None` if another node has taken it over. The key value stored
-    /// with the lock may have been re-encrypted.
+    /// Re-reads a lock that this node holds, or returns `None` if another node has taken it over.
+    /// The key value stored with the lock may have been re-encrypted.
     pub(crate) fn held_record(&self, claim: &HeldClaim) -> Option<ClaimRecord> {
         let found = self.find(&claim.name);
         found.filter(|found| found.holder == claim.holder)
     }
 
-    /// Returns when the lock on a key name may be taken over from `holder`. The first call for each holder starts the
-    /// timer.
+    /// Returns when the lock on a key name may be taken over from `holder`. The first call for each
+    /// holder starts the timer.
     pub(crate) fn overdue_at(&self, name: &str, holder: RequestId) -> Instant {
         let mut sightings = self.sightings();
         let since = match sightings.get(name) {
@@ -203,7 +206,8 @@ impl<R: Replica> Claims<R> {
         since + CLAIM_TAKEOVER_AFTER
     }
 
-    /// Returns the key name locks that are old enough to be taken over. Also stops tracking released locks.
+    /// Returns the key name locks that are old enough to be taken over. Also stops tracking
+    /// released locks.
     pub(crate) fn overdue(&self) -> Vec<(String, RequestId)> {
         let state = self.replica.with_state(State::clone);
         self.sightings()

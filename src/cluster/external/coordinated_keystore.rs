@@ -1,14 +1,16 @@
-//! Coordinates writes to an external keystore. The keystore holds the keys, and the cluster decides which node may
-//! change each one.
+//! Coordinates writes to an external keystore. The keystore holds the keys, and the cluster decides
+//! which node may change each one.
 //!
-//! A node claims (locks) a key name before changing the key, see [`crate::external::claims`]. Two nodes can therefore never write
-//! different keys under one name, even if the keystore's `create` is not atomic:
+//! A node claims (locks) a key name before changing the key, see [`crate::external::claims`]. Two
+//! nodes can therefore never write different keys under one name, even if the keystore's `create`
+//! is not atomic:
 //!
-//! * A creation is acknowledged, or rejected as a duplicate, only once the key is in the keystore. The keystore is thus
-//!   authoritative for reads, which need no quorum.
-//! * An interrupted creation is finished with the encrypted value stored in its claim. All nodes that finish it write
-//!   the same value.
-//! * An interrupted deletion is not finished by other nodes. They release its claim when the keystore responds.
+//! * A creation is acknowledged, or rejected as a duplicate, only once the key is in the keystore.
+//!   The keystore is thus authoritative for reads, which need no quorum.
+//! * An interrupted creation is finished with the encrypted value stored in its claim. All nodes
+//!   that finish it write the same value.
+//! * An interrupted deletion is not finished by other nodes. They release its claim when the
+//!   keystore responds.
 //! * All nodes drop a key from their caches when a claim on its name is released.
 
 mod deletions;
@@ -56,22 +58,24 @@ use crate::migration::pair::{KeyCreationOutcome, MigrationPair, MigrationSide};
 use crate::replica::Replica;
 use crate::root_key::seals::RecordSealer;
 
-/// How long a request waits for the claim (lock) on a key name. This leaves time to take over another node's claim and
-/// finish its operation. This plus `CLAIM_LEASE` must fit into `STORE_CALL_TIMEOUT`.
+/// How long a request waits for the claim (lock) on a key name. This leaves time to take over
+/// another node's claim and finish its operation. This plus `CLAIM_LEASE` must fit into
+/// `STORE_CALL_TIMEOUT`.
 const CLAIM_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// How long a create waits for a deletion that this node has not seen. Such a deletion may take weeks, and an edge server
-/// waits only 5 s for the response.
+/// How long a create waits for a deletion that this node has not seen. Such a deletion may take
+/// weeks, and an edge server waits only 5 s for the response.
 const FOREIGN_DELETION_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Timeout for releasing a key name lock after a completed change. After a timeout, another node releases the lock.
+/// Timeout for releasing a key name lock after a completed change. After a timeout, another node
+/// releases the lock.
 const CLAIM_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Record type label used when encrypting the key value stored in a claim (key name lock).
 pub(crate) const CLAIM_KIND: &str = "claim";
 
-/// Maximum number of attempts to lock a name for a new key. An attempt fails if the root key is rotated after the key
-/// value was encrypted.
+/// Maximum number of attempts to lock a name for a new key. An attempt fails if the root key is
+/// rotated after the key value was encrypted.
 const SEAL_ATTEMPTS_MAX: usize = 3;
 
 /// An external keystore whose changes are serialized by the cluster.
@@ -91,10 +95,11 @@ pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
 }
 
 impl<R: Replica + Clone> CoordinatedKeyStore<R> {
-    /// Opens the keystore like [`Self::open`], with support for migrating keys between `store` and the cluster.
+    /// Opens the keystore like [`Self::open`], with support for migrating keys between `store` and
+    /// the cluster.
     ///
-    /// During a migration, a background task copies the keys and reports to `progress`. Before a cut-over, `shared`
-    /// verifies that all nodes use the same `store`.
+    /// During a migration, a background task copies the keys and reports to `progress`. Before a
+    /// cut-over, `shared` verifies that all nodes use the same `store`.
     pub fn open_migratable(
         records: RaftKeyStore<R>,
         store: Arc<dyn KeyStore>,
@@ -116,8 +121,8 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
 
     /// Opens the external keystore `store`, with writes coordinated by the cluster of `records`.
     ///
-    /// A background task on `runtime` finishes changes that nodes have abandoned. It runs until the keystore is closed
-    /// or dropped.
+    /// A background task on `runtime` finishes changes that nodes have abandoned. It runs until the
+    /// keystore is closed or dropped.
     pub fn open(records: RaftKeyStore<R>, store: Arc<dyn KeyStore>, runtime: &Handle) -> Arc<Self> {
         Self::start(records, store, None, None, runtime)
     }
@@ -165,8 +170,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     /// Checks that the cluster is known to use the external keystore.
     ///
-    /// Also fails if this node was removed or rejects its leader: such a node receives no changes, and the leader may use
-    /// another keystore by now.
+    /// Also fails if this node was removed or rejects its leader: such a node receives no changes,
+    /// and the leader may use another keystore by now.
     fn check_key_location(&self) -> Result<(), StoreError> {
         if self.claims.replica().is_removed() {
             return Err(unavailable(ClusterError::NotMember));
@@ -187,8 +192,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
-    /// Returns the keystore in use, or both keystores during a migration. The result can't change while a key name is
-    /// locked.
+    /// Returns the keystore in use, or both keystores during a migration. The result can't change
+    /// while a key name is locked.
     fn active_keystores(&self) -> Result<ActiveKeyStores<'_, R>, StoreError> {
         match &self.placed {
             Some(placed) => placed.active_keystores(),
@@ -198,8 +203,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     /// Returns the keystores to use while holding a key name lock.
     ///
-    /// Fails with a timeout if the keys have moved since the lock was taken. In that case, other nodes have already
-    /// finished the change and released the lock.
+    /// Fails with a timeout if the keys have moved since the lock was taken. In that case, other
+    /// nodes have already finished the change and released the lock.
     fn active_keystores_for_holder(
         &self,
         _holder: &HeldClaim,
@@ -214,8 +219,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     /// Reads a key from the keystore.
     ///
-    /// A keystore replica may still return a deleted key. The read therefore goes to the primary if the key may have
-    /// been deleted recently, or if the caller needs a definitive result (`is_settling`).
+    /// A keystore replica may still return a deleted key. The read therefore goes to the primary if
+    /// the key may have been deleted recently, or if the caller needs a definitive result
+    /// (`is_settling`).
     async fn read(&self, name: KeyName<'_>, is_settling: bool) -> Result<SecretBytes, StoreError> {
         let find = |state: &State| self.deletions.was_deleted(state, name.as_str());
         let was_deleted = self.claims.replica().with_state(find);
@@ -229,14 +235,15 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
 
         match self.store.get_newest(name).await {
-            // Use the replica's result, so that keys that were not deleted stay usable while the primary is down.
+            // Use the replica's result, so that keys that were not deleted stay usable while the
+            // primary is down.
             Err(StoreError::Unavailable { .. } | StoreError::Unreachable { .. }) => Ok(found),
             answer => answer,
         }
     }
 
-    /// Returns the wrapper that verifies that all nodes use the same external keystore. Returns `None` if key migration
-    /// is not configured.
+    /// Returns the wrapper that verifies that all nodes use the same external keystore. Returns
+    /// `None` if key migration is not configured.
     pub(crate) fn shared_keystore(&self) -> Option<&SharedKeyStore> {
         self.shared.as_deref()
     }
@@ -256,12 +263,13 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         };
 
         loop {
-            // Read first, to avoid locking the name if the key exists or the keystore is unreachable.
+            // Read first, to avoid locking the name if the key exists or the keystore is
+            // unreachable.
             match self.read(name, true).await {
                 Err(StoreError::NotFound) => {}
                 Ok(_) => return Err(StoreError::Exists),
-                // The keystore is still deleting an earlier key with this name. Wait before locking the name, or the
-                // lock would expire too soon.
+                // The keystore is still deleting an earlier key with this name. Wait before locking
+                // the name, or the lock would expire too soon.
                 Err(StoreError::Deleted {
                     frees_itself: true, ..
                 }) if Instant::now() < deletion_deadline => {
@@ -298,8 +306,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         let written = match self.write(claim, name, value).await {
             Ok(written) => written,
             Err(error) => {
-                // Release the lock only if the keystore definitely rejected the write. After any other error, the write
-                // may still succeed.
+                // Release the lock only if the keystore definitely rejected the write. After any
+                // other error, the write may still succeed.
                 if is_refusal(&error) {
                     self.release_best_effort(claim).await;
                 }
@@ -353,8 +361,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
-    /// Checks that the keystore responds before a deletion of `name` begins or is given up. Both end with all nodes dropping
-    /// the key from their caches, which have the only usable copies during an outage.
+    /// Checks that the keystore responds before a deletion of `name` begins or is given up. Both
+    /// end with all nodes dropping the key from their caches, which have the only usable copies
+    /// during an outage.
     async fn check_reachable(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         match self.store.get(name).await {
             Err(error @ (StoreError::Unreachable { .. } | StoreError::Unavailable { .. })) => {
@@ -369,8 +378,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.reconcile(name, PendingKeyChange::Copy).await
     }
 
-    /// Locks a key name and brings the migration target in line with the source for that key. `change` is either a copy
-    /// or a deletion.
+    /// Locks a key name and brings the migration target in line with the source for that key.
+    /// `change` is either a copy or a deletion.
     async fn reconcile(
         &self,
         name: KeyName<'_>,
@@ -400,7 +409,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                     Ok(_) => true,
                     Err(error) => is_refusal(error) || Conflict::of(error).is_some(),
                 };
-                // Keep the lock if the outcome is unknown, because the keystore may still carry out the change.
+                // Keep the lock if the outcome is unknown, because the keystore may still carry out
+                // the change.
                 if is_done {
                     self.release_best_effort(&claim).await;
                 }
@@ -427,8 +437,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.check_key_location()?;
 
         let answer = match self.read(name, false).await {
-            // `NotFound` would be correct, because the creation is not acknowledged yet. But the key is about to exist,
-            // so wait for it.
+            // `NotFound` would be correct, because the creation is not acknowledged yet. But the
+            // key is about to exist, so wait for it.
             Err(
                 StoreError::NotFound
                 | StoreError::Deleted {
@@ -446,12 +456,14 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             self.copy_unlisted(name).await;
         }
 
-        // Check again: the keys may have moved during the read, and the result stays cached for a long time.
+        // Check again: the keys may have moved during the read, and the result stays cached for a
+        // long time.
         self.check_key_location()?;
         answer
     }
 
-    /// Copies a key that was just read to the migration target. The source's listing may omit the key for hours.
+    /// Copies a key that was just read to the migration target. The source's listing may omit the
+    /// key for hours.
     ///
     /// If the copy fails, the next read tries again. Other nodes release any leftover lock.
     async fn copy_unlisted(&self, name: KeyName<'_>) {
@@ -459,14 +471,16 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return;
         };
 
-        // A case-insensitive source lists only one spelling of each name, but clients may use others.
+        // A case-insensitive source lists only one spelling of each name, but clients may use
+        // others.
         let has_spellings = pair.from.store().properties().ignores_case
             && !pair.to.store().properties().ignores_case;
         if pair.from.store().properties().listing_lag.is_zero() && !has_spellings {
             return;
         }
 
-        // Skip the copy if too many are in flight. The leader copies the key once it is listed, or the next read does.
+        // Skip the copy if too many are in flight. The leader copies the key once it is listed, or
+        // the next read does.
         let Ok(_turn) = self.copies.try_acquire() else {
             return;
         };
@@ -525,7 +539,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
         match deleted {
             Ok(_) | Err(StoreError::NotFound) => {
-                // Wait until the lock is released, because only then do other nodes drop the key from their caches.
+                // Wait until the lock is released, because only then do other nodes drop the key
+                // from their caches.
                 let deadline = deadline.max(Instant::now() + CLAIM_RELEASE_TIMEOUT);
                 if !with_deadline(deadline, self.claims.release(claim)).await? {
                     self.wait_until_unclaimed(name, deadline).await?;
@@ -539,7 +554,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         deleted
     }
 
-    /// Releases a key name lock after a completed change. If this fails, another node releases the lock later.
+    /// Releases a key name lock after a completed change. If this fails, another node releases the
+    /// lock later.
     async fn release_best_effort(&self, claim: &HeldClaim) {
         let release = self.claims.release(claim);
         let problem = match tokio::time::timeout(CLAIM_RELEASE_TIMEOUT, release).await {
@@ -551,8 +567,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     }
 }
 
-/// Runs a keystore operation with a deadline. The operation must be cancel-safe, because other nodes resume it after a
-/// timeout.
+/// Runs a keystore operation with a deadline. The operation must be cancel-safe, because other
+/// nodes resume it after a timeout.
 async fn with_deadline<T>(
     deadline: Instant,
     call: impl Future<Output = Result<T, StoreError>>,
@@ -654,7 +670,8 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        // Only requests read from this keystore, and `get` reads the newest value where they need it.
+        // Only requests read from this keystore, and `get` reads the newest value where they need
+        // it.
         self.get(name)
     }
 }
@@ -667,7 +684,8 @@ impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
     fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool> {
         Box::pin(async move {
             let replica = self.claims.replica();
-            // A node claims a name before it deletes the key, so the state then has the claim or its release.
+            // A node claims a name before it deletes the key, so the state then has the claim or
+            // its release.
             replica.read_barrier().await.map_err(unavailable)?;
 
             let is_claimed = |state: &State| {

@@ -1,7 +1,7 @@
 //! Background task that finishes abandoned changes to an external keystore.
 //!
-//! A change is abandoned if its node crashed or the keystore did not respond. Its claim (lock on the key name) then
-//! stays in the replicated state.
+//! A change is abandoned if its node crashed or the keystore did not respond. Its claim (lock on
+//! the key name) then stays in the replicated state.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -23,13 +23,15 @@ const CLAIMS_CONCURRENCY: usize = 8;
 /// Maximum backoff before the leader tries again to finish abandoned keystore changes.
 const CLAIMS_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// Time for which followers leave abandoned keystore changes to the leader, which may be unable to reach the keystore.
+/// Time for which followers leave abandoned keystore changes to the leader, which may be unable to
+/// reach the keystore.
 const FOLLOWER_DELAY: Duration = Duration::from_secs(30);
 
-/// Finishes abandoned keystore changes and releases their locks, until `store` is closed or dropped.
+/// Finishes abandoned keystore changes and releases their locks, until `store` is closed or
+/// dropped.
 ///
-/// The leader does this first, and the followers after [`FOLLOWER_DELAY`]. Every node tracks the age of each lock, so that a blocked request knows
-/// when to take the lock over.
+/// The leader does this first, and the followers after [`FOLLOWER_DELAY`]. Every node tracks the
+/// age of each lock, so that a blocked request knows when to take the lock over.
 pub(crate) async fn finish_abandoned_claims<R: Replica>(store: Weak<CoordinatedKeyStore<R>>) {
     let mut attempts = RetrySchedule::new(Instant::now(), CLAIMS_BACKOFF_MAX);
     let mut last_without_overdue = Instant::now();
@@ -65,8 +67,8 @@ pub(crate) async fn finish_abandoned_claims<R: Replica>(store: Weak<CoordinatedK
     }
 }
 
-/// Finishes the changes whose locks are overdue, several at a time. Stops at the first error, because they all use the
-/// same keystore.
+/// Finishes the changes whose locks are overdue, several at a time. Stops at the first error,
+/// because they all use the same keystore.
 async fn finish_all<R: Replica>(
     store: &CoordinatedKeyStore<R>,
     overdue: Vec<(String, u128)>,

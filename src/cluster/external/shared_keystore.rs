@@ -1,13 +1,15 @@
 //! Verifies that all nodes in a cluster use the same external keystore.
 //!
-//! A path may point to a local disk on each node, or a volume may be missing on one node. Each node would then have its
-//! own keys under the same names, and all would look healthy. To detect this, a node writes a temporary entry to the
-//! keystore or, if that is rejected, proves that it knows some keys. The other nodes check this evidence against their own
-//! keystore ([`SharedKeystoreChallenge`]).
+//! A path may point to a local disk on each node, or a volume may be missing on one node. Each node
+//! would then have its own keys under the same names, and all would look healthy. To detect this, a
+//! node writes a temporary entry to the keystore or, if that is rejected, proves that it knows some
+//! keys. The other nodes check this evidence against their own keystore
+//! ([`SharedKeystoreChallenge`]).
 //!
-//! Until a majority confirms the keystore, the node refuses to change keys or report them as missing, and
-//! `reads` decides which keys it serves. If other nodes see a different keystore, it serves no keys at all. Once
-//! confirmed, only a majority can overturn the result, so one misconfigured node doesn't stop the others.
+//! Until a majority confirms the keystore, the node refuses to change keys or report them as
+//! missing, and `reads` decides which keys it serves. If other nodes see a different keystore, it
+//! serves no keys at all. Once confirmed, only a majority can overturn the result, so one
+//! misconfigured node doesn't stop the others.
 
 mod proof;
 mod reads;
@@ -33,12 +35,14 @@ use tokio::time::Instant;
 
 use crate::error::cluster_unavailable;
 
-/// Time without contact after which a node assumes that it has no quorum. It is longer than a usual election.
+/// Time without contact after which a node assumes that it has no quorum. It is longer than a usual
+/// election.
 const QUORUM_CONTACT_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Sends keystore probes to the other members of the cluster.
 pub trait MemberProber: Send + Sync + 'static {
-    /// Sends `probe` to the other members and returns their names and responses. See [`keswick_raft::Members::probe_members`].
+    /// Sends `probe` to the other members and returns their names and responses. See
+    /// [`keswick_raft::Members::probe_members`].
     fn probe(
         &self,
         probe: &SharedKeystoreChallenge,
@@ -79,7 +83,8 @@ pub struct SharedKeyStore<M: MemberProber = RaftHandle> {
     state: Mutex<State>,
     /// Allows one verification at a time.
     turn: Arc<tokio::sync::Mutex<()>>,
-    /// Whether a new verification is scheduled because another node's probe didn't match this keystore.
+    /// Whether a new verification is scheduled because another node's probe didn't match this
+    /// keystore.
     is_reverification_scheduled: AtomicBool,
 }
 
@@ -88,7 +93,8 @@ struct State {
     asked_at: Option<Instant>,
     /// Names of keys that probably exist. Probes use them to avoid listing the keystore.
     names: Vec<String>,
-    /// When the last probe with a temporary entry failed, if other nodes have missed such an entry and not seen one since.
+    /// When the last probe with a temporary entry failed, if other nodes have missed such an entry
+    /// and not seen one since.
     entry_missed_at: Option<Instant>,
     /// Whether a keystore with the same settings was verified before a reload.
     was_proven_before_reload: bool,

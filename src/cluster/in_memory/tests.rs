@@ -1,4 +1,5 @@
-//! Tests of the in-memory keystore. They also cover all key operations of a cluster, without network or disk.
+//! Tests of the in-memory keystore. They also cover all key operations of a cluster, without
+//! network or disk.
 
 mod attributes;
 mod dotted_names;
@@ -126,8 +127,9 @@ fn a_key_that_could_not_be_restored_is_not_deleted() {
     }
 }
 
-/// A new version must not reuse a version number of a removed key that was added to this key. A node that lacks the new
-/// version would use the added one, and reject the ciphertext as not authentic.
+/// A new version must not reuse a version number of a removed key that was added to this key. A
+/// node that lacks the new version would use the added one, and reject the ciphertext as not
+/// authentic.
 #[test]
 fn a_new_version_does_not_reuse_a_version_number_of_an_added_key() {
     let store = InMemoryKeyStore::new(RULES).expect("random bytes");
@@ -249,7 +251,8 @@ impl ModelHarness {
                 let opened = self.replace_with_empty_cluster();
                 self.merge(opened.state());
             }
-            // Before the feature level is raised, a cluster doesn't remember which keys it has deleted.
+            // Before the feature level is raised, a cluster doesn't remember which keys it has
+            // deleted.
             Step::Save if store.raft.with_state(State::level) == 0 => {}
             Step::Save => self.saved = Some(store.raft.with_state(State::for_snapshot)),
             Step::MergeSaved => self.saved.iter().for_each(|saved| self.merge(saved)),
@@ -290,7 +293,8 @@ impl ModelHarness {
         })
     }
 
-    /// Continues with an empty cluster of the same feature level, and returns a snapshot file of the former cluster.
+    /// Continues with an empty cluster of the same feature level, and returns a snapshot file of
+    /// the former cluster.
     fn replace_with_empty_cluster(&mut self) -> OpenedSnapshot {
         let seals = Arc::clone(&self.store.seals);
         let state = self.store.raft.with_state(State::for_snapshot);
@@ -372,7 +376,8 @@ impl ModelHarness {
         }
     }
 
-    /// Returns whether the key `of` decrypts the ciphertext that was made as the `number`th, counted from 0.
+    /// Returns whether the key `of` decrypts the ciphertext that was made as the `number`th,
+    /// counted from 0.
     fn decrypts(&self, of: &str, number: usize) -> bool {
         let key = self.key(of).expect("a key");
         key.open(&self.ciphertexts[number].1, b"").is_ok()
@@ -429,8 +434,8 @@ fn a_key_that_has_too_many_parts_to_be_added_can_be_restored_under_another_name(
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 2))]
 
-    /// Runs random key operations, interleaved with Raft snapshots, restores, merges, root key rotations and
-    /// raising the feature level.
+    /// Runs random key operations, interleaved with Raft snapshots, restores, merges, root key
+    /// rotations and raising the feature level.
     #[test]
     fn random_key_operations_match_the_model(steps in prop::collection::vec(model::step(), 1..60)) {
         let mut bench = ModelHarness::new();

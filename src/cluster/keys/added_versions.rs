@@ -1,5 +1,5 @@
-//! Finds and restores the disabled and removed versions of added keys. An added key is a removed key that has become part
-//! of the current key with the same name.
+//! Finds and restores the disabled and removed versions of added keys. An added key is a removed
+//! key that has become part of the current key with the same name.
 
 use keswick_keystore::StoreError;
 use keswick_state_machine::level::REMOVED_KEY_RULES_LEVEL;
@@ -9,8 +9,9 @@ use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 
 impl<R: Replica> RaftKeyStore<R> {
-    /// Returns the ID of the added key that a request to restore or purge version `number` of `name` refers to. Returns
-    /// `None` if it refers to the current key itself, which has priority unless its own version is usable or missing.
+    /// Returns the ID of the added key that a request to restore or purge version `number` of
+    /// `name` refers to. Returns `None` if it refers to the current key itself, which has priority
+    /// unless its own version is usable or missing.
     pub(crate) async fn added_key_with(
         &self,
         name: &str,
@@ -57,7 +58,8 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Returns the disabled and removed versions of the removed key `id`, each with the hours until it is erased.
+/// Returns the disabled and removed versions of the removed key `id`, each with the hours until it
+/// is erased.
 pub(crate) fn restorable_versions(
     state: &State,
     name: &str,

@@ -25,7 +25,8 @@ impl<R: Replica> RaftKeyStore<R> {
         self.create_sealed(name, value, create, Some(edit)).await
     }
 
-    /// Checks the limits for the attributes of a new key in advance, because a rejected edit doesn't undo the creation.
+    /// Checks the limits for the attributes of a new key in advance, because a rejected edit
+    /// doesn't undo the creation.
     pub(crate) fn check_new_attributes(
         &self,
         name: &str,
@@ -81,7 +82,8 @@ impl<R: Replica> RaftKeyStore<R> {
             .propose(request_id().map_err(propose_error)?, op)
             .await
         {
-            // The client must repeat the request, because its permissions were checked for other keys.
+            // The client must repeat the request, because its permissions were checked for other
+            // keys.
             Err(ProposeError::Rejected(changed @ Rejection::Changed)) => {
                 return Err(cluster_unavailable(changed));
             }

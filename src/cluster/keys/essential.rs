@@ -30,7 +30,8 @@ impl<R: Replica> RaftKeyStore<R> {
         let key = self.open_all_versions(state.applied(), name).ok().flatten();
         Ok(UnconfirmedKey {
             key: key.ok_or_else(|| no_quorum_for("it cannot read the key"))?,
-            // After a removal, only the record of a member keeps the cluster from destroying the key.
+            // After a removal, only the record of a member keeps the cluster from destroying the
+            // key.
             is_essential: state.is_essential(name) && self.raft.has_member_record(),
         })
     }
@@ -39,7 +40,8 @@ impl<R: Replica> RaftKeyStore<R> {
     ///
     /// # Errors
     ///
-    /// [`StoreError`] if the key doesn't exist or is in an external keystore, or if the change can't be committed.
+    /// [`StoreError`] if the key doesn't exist or is in an external keystore, or if the change
+    /// can't be committed.
     pub async fn add_essential_key(&self, name: &str) -> Result<(), StoreError> {
         let key = self.key_to_mark(name).await?;
         if self
@@ -59,12 +61,14 @@ impl<R: Replica> RaftKeyStore<R> {
         Ok(())
     }
 
-    /// Makes the essential key `name` an ordinary key. Unless `check` is skipped, every current and former member must confirm
-    /// that it no longer encrypts with the key without a quorum. There is no timeout, because such a member has none.
+    /// Makes the essential key `name` an ordinary key. Unless `check` is skipped, every current and
+    /// former member must confirm that it no longer encrypts with the key without a quorum. There
+    /// is no timeout, because such a member has none.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Refused`] if a member has not confirmed. The key then still can't be removed, and the call can be repeated.
+    /// [`StoreError::Refused`] if a member has not confirmed. The key then still can't be removed,
+    /// and the call can be repeated.
     pub async fn remove_essential_key(
         &self,
         name: &str,
@@ -80,7 +84,8 @@ impl<R: Replica> RaftKeyStore<R> {
         let ended_by = ended_by.ok_or_else(marked_again)?;
 
         if check == PurgePrecondition::Required {
-            // Catch up with the leader first, because this node may not know of a member that has just joined.
+            // Catch up with the leader first, because this node may not know of a member that has
+            // just joined.
             self.raft.read_barrier().await.map_err(unavailable)?;
             let (objection, mut silent) =
                 tokio::join!(self.raft.check_objections(), self.raft.members_behind());

@@ -1,11 +1,11 @@
 //! The keystore that stores keys in the cluster itself.
 //!
-//! It encrypts keys with the root key before they enter the replicated state, and decrypts them on reads. It reports a
-//! key as missing only after a read barrier, which waits until this node has applied everything that the leader has
-//! committed.
+//! It encrypts keys with the root key before they enter the replicated state, and decrypts them on
+//! reads. It reports a key as missing only after a read barrier, which waits until this node has
+//! applied everything that the leader has committed.
 //!
-//! The layers below this file and `cluster::keys::versions` never see a plaintext key: not in the log, in Raft snapshots, on
-//! disk or between nodes.
+//! The layers below this file and `cluster::keys::versions` never see a plaintext key: not in the
+//! log, in Raft snapshots, on disk or between nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,8 +45,8 @@ use crate::root_key::seals::{RecordSealer, SealError};
 /// Record type label used when encrypting keys.
 pub(crate) const KEY_KIND: &str = "key";
 
-/// Maximum number of attempts to propose an encrypted record. An attempt fails if the root key is rotated after the
-/// record was encrypted.
+/// Maximum number of attempts to propose an encrypted record. An attempt fails if the root key is
+/// rotated after the record was encrypted.
 pub(crate) const SEAL_ATTEMPTS_MAX: usize = 3;
 
 /// The replicated keystore. Clones share their state.
@@ -83,7 +83,8 @@ impl Default for KeyLifecycleSettings {
 enum Role {
     /// The cluster is the only keystore.
     Only,
-    /// The cluster is the source or target of a migration. Changing a key requires a lock on its name.
+    /// The cluster is the source or target of a migration. Changing a key requires a lock on its
+    /// name.
     Migrating,
     /// Only the removed keys are used. They stay in the cluster wherever the current keys are.
     RemovedKeys,
@@ -122,8 +123,8 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    /// Checks that the cluster currently stores its keys where this keystore expects them. Otherwise a key that seems
-    /// to be missing may exist in the external keystore.
+    /// Checks that the cluster currently stores its keys where this keystore expects them.
+    /// Otherwise a key that seems to be missing may exist in the external keystore.
     pub(crate) fn check_key_location(&self, state: &State) -> Result<(), StoreError> {
         match (state.key_location(), self.role) {
             (KeyLocation::InCluster, Role::Only)
@@ -253,8 +254,8 @@ impl<R: Replica> RaftKeyStore<R> {
         self.remove(op).await
     }
 
-    /// Returns for how many hours a key that is removed during a migration out of the cluster can be restored. Returns 0 if
-    /// no such migration is in progress.
+    /// Returns for how many hours a key that is removed during a migration out of the cluster can
+    /// be restored. Returns 0 if no such migration is in progress.
     pub(crate) fn retention_hours_during_migration(&self) -> u32 {
         let keeps_keys = |state: &State| {
             matches!(state.key_location(), KeyLocation::Migrating(migration) if !migration.into_cluster)
@@ -266,7 +267,8 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    /// Encrypts `value` and proposes the operation that `create` builds. The same log entry applies `edit` to the new key.
+    /// Encrypts `value` and proposes the operation that `create` builds. The same log entry applies
+    /// `edit` to the new key.
     pub(crate) async fn create_sealed(
         &self,
         name: &str,
@@ -280,7 +282,8 @@ impl<R: Replica> RaftKeyStore<R> {
 
         let request_id = request_id().map_err(propose_error)?;
         let rotate_every = match self.rules.rotate_every {
-            // A rotation changes the public key of a signing key, so it must be requested for that key.
+            // A rotation changes the public key of a signing key, so it must be requested for that
+            // key.
             1.. if is_aws_secret_record(name, value)
                 || SigningKeyVersion::decode(value.expose()).is_ok() =>
             {
@@ -323,8 +326,8 @@ impl<R: Replica> RaftKeyStore<R> {
         Err(unavailable(ClusterError::TimedOut))
     }
 
-    /// Proposes the creation of a key. The same log entry schedules a rotation `every` so many hours, unless that is 0,
-    /// and applies `edit`.
+    /// Proposes the creation of a key. The same log entry schedules a rotation `every` so many
+    /// hours, unless that is 0, and applies `edit`.
     async fn create_with_settings(
         &self,
         request_id: RequestId,
@@ -368,16 +371,16 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    /// Returns the longest `cluster.keep_deleted` of all members, in hours. A wrong setting on one member then loses no
-    /// key.
+    /// Returns the longest `cluster.keep_deleted` of all members, in hours. A wrong setting on one
+    /// member then loses no key.
     pub(crate) fn configured_retention(&self) -> u32 {
         self.rules
             .deleted_for
             .max(self.raft.longest_retention_hours())
     }
 
-    /// Checks that the cluster has been initialized, catching up with the leader if necessary. Encryption needs the
-    /// cluster ID, which is assigned at initialization.
+    /// Checks that the cluster has been initialized, catching up with the leader if necessary.
+    /// Encryption needs the cluster ID, which is assigned at initialization.
     pub(crate) async fn until_bootstrapped(&self) -> Result<(), StoreError> {
         if self.raft.with_state(|state| state.cluster_id().is_some()) {
             return Ok(());
@@ -391,8 +394,8 @@ impl<R: Replica> RaftKeyStore<R> {
         Err(unavailable(ClusterError::NotMember))
     }
 
-    /// Reads a key from this node's local state, decrypting it with `open`. If the key is missing or `is_enough`
-    /// rejects it, catches up with the leader and reads again.
+    /// Reads a key from this node's local state, decrypting it with `open`. If the key is missing
+    /// or `is_enough` rejects it, catches up with the leader and reads again.
     pub(crate) async fn load<T>(
         &self,
         open: impl Fn(&State) -> Result<Option<T>, SealError>,
@@ -416,7 +419,8 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    /// Reads from the state. Catches up with the leader first if `freshness` demands it, or if this node is stale.
+    /// Reads from the state. Catches up with the leader first if `freshness` demands it, or if this
+    /// node is stale.
     pub(crate) async fn read_state<T>(
         &self,
         freshness: Freshness,
@@ -496,7 +500,8 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Returns whether the key only records a change to the secrets of AWS KMS clients, and encrypts nothing.
+/// Returns whether the key only records a change to the secrets of AWS KMS clients, and encrypts
+/// nothing.
 fn is_aws_secret_record(name: &str, value: &SecretBytes) -> bool {
     parse_name(name).is_some()
         && KeyVersion::decode(value.expose())
@@ -579,7 +584,8 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
         Box::pin(async move {
             let key = self.load(open, has_version).await?;
 
-            // Callers request an impossible version number in order to get the latest state of the key.
+            // Callers request an impossible version number in order to get the latest state of the
+            // key.
             let is_missing = !has_version(&key) && (1..=KEY_VERSIONS_MAX).contains(&wanted);
             if is_missing {
                 self.check_complete()?;

@@ -9,7 +9,8 @@ pub(crate) fn key_limit_warning(keys: usize) -> Option<String> {
         .then(|| format!("the cluster has {keys} keys, and can have at most {CLUSTER_KEYS_MAX}"))
 }
 
-/// Returns the error for a key that can't be created because the cluster has the maximum number of keys.
+/// Returns the error for a key that can't be created because the cluster has the maximum number of
+/// keys.
 pub(crate) fn key_limit_error() -> StoreError {
     StoreError::LimitReached(format!(
         "the cluster has reached its limit of {CLUSTER_KEYS_MAX} keys; delete keys that are no \

@@ -1,9 +1,9 @@
-//! Background key maintenance. It advances the cluster clock, rotates keys that are due, purges expired removed keys,
-//! and records when keys were used.
+//! Background key maintenance. It advances the cluster clock, rotates keys that are due, purges
+//! expired removed keys, and records when keys were used.
 //!
-//! The cluster clock counts the hours that the cluster has been running. Each node times the current hour with its
-//! monotonic clock, starting when it saw that hour begin. An incorrect system time or a leader change can therefore
-//! never shorten an hour.
+//! The cluster clock counts the hours that the cluster has been running. Each node times the
+//! current hour with its monotonic clock, starting when it saw that hour begin. An incorrect system
+//! time or a leader change can therefore never shorten an hour.
 
 use std::sync::Arc;
 #[cfg(debug_assertions)]
@@ -40,7 +40,8 @@ const FIRST_USES_PAUSE: Duration = Duration::from_secs(1);
 /// Seconds within which a node normally reports a use.
 const USE_REPORT_SECONDS_MAX: i64 = 5 * 60;
 
-/// Number of hours after its last recorded use from which the next use of a key version is reported immediately.
+/// Number of hours after its last recorded use from which the next use of a key version is reported
+/// immediately.
 const IDLE_HOURS: u32 = 24;
 
 /// Real-time length of one hour on the cluster clock, which counts the cluster's running time.
@@ -62,7 +63,8 @@ impl Default for ClusterHourDuration {
 }
 
 impl ClusterHourDuration {
-    /// Overrides the length of an hour in this process, for tests. Only the first call has an effect.
+    /// Overrides the length of an hour in this process, for tests. Only the first call has an
+    /// effect.
     #[cfg(debug_assertions)]
     pub fn override_for_tests(length: Duration) {
         let _ = HOUR_OVERRIDE.set(length);
@@ -120,11 +122,11 @@ impl DueTasks {
     }
 }
 
-/// Runs key maintenance forever. Every node records when keys were last used. The leader also advances the cluster
-/// clock, and rotates and purges keys when due.
+/// Runs key maintenance forever. Every node records when keys were last used. The leader also
+/// advances the cluster clock, and rotates and purges keys when due.
 ///
-/// Calls `forget` with the name of each rotated key, so that it can be dropped from the cache. Rotations and
-/// purges wait while `recorder` can't write their required audit records.
+/// Calls `forget` with the name of each rotated key, so that it can be dropped from the cache.
+/// Rotations and purges wait while `recorder` can't write their required audit records.
 pub async fn run_key_maintenance<R: Replica>(
     store: RaftKeyStore<R>,
     hour: ClusterHourDuration,
@@ -135,7 +137,8 @@ pub async fn run_key_maintenance<R: Replica>(
     let record_uses = async {
         loop {
             tokio::time::sleep(hour.0 / 60).await;
-            // This is usually a no-op, because each version and operation is recorded only once per hour.
+            // This is usually a no-op, because each version and operation is recorded only once per
+            // hour.
             store.record_key_uses(&uses).await;
         }
     };
@@ -209,13 +212,14 @@ fn needs_clock(state: &State) -> bool {
 }
 
 impl<R: Replica> RaftKeyStore<R> {
-    /// Commits the last-use times of recently used keys. Updates that can't be committed are kept for the next call.
+    /// Commits the last-use times of recently used keys. Updates that can't be committed are kept
+    /// for the next call.
     pub async fn record_key_uses(&self, recent: &UnreportedKeyUses) {
         self.commit_uses(recent.take(), recent).await;
     }
 
-    /// Commits the uses of key versions that were idle as soon as they occur, so that `kes key rm` doesn't take a key
-    /// for unused. Never returns.
+    /// Commits the uses of key versions that were idle as soon as they occur, so that `kes key rm`
+    /// doesn't take a key for unused. Never returns.
     async fn record_first_uses(&self, recent: &UnreportedKeyUses) {
         loop {
             recent.until_recorded().await;
@@ -234,7 +238,8 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    /// On the leader, notes the current hour for each key for which it is unknown since when its uses are recorded.
+    /// On the leader, notes the current hour for each key for which it is unknown since when its
+    /// uses are recorded.
     async fn start_use_recording(&self) {
         let mut next = Some(String::new());
         while let Some(from) = next.take().filter(|_| self.raft.is_leader()) {
@@ -327,7 +332,8 @@ impl<R: Replica> RaftKeyStore<R> {
                     .is_some_and(|key| key.signing_type().is_some())
             })
         });
-        // Rotate signing keys last and one by one, so that the queue for generating keys stays free for clients.
+        // Rotate signing keys last and one by one, so that the queue for generating keys stays free
+        // for clients.
         for names in others.chunks(RESEAL_BATCH).chain(signing.chunks(1)) {
             // Rotate concurrently, so that the waits for lagging members overlap.
             let rotated = names
@@ -342,8 +348,8 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Returns the rotations and purges that are due.
     ///
-    /// A member that hasn't confirmed a key's removal may keep encrypting with it until its cache expires. Purges are
-    /// postponed accordingly.
+    /// A member that hasn't confirmed a key's removal may keep encrypting with it until its cache
+    /// expires. Purges are postponed accordingly.
     async fn due_tasks(&self) -> DueTasks {
         let due = self.raft.with_state(|state| DueTasks::of(state, 0));
         if due.deleted.is_empty() && due.versions.is_empty() {
@@ -385,7 +391,8 @@ impl<R: Replica> RaftKeyStore<R> {
             }
             // The key was deleted in the meantime.
             Err(StoreError::NotFound) => Ok(()),
-            // The key has the maximum number of versions. That must not block the rotation of other keys.
+            // The key has the maximum number of versions. That must not block the rotation of other
+            // keys.
             Err(error @ StoreError::Unsupported { .. }) => {
                 tracing::warn!(key = %name, %error, "failed to rotate a key as scheduled");
                 Ok(())
@@ -403,8 +410,8 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Corrects the `hour` of a recent use, which comes from this node's clock. Only a majority can make it earlier, because no
-/// wrong clock may make a key look unused.
+/// Corrects the `hour` of a recent use, which comes from this node's clock. Only a majority can
+/// make it earlier, because no wrong clock may make a key look unused.
 fn corrected_hour(hour: u32, time: MembersTime) -> u32 {
     let hour_at = |seconds: i64| u32::try_from(seconds / 3600).unwrap_or_default();
     let now = hour_at(time.seconds);
@@ -415,7 +422,8 @@ fn corrected_hour(hour: u32, time: MembersTime) -> u32 {
     }
 }
 
-/// Describes the purge of a removed key or version whose retention period has ended, for the audit log.
+/// Describes the purge of a removed key or version whose retention period has ended, for the audit
+/// log.
 fn expiry(key: &str, version: Option<u32>) -> OwnChange<'_> {
     OwnChange {
         route: "/v1/key/purge/",

@@ -1,4 +1,5 @@
-//! Lists, restores and purges removed keys. A removed key has been deleted, but can still be restored.
+//! Lists, restores and purges removed keys. A removed key has been deleted, but can still be
+//! restored.
 
 use std::cmp::Reverse;
 
@@ -25,10 +26,12 @@ use crate::replica::{Replica, check_name_level};
 use crate::root_key::seals::{RecordSealer, SealError};
 
 impl<R: Replica> RaftKeyStore<R> {
-    /// Deletes a key. The key stays restorable if the retention settings and the feature level allow it.
+    /// Deletes a key. The key stays restorable if the retention settings and the feature level
+    /// allow it.
     ///
-    /// Without a retention period, the key is purged as soon as all members know of the deletion. If one doesn't, it may still
-    /// encrypt with the key, so the purge is left to `super::maintenance`.
+    /// Without a retention period, the key is purged as soon as all members know of the deletion.
+    /// If one doesn't, it may still encrypt with the key, so the purge is left to
+    /// `super::maintenance`.
     pub(crate) async fn delete_key(&self, name: &str) -> Result<(), StoreError> {
         let hours = self.retention_hours();
         if hours == 0 && self.raft.with_state(State::level) < MEMBER_RECORDS_LEVEL {
@@ -62,7 +65,8 @@ impl<R: Replica> RaftKeyStore<R> {
         Ok(())
     }
 
-    /// Soft-deletes a key, and fails if it could not be restored afterwards. Returns the retention period in hours.
+    /// Soft-deletes a key, and fails if it could not be restored afterwards. Returns the retention
+    /// period in hours.
     pub(crate) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
         self.raft.read_barrier().await.map_err(unavailable)?;
         let fits = |state: &State| Ok(state.key(name).map(|_| state.can_keep_removed(name)));
@@ -99,7 +103,8 @@ impl<R: Replica> RaftKeyStore<R> {
                 deleted_at,
                 hours,
             },
-            // Older members know no operation with the condition. `fits` leaves a reserve for concurrent removals.
+            // Older members know no operation with the condition. `fits` leaves a reserve for
+            // concurrent removals.
             (false, true) => Op::RemoveKey {
                 name,
                 deleted_at,
@@ -123,9 +128,10 @@ impl<R: Replica> RaftKeyStore<R> {
         limit: usize,
     ) -> Result<DeletedPage, StoreError> {
         self.read_state(Freshness::Confirmed, |state| {
-            // Removed keys are sorted by ID, which is the name followed by a dot and a suffix. The listing keeps this
-            // order, so `my-key.…` precedes `my.…`, because a hyphen sorts before a dot. Keys whose name equals the
-            // prefix are listed first, because a continuation token can't point to them.
+            // Removed keys are sorted by ID, which is the name followed by a dot and a suffix. The
+            // listing keeps this order, so `my-key.…` precedes `my.…`, because a hyphen sorts
+            // before a dot. Keys whose name equals the prefix are listed first, because a
+            // continuation token can't point to them.
             let mut found = match start {
                 Some(_) => Vec::new(),
                 None => removed_keys_newest_first(state, prefix),
@@ -194,7 +200,8 @@ impl<R: Replica> RaftKeyStore<R> {
             }
         }
 
-        // Wait for the other members, because a lagging member would reject ciphertexts of the restored key.
+        // Wait for the other members, because a lagging member would reject ciphertexts of the
+        // restored key.
         self.raft.until_applied_by_all().await;
         Ok(())
     }
@@ -244,15 +251,16 @@ impl<R: Replica> RaftKeyStore<R> {
         Ok(self.raft.until_wiped().await)
     }
 
-    /// Checks that the removed key exists. Reports `NotFound` only if this node's state is up to date.
+    /// Checks that the removed key exists. Reports `NotFound` only if this node's state is up to
+    /// date.
     async fn check_removed_key_exists(&self, name: &str, id: RequestId) -> Result<(), StoreError> {
         self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
         let known = |state: &State| Ok(state.removed_record(name, id).map(drop));
         self.load(known, |()| true).await
     }
 
-    /// Restores a removed key under a new name. The key is re-encrypted, because its ciphertexts are bound to the old
-    /// name.
+    /// Restores a removed key under a new name. The key is re-encrypted, because its ciphertexts
+    /// are bound to the old name.
     async fn restore_under_name(
         &self,
         name: &str,
@@ -287,8 +295,8 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Checks that the key `removed` can become part of the key `current`. A signing key cannot: it would never sign again, although
-/// verifiers may trust only its public key.
+/// Checks that the key `removed` can become part of the key `current`. A signing key cannot: it
+/// would never sign again, although verifiers may trust only its public key.
 fn check_both_encrypt(
     state: &State,
     name: &str,
@@ -320,7 +328,8 @@ pub(crate) fn removed_keys_newest_first(state: &State, name: &str) -> Vec<Remove
     found
 }
 
-/// Returns a removed key's metadata. Returns `None` if it became part of a newer key that has since been deleted too.
+/// Returns a removed key's metadata. Returns `None` if it became part of a newer key that has since
+/// been deleted too.
 fn describe_removed_key(
     state: &State,
     name: &str,
@@ -352,7 +361,8 @@ fn describe_removed_key(
     })
 }
 
-/// Builds the operation that restores the removed key `key` under the name `to`, with the keys that are part of it.
+/// Builds the operation that restores the removed key `key` under the name `to`, with the keys that
+/// are part of it.
 fn move_op(
     state: &State,
     seals: &RecordSealer,
@@ -385,7 +395,8 @@ fn move_op(
     })
 }
 
-/// Re-encrypts all versions of a removed key, binding them to the new name. The list is empty if the key doesn't exist.
+/// Re-encrypts all versions of a removed key, binding them to the new name. The list is empty if
+/// the key doesn't exist.
 fn reseal_for_name(
     state: &State,
     seals: &RecordSealer,

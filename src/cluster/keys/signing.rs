@@ -44,7 +44,8 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Returns the value of a new version for a key of `signing_type`. For an encryption key, that is `proposed` itself.
+/// Returns the value of a new version for a key of `signing_type`. For an encryption key, that is
+/// `proposed` itself.
 pub(super) async fn new_version(
     signing_type: Option<SigningKeyType>,
     proposed: &SecretBytes,

@@ -1,8 +1,8 @@
 //! Rotates keys in the cluster, and encrypts and decrypts their stored versions.
 //!
-//! A rotation has two steps. The new version is first added for decryption only. Once all reachable members have it, it
-//! is used for encryption. Only a node that was unreachable can therefore receive a ciphertext with an unknown version,
-//! and that node catches up before decrypting.
+//! A rotation has two steps. The new version is first added for decryption only. Once all reachable
+//! members have it, it is used for encryption. Only a node that was unreachable can therefore
+//! receive a ciphertext with an unknown version, and that node catches up before decrypting.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -34,13 +34,15 @@ use crate::keys::signing::new_version;
 use crate::replica::Replica;
 use crate::root_key::seals::{RecordSealer, SealError};
 
-/// Record type label used when encrypting key versions other than the first. The version ID serves as the record name.
+/// Record type label used when encrypting key versions other than the first. The version ID serves
+/// as the record name.
 const VERSION_KIND: &str = "key version";
 
 /// How long a rotation waits for other rotations of its key.
 const ROTATION_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Maximum number of attempts to add a version. An attempt fails if another node has added one first.
+/// Maximum number of attempts to add a version. An attempt fails if another node has added one
+/// first.
 const ROTATION_ATTEMPTS_MAX: usize = 200;
 
 /// Returns the record type and name used as associated data when encrypting a key version.
@@ -266,7 +268,8 @@ impl<R: Replica> RaftKeyStore<R> {
             match self.raft.propose(request_id, op).await {
                 Ok(Outcome::Done) => return Ok(next),
                 Ok(other) => return Err(propose_error(ProposeError::unexpected(&other))),
-                // Retry: the root key was rotated after encrypting, or the key was rotated or replaced concurrently.
+                // Retry: the root key was rotated after encrypting, or the key was rotated or
+                // replaced concurrently.
                 Err(ProposeError::Rejected(Rejection::WrongEpoch | Rejection::Changed)) => {}
                 Err(error) => return Err(propose_error(error)),
             }
@@ -278,7 +281,8 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Decrypts the first version of the key `name`. Returns `None` if its value is not a valid encryption key.
+/// Decrypts the first version of the key `name`. Returns `None` if its value is not a valid
+/// encryption key.
 pub(crate) fn decode_first_version(
     seals: &RecordSealer,
     state: &State,
@@ -301,7 +305,8 @@ fn next(state: &State, name: &str) -> Option<NextVersion> {
     })
 }
 
-/// Waits for the first level of a new cluster, catches up with the leader, and checks that the level is at least `level`.
+/// Waits for the first level of a new cluster, catches up with the leader, and checks that the
+/// level is at least `level`.
 pub(crate) async fn catch_up_to_level(
     replica: &impl Replica,
     level: Level,
@@ -311,8 +316,8 @@ pub(crate) async fn catch_up_to_level(
     replica.with_state(|state| require_level(state, level))
 }
 
-/// Checks that the cluster has at least the feature level `level`. Some members may be unable to read a change that
-/// needs a higher level than the cluster has.
+/// Checks that the cluster has at least the feature level `level`. Some members may be unable to
+/// read a change that needs a higher level than the cluster has.
 fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
     if state.level() >= level {
         return Ok(());
@@ -328,22 +333,25 @@ fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
 }
 
 impl<R: Replica> RaftKeyStore<R> {
-    /// Catches up with the leader, and checks that the cluster has at least the feature level `level`.
+    /// Catches up with the leader, and checks that the cluster has at least the feature level
+    /// `level`.
     ///
-    /// A change that is built from an older state would be rejected, and the client would take that as final.
+    /// A change that is built from an older state would be rejected, and the client would take that
+    /// as final.
     pub(crate) async fn catch_up_to_level(&self, level: Level) -> Result<(), StoreError> {
         catch_up_to_level(&self.raft, level).await
     }
 
-    /// Returns the ID of the current key with the given name. Changes refer to this ID, so that they can't affect a
-    /// later key with the same name.
+    /// Returns the ID of the current key with the given name. Changes refer to this ID, so that
+    /// they can't affect a later key with the same name.
     pub(crate) async fn current_key_id(&self, name: &str) -> Result<RequestId, StoreError> {
         self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
         let id = |state: &State| Ok(state.key(name).map(|key| key.request_id));
         self.load(id, |_| true).await
     }
 
-    /// Looks up the current key's ID, builds an operation for it with `op`, and proposes that operation.
+    /// Looks up the current key's ID, builds an operation for it with `op`, and proposes that
+    /// operation.
     pub(crate) async fn change_key(
         &self,
         name: &str,
@@ -351,7 +359,8 @@ impl<R: Replica> RaftKeyStore<R> {
     ) -> Result<(), StoreError> {
         let key = self.current_key_id(name).await?;
         self.propose_change(op(name.to_owned(), key)).await?;
-        // Wait for the other members, because clients don't retry if a lagging member reports the key as disabled.
+        // Wait for the other members, because clients don't retry if a lagging member reports the
+        // key as disabled.
         self.raft.until_applied_by_all().await;
         Ok(())
     }
@@ -366,8 +375,8 @@ impl<R: Replica> RaftKeyStore<R> {
             .map_err(refusal)
     }
 
-    /// Checks that no member can still encrypt with a removed key or version of `name`, before it is purged. Each member
-    /// must have applied the removal, or must have stopped serving keys.
+    /// Checks that no member can still encrypt with a removed key or version of `name`, before it
+    /// is purged. Each member must have applied the removal, or must have stopped serving keys.
     ///
     /// # Errors
     ///
@@ -381,7 +390,8 @@ impl<R: Replica> RaftKeyStore<R> {
             return Ok(());
         }
 
-        // Catch up with the leader first, because this node may not know of a member that has just joined.
+        // Catch up with the leader first, because this node may not know of a member that has just
+        // joined.
         self.raft.read_barrier().await.map_err(unavailable)?;
         let (objection, behind) = tokio::join!(
             self.raft.check_objections(),
@@ -400,8 +410,8 @@ impl<R: Replica> RaftKeyStore<R> {
         )))
     }
 
-    /// Erases version `number` of the key `name`, or of the removed key `added` that is part of it. Returns the names of
-    /// the nodes whose disks may still hold the version.
+    /// Erases version `number` of the key `name`, or of the removed key `added` that is part of it.
+    /// Returns the names of the nodes whose disks may still hold the version.
     pub(crate) async fn purge_version(
         &self,
         name: &str,
@@ -423,7 +433,8 @@ impl<R: Replica> RaftKeyStore<R> {
         Ok(self.raft.until_wiped().await)
     }
 
-    /// Builds the operation that erases a version of `key`, which is the current key named `name` or a part of a key.
+    /// Builds the operation that erases a version of `key`, which is the current key named `name`
+    /// or a part of a key.
     pub(crate) fn version_purge_op(
         &self,
         name: &str,
@@ -461,8 +472,8 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Builds the encrypted placeholder for the erased first version of `record`. The placeholder doesn't contain the
-/// original secret key.
+/// Builds the encrypted placeholder for the erased first version of `record`. The placeholder
+/// doesn't contain the original secret key.
 pub(crate) fn erased_first_version(
     seals: &RecordSealer,
     state: &State,
@@ -481,8 +492,8 @@ pub(crate) fn erased_first_version(
     seal_version(seals, state, name, FIRST_VERSION, &erased)
 }
 
-/// Converts a proposal error to a keystore error. If the key's current state forbids the change, the result is
-/// `Refused` with a reason for the client.
+/// Converts a proposal error to a keystore error. If the key's current state forbids the change,
+/// the result is `Refused` with a reason for the client.
 pub(crate) fn refusal(error: ProposeError) -> StoreError {
     match error {
         ProposeError::Rejected(

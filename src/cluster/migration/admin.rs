@@ -9,7 +9,8 @@ use keswick_state_machine::{KeyLocation, Migration, MigrationStep, Op, Rejection
 use super::cut_over::{CutOverError, join_truncated};
 use crate::admin::ClusterAdmin;
 
-/// How long a request waits for a migration to end. A migration can't end until all key name locks are released.
+/// How long a request waits for a migration to end. A migration can't end until all key name locks
+/// are released.
 const MIGRATION_STEP_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A migration could not be started, cut over or rolled back.
@@ -22,8 +23,8 @@ pub enum MigrationError {
         .0.join(", ")
     )]
     NotEverywhere(Vec<String>),
-    /// These nodes may be using different external keystores. Migrating could leave the only copy of the keys on a
-    /// single disk.
+    /// These nodes may be using different external keystores. Migrating could leave the only copy
+    /// of the keys on a single disk.
     #[error(
         "failed to verify that these nodes see the same keystore as the others: {}; mount its \
          volume there, configure the same `keystore`, install the same release of the program, and \
@@ -31,7 +32,8 @@ pub enum MigrationError {
         .0.join(", ")
     )]
     NotShared(Vec<String>),
-    /// These keys consist of more than a value, but an external keystore stores only one value per key.
+    /// These keys consist of more than a value, but an external keystore stores only one value per
+    /// key.
     #[error(
         "{} keys have been rotated or disabled, have aliases or a deletion protection, or are \
          signing keys, and an external keystore can store no signing keys and only one version of \
@@ -39,7 +41,8 @@ pub enum MigrationError {
         .0.len(), join_truncated(.0)
     )]
     Rotated(Vec<String>),
-    /// These keys are essential, so a node without a quorum would keep using them after the migration.
+    /// These keys are essential, so a node without a quorum would keep using them after the
+    /// migration.
     #[error(
         "essential keys cannot be migrated; first run 'kes cluster essential-key rm' for {}",
         join_truncated(.0)
@@ -70,7 +73,8 @@ pub enum MigrationError {
          error log, or roll back"
     )]
     Waiting(usize),
-    /// The comparison before the cut-over is still running. Holds the number of keys compared so far.
+    /// The comparison before the cut-over is still running. Holds the number of keys compared so
+    /// far.
     #[error(
         "all keys are being compared before the cut-over, {0} so far; the cut-over follows if both \
          locations have the same keys; see 'kes cluster status' on this server, or roll back"
@@ -89,8 +93,8 @@ impl ClusterAdmin {
     ///
     /// # Errors
     ///
-    /// [`MigrationError`] if the migration cannot start. No keys are moved in that case, unless the outcome of the
-    /// proposal is unknown.
+    /// [`MigrationError`] if the migration cannot start. No keys are moved in that case, unless the
+    /// outcome of the proposal is unknown.
     pub async fn begin_migration(&self, into_cluster: bool) -> Result<(), MigrationError> {
         let raft = self.raft();
         let nodes = raft.members().members_that_cannot_migrate(true).await;
@@ -145,13 +149,15 @@ impl ClusterAdmin {
 
     /// Compares all keys, then switches to the new keystore. Waits until the switch is complete.
     ///
-    /// In a migration into the cluster, `force` skips the comparison if the old keystore is unreachable. In the other
-    /// direction, it allows a cut-over after which the cluster can't keep its keys.
+    /// In a migration into the cluster, `force` skips the comparison if the old keystore is
+    /// unreachable. In the other direction, it allows a cut-over after which the cluster can't keep
+    /// its keys.
     ///
     /// # Errors
     ///
-    /// [`MigrationError`] if the cut-over is rejected or doesn't finish in time. After [`MigrationError::Comparing`] or
-    /// [`MigrationError::Waiting`], the cut-over may still complete in the background.
+    /// [`MigrationError`] if the cut-over is rejected or doesn't finish in time. After
+    /// [`MigrationError::Comparing`] or [`MigrationError::Waiting`], the cut-over may still
+    /// complete in the background.
     pub async fn cut_over(&self, force: bool) -> Result<(), MigrationError> {
         let raft = self.raft();
         raft.reads()
@@ -201,8 +207,8 @@ impl ClusterAdmin {
     ///
     /// # Errors
     ///
-    /// [`MigrationError`] if there is no migration, or it doesn't end in time. After [`MigrationError::Waiting`], the
-    /// rollback still completes in the background.
+    /// [`MigrationError`] if there is no migration, or it doesn't end in time. After
+    /// [`MigrationError::Waiting`], the rollback still completes in the background.
     pub async fn roll_back(&self) -> Result<(), MigrationError> {
         let raft = self.raft();
         raft.reads()

@@ -1,6 +1,7 @@
 //! Background task on the leader that copies keys during a migration.
 //!
-//! Keys that were already copied are only compared, so a new leader continues where the previous one stopped.
+//! Keys that were already copied are only compared, so a new leader continues where the previous
+//! one stopped.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -28,7 +29,8 @@ pub(crate) async fn copy_keys<R: Replica>(
     progress: Arc<MigrationProgress>,
 ) {
     let mut attempts = RetrySchedule::new(Instant::now(), COPY_PAUSE_MAX);
-    // The migration ID, and when this node started copying. Keys created since then are written to both keystores.
+    // The migration ID, and when this node started copying. Keys created since then are written to
+    // both keystores.
     let mut since: Option<(RequestId, Instant)> = None;
 
     loop {
@@ -81,8 +83,8 @@ fn migration_to_copy<R: Replica>(store: &CoordinatedKeyStore<R>) -> Option<Migra
     }
 }
 
-/// Copies keys between a cluster and its external keystore. Runs on the leader, or on the node that performs the
-/// cut-over.
+/// Copies keys between a cluster and its external keystore. Runs on the leader, or on the node that
+/// performs the cut-over.
 pub(super) struct ClusterKeyCopier<'a, R: Replica> {
     pub(super) store: &'a CoordinatedKeyStore<R>,
     pub(super) pair: MigrationPair<'a, R>,
@@ -119,10 +121,11 @@ impl<R: Replica> KeyCopier for ClusterKeyCopier<'_, R> {
     }
 }
 
-/// Runs one copy pass, and marks the migration complete if all keys match. One pass is enough, because all changes
-/// since `began` go to both keystores.
+/// Runs one copy pass, and marks the migration complete if all keys match. One pass is enough,
+/// because all changes since `began` go to both keystores.
 ///
-/// Returns the delay before the next pass. Another pass is needed if the source's listing may still omit older keys.
+/// Returns the delay before the next pass. Another pass is needed if the source's listing may still
+/// omit older keys.
 async fn copy_all<R: Replica>(
     store: &CoordinatedKeyStore<R>,
     progress: &CopyProgress,

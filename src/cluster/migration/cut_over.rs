@@ -1,7 +1,7 @@
 //! Switches a migration to the new keystore after a final comparison of all keys.
 //!
-//! The comparison can outlast the request timeout, so it runs in the background on the node that received the request.
-//! The request waits for the result as long as it can.
+//! The comparison can outlast the request timeout, so it runs in the background on the node that
+//! received the request. The request waits for the result as long as it can.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::tasks::task;
@@ -126,7 +126,8 @@ impl MigrationProgress {
         }
     }
 
-    /// Returns whether the current migration's cut-over was rejected. If so, the progress report shows the reason.
+    /// Returns whether the current migration's cut-over was rejected. If so, the progress report
+    /// shows the reason.
     fn is_cut_over_rejected(&self, place: KeyLocation) -> bool {
         match (&*self.cut_over.borrow(), place) {
             (CutOverState::Rejected(id, _), KeyLocation::Migrating(migration)) => {
@@ -144,7 +145,8 @@ impl MigrationProgress {
     }
 }
 
-/// Attempts a cut-over if an operator has requested one on this node. Returns whether it was attempted.
+/// Attempts a cut-over if an operator has requested one on this node. Returns whether it was
+/// attempted.
 pub(super) async fn cut_over_if_requested<R: Replica>(
     store: &CoordinatedKeyStore<R>,
     progress: &MigrationProgress,
@@ -197,7 +199,8 @@ async fn end(replica: &impl Replica, migration: Migration) -> Result<(), CutOver
     }
 }
 
-/// Checks that both keystores have the same keys, and that all nodes use these keystores. Copies missing keys.
+/// Checks that both keystores have the same keys, and that all nodes use these keystores. Copies
+/// missing keys.
 async fn compare<R: Replica>(
     store: &CoordinatedKeyStore<R>,
     progress: &MigrationProgress,
@@ -230,8 +233,8 @@ async fn compare<R: Replica>(
         return Err(failed(error));
     }
 
-    // A node may have been writing to a different external keystore during the comparison. Check the nodes again, and
-    // compare the keys that changed in the cluster in the meantime.
+    // A node may have been writing to a different external keystore during the comparison. Check
+    // the nodes again, and compare the keys that changed in the cluster in the meantime.
     check_nodes(store).await?;
     let barrier = replica.read_barrier().await;
     barrier.map_err(|error| CutOverError::NotCompared(error.to_string()))?;

@@ -1,5 +1,5 @@
-//! Selects the active keystores in a cluster that supports key migration. Depending on the replicated state, these are
-//! the external keystore, the cluster's own keystore, or both.
+//! Selects the active keystores in a cluster that supports key migration. Depending on the
+//! replicated state, these are the external keystore, the cluster's own keystore, or both.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,8 @@ use crate::error::{KeyLocationMismatch, cluster_unavailable};
 use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 
-/// Chooses between the external keystore and the cluster's own keystore, in a cluster that supports key migration.
+/// Chooses between the external keystore and the cluster's own keystore, in a cluster that supports
+/// key migration.
 pub(crate) struct KeyStoreSelector<R: Replica> {
     replica: R,
     external: Arc<dyn KeyStore>,
@@ -30,7 +31,8 @@ pub(crate) struct KeyStoreSelector<R: Replica> {
 pub(crate) enum ActiveKeyStores<'a, R: Replica> {
     /// Only one keystore is in use.
     One(MigrationSide<'a, R>),
-    /// Both keystores are in use until the migration ends. `is_complete` is set once all keys have been copied.
+    /// Both keystores are in use until the migration ends. `is_complete` is set once all keys have
+    /// been copied.
     Both {
         pair: MigrationPair<'a, R>,
         is_complete: bool,
@@ -58,7 +60,8 @@ impl<R: Replica + Clone> KeyStoreSelector<R> {
 }
 
 impl<R: Replica> KeyStoreSelector<R> {
-    /// Returns the keystores currently in use. The result can't change while any key name is locked.
+    /// Returns the keystores currently in use. The result can't change while any key name is
+    /// locked.
     pub(crate) fn active_keystores(&self) -> Result<ActiveKeyStores<'_, R>, StoreError> {
         let migration = match self.replica.with_state(State::key_location) {
             KeyLocation::Elsewhere => {
@@ -120,8 +123,8 @@ impl<R: Replica> KeyStoreSelector<R> {
             Err(error) => error,
         };
 
-        // Fall back to the target. Once copying is complete it has the same key, unless a change to that key is in
-        // progress.
+        // Fall back to the target. Once copying is complete it has the same key, unless a change to
+        // that key is in progress.
         let is_claimed = |state: &State| state.claim_record(name.as_str()).is_some();
         if !is_complete || self.replica.with_state(is_claimed) {
             return Err(error);
@@ -153,7 +156,8 @@ impl<R: Replica> KeyStore for KeyStoreSelector<R> {
     }
 
     fn change<'a>(&'a self, _command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
-        // Forwarding the command would bypass the key name lock. The lock holder must change each keystore directly.
+        // Forwarding the command would bypass the key name lock. The lock holder must change each
+        // keystore directly.
         Box::pin(async { Err(cluster_unavailable(KeyLocationMismatch::Moved)) })
     }
 

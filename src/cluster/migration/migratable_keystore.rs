@@ -1,7 +1,8 @@
-//! Routes each request to the keystore that currently holds the keys, in a cluster that supports key migration.
+//! Routes each request to the keystore that currently holds the keys, in a cluster that supports
+//! key migration.
 //!
-//! Before reporting a key as missing, the node catches up with the leader to confirm that the keys didn't move during
-//! the lookup.
+//! Before reporting a key as missing, the node catches up with the leader to confirm that the keys
+//! didn't move during the lookup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +40,8 @@ pub struct MigratableKeyStore<R: Replica = RaftHandle> {
 }
 
 impl<R: Replica> MigratableKeyStore<R> {
-    /// Creates the keystore. It uses `records` while the keys are stored in the cluster, and `fronted` otherwise. All
-    /// arguments must belong to the same cluster.
+    /// Creates the keystore. It uses `records` while the keys are stored in the cluster, and
+    /// `fronted` otherwise. All arguments must belong to the same cluster.
     pub fn new(replica: R, records: RaftKeyStore<R>, fronted: Arc<CoordinatedKeyStore<R>>) -> Self {
         Self {
             replica,
@@ -60,8 +61,8 @@ impl<R: Replica> MigratableKeyStore<R> {
         }
     }
 
-    /// Sends `command` to the keystore that currently holds the keys. Retries if the command had no effect because the
-    /// keys moved.
+    /// Sends `command` to the keystore that currently holds the keys. Retries if the command had no
+    /// effect because the keys moved.
     async fn change_at_current_location(
         &self,
         command: &KeyCommand,
@@ -71,7 +72,8 @@ impl<R: Replica> MigratableKeyStore<R> {
             match self.store(place).change(command).await {
                 // Retry: this node has already applied the log entry that moved the keys.
                 Err(error) if is_wrong_key_location(&error) => {}
-                // This node may be lagging, and have found the key in a keystore that is no longer in use.
+                // This node may be lagging, and have found the key in a keystore that is no longer
+                // in use.
                 Err(StoreError::Exists) => {
                     self.replica.read_barrier().await.map_err(unavailable)?;
                     if self.place() == place {
@@ -85,10 +87,11 @@ impl<R: Replica> MigratableKeyStore<R> {
         Err(cluster_unavailable(KeyLocationMismatch::Moved))
     }
 
-    /// Runs `read` on the keystore that currently holds the keys, and retries if the keys moved in the meantime.
+    /// Runs `read` on the keystore that currently holds the keys, and retries if the keys moved in
+    /// the meantime.
     ///
-    /// `is_absence` identifies successful results that mean "not found". Like a `NotFound` error, they are trusted only
-    /// if the keys didn't move.
+    /// `is_absence` identifies successful results that mean "not found". Like a `NotFound` error,
+    /// they are trusted only if the keys didn't move.
     async fn read<'a, T>(
         &'a self,
         read: impl Fn(&'a dyn VersionedStore) -> StoreFuture<'a, T>,
@@ -126,8 +129,8 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
     fn properties(&self) -> KeystoreGuarantees {
         KeystoreGuarantees {
             has_atomic_create: true,
-            // Use the external keystore's case sensitivity even while the keys are in the cluster: a request that is
-            // validated now may run after they have moved.
+            // Use the external keystore's case sensitivity even while the keys are in the cluster:
+            // a request that is validated now may run after they have moved.
             ignores_case: self.fronted.properties().ignores_case,
             ..self.store(self.place()).properties()
         }
@@ -203,7 +206,8 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        // Only requests read from this keystore, and `get` reads the newest value where they need it.
+        // Only requests read from this keystore, and `get` reads the newest value where they need
+        // it.
         self.get(name)
     }
 }
@@ -218,8 +222,8 @@ impl<R: Replica> VersionedStore for MigratableKeyStore<R> {
     }
 
     fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
-        // Treat a missing version like a missing key: a lagging node may still read the former keystore, which lacks
-        // later versions.
+        // Treat a missing version like a missing key: a lagging node may still read the former
+        // keystore, which lacks later versions.
         let lacks_version = move |key: &StoredKey| !key.has_version(wanted);
         Box::pin(self.read(move |store| store.get_all(name, wanted), lacks_version))
     }
@@ -273,8 +277,8 @@ impl<R: Replica> VersionedStore for MigratableKeyStore<R> {
 }
 
 impl<R: Replica> MigratableKeyStore<R> {
-    /// Returns the cluster's own keystore, or an error if the keys are stored elsewhere. If the keys move after this
-    /// call, the state machine rejects the caller's change.
+    /// Returns the cluster's own keystore, or an error if the keys are stored elsewhere. If the
+    /// keys move after this call, the state machine rejects the caller's change.
     async fn records(&self) -> Result<&RaftKeyStore<R>, StoreError> {
         match self.place() {
             KeyLocation::InCluster => Ok(&self.records),

@@ -1,11 +1,13 @@
-//! The source and target keystores of a migration. While both are in use, every change goes to both.
+//! The source and target keystores of a migration. While both are in use, every change goes to
+//! both.
 //!
-//! The source has all keys, and is authoritative for every name that isn't locked. A node locks a key name before
-//! changing the key, and both keystores agree when the lock is released:
+//! The source has all keys, and is authoritative for every name that isn't locked. A node locks a
+//! key name before changing the key, and both keystores agree when the lock is released:
 //!
-//! * A creation writes to the target first. Reads use the source, so no client sees a key that the target rejects.
-//! * A deletion removes from the target first, because only the source's value shows whether the target's key is a
-//!   copy. If the deletion stops there, no client has seen the key disappear.
+//! * A creation writes to the target first. Reads use the source, so no client sees a key that the
+//!   target rejects.
+//! * A deletion removes from the target first, because only the source's value shows whether the
+//!   target's key is a copy. If the deletion stops there, no client has seen the key disappear.
 //! * A node that takes over an abandoned deletion or copy makes the target match the source.
 
 use keswick_base::name::KeyName;
@@ -26,7 +28,8 @@ use crate::replica::Replica;
 pub(crate) enum MigrationSide<'a, R: Replica> {
     /// The external keystore.
     External(&'a dyn KeyStore),
-    /// The cluster's own keystore. The state machine rejects changes from a node that has lost its lock.
+    /// The cluster's own keystore. The state machine rejects changes from a node that has lost its
+    /// lock.
     Records(&'a RaftKeyStore<R>),
 }
 
@@ -88,10 +91,11 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
         }
     }
 
-    /// Stores a key unless the name is taken. Returns whether the name now holds `value` or a different key.
+    /// Stores a key unless the name is taken. Returns whether the name now holds `value` or a
+    /// different key.
     ///
-    /// Reads the key back if necessary, so that the result is correct even if `create` is not atomic or an earlier
-    /// attempt succeeded.
+    /// Reads the key back if necessary, so that the result is correct even if `create` is not
+    /// atomic or an earlier attempt succeeded.
     pub(crate) async fn write(
         &self,
         claim: &HeldClaim,
@@ -176,8 +180,8 @@ impl<R: Replica> MigrationPair<'_, R> {
         }
     }
 
-    /// Abandons a creation by removing `value` from the target. Returns `false` and does nothing if the source has the
-    /// key, because a client may have seen it.
+    /// Abandons a creation by removing `value` from the target. Returns `false` and does nothing if
+    /// the source has the key, because a client may have seen it.
     pub(crate) async fn abandon_creation(
         &self,
         claim: &HeldClaim,
@@ -194,7 +198,8 @@ impl<R: Replica> MigrationPair<'_, R> {
         }
     }
 
-    /// Deletes the key from both keystores. A key in the target that is not a copy of the source's key is left alone.
+    /// Deletes the key from both keystores. A key in the target that is not a copy of the source's
+    /// key is left alone.
     pub(crate) async fn delete(
         &self,
         claim: &HeldClaim,
@@ -210,14 +215,15 @@ impl<R: Replica> MigrationPair<'_, R> {
         undone.map_err(cluster_unavailable)?;
 
         match self.from.delete(claim, name).await {
-            // The target's copy is already gone. Report a temporary error so that the lock stays held. The node that
-            // takes over the lock then copies the key again.
+            // The target's copy is already gone. Report a temporary error so that the lock stays
+            // held. The node that takes over the lock then copies the key again.
             Err(error) if is_refusal(&error) => Err(cluster_unavailable(error)),
             answer => answer,
         }
     }
 
-    /// Removes the target's key if it equals `value`. Without a `value`, removes it only if `target_has_only_copies` is set.
+    /// Removes the target's key if it equals `value`. Without a `value`, removes it only if
+    /// `target_has_only_copies` is set.
     async fn remove_copy(
         &self,
         claim: &HeldClaim,
@@ -239,10 +245,11 @@ impl<R: Replica> MigrationPair<'_, R> {
         }
     }
 
-    /// Brings the target in line with the source for one key, and verifies any write by reading it back.
+    /// Brings the target in line with the source for one key, and verifies any write by reading it
+    /// back.
     ///
-    /// Never overwrites a key. Removes a key only if it is a known copy and `may_remove` is set, which means that a
-    /// deletion was started. Any other difference fails with a [`Conflict`].
+    /// Never overwrites a key. Removes a key only if it is a known copy and `may_remove` is set,
+    /// which means that a deletion was started. Any other difference fails with a [`Conflict`].
     pub(crate) async fn reconcile(
         &self,
         claim: &HeldClaim,
@@ -269,8 +276,8 @@ impl<R: Replica> MigrationPair<'_, R> {
         Ok(ReconcileOutcome::Copied)
     }
 
-    /// Returns whether both keystores have the same key under `name`. Doesn't lock the name, so it may observe a
-    /// partial change.
+    /// Returns whether both keystores have the same key under `name`. Doesn't lock the name, so it
+    /// may observe a partial change.
     pub(crate) async fn has_same_key(&self, name: KeyName<'_>) -> Result<bool, StoreError> {
         let compared = KeyComparison::read(self.from.store(), self.to.store(), name).await?;
         Ok(matches!(compared, KeyComparison::Same))

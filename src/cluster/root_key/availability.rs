@@ -1,7 +1,7 @@
 //! Tracks whether this node could load its root keys and join secrets again after a restart.
 //!
-//! A running node has its root keys in memory, so the loss of their file would otherwise go unnoticed until the next
-//! restart, when it is too late.
+//! A running node has its root keys in memory, so the loss of their file would otherwise go
+//! unnoticed until the next restart, when it is too late.
 
 use std::time::Duration;
 
@@ -62,10 +62,11 @@ impl Default for RootKeyAvailability {
 }
 
 impl RootKeyAvailability {
-    /// Records the result of reading the stored root keys. `place` describes their location for log messages.
+    /// Records the result of reading the stored root keys. `place` describes their location for log
+    /// messages.
     ///
-    /// A missing key is logged only after two consecutive checks, because its file may be in the middle of being
-    /// rewritten. The error is then repeated periodically.
+    /// A missing key is logged only after two consecutive checks, because its file may be in the
+    /// middle of being rewritten. The error is then repeated periodically.
     pub fn record_stored_keys(
         &self,
         state: &State,
@@ -114,8 +115,8 @@ impl RootKeyAvailability {
 
     /// Records the result of a test unwrap of the root keys.
     ///
-    /// `can_start` is whether the node could unwrap the keys that it needs to start. `problems` lists the errors of the
-    /// services.
+    /// `can_start` is whether the node could unwrap the keys that it needs to start. `problems`
+    /// lists the errors of the services.
     pub fn record_unwrap_result(&self, can_start: bool, problems: &[String]) {
         let before = self.services.load_full();
         let next = match (&*before, can_start) {
@@ -160,7 +161,8 @@ impl RootKeyAvailability {
         (**self.required_by_services.load()).clone()
     }
 
-    /// Records why the join secrets couldn't be read at a restart, or `None` if they could. Logs each change.
+    /// Records why the join secrets couldn't be read at a restart, or `None` if they could. Logs
+    /// each change.
     pub fn record_join_secret_problem(&self, problem: Option<String>) {
         match &problem {
             _ if problem == self.join_secret_problem() => return,
@@ -175,7 +177,8 @@ impl RootKeyAvailability {
         self.join_secret_problem.publish(problem);
     }
 
-    /// Records the IDs of the join secrets after a start or reload. When a secret is added, the others become former ones.
+    /// Records the IDs of the join secrets after a start or reload. When a secret is added, the
+    /// others become former ones.
     pub fn record_join_secrets(&self, loaded: Vec<String>) {
         let before = self.join_secrets.load();
         let has_new = loaded.iter().any(|id| !before.loaded.contains(id));

@@ -1,8 +1,9 @@
-//! Rotates the root key while the cluster keeps serving. Every encrypted record is re-encrypted with the new key,
-//! including pending key values stored with locks. The old key is then no longer needed.
+//! Rotates the root key while the cluster keeps serving. Every encrypted record is re-encrypted
+//! with the new key, including pending key values stored with locks. The old key is then no longer
+//! needed.
 //!
-//! A rotation can be interrupted at any point. Both root keys stay in use as long as any record is encrypted with the
-//! old one, and the next attempt continues where this one stopped.
+//! A rotation can be interrupted at any point. Both root keys stay in use as long as any record is
+//! encrypted with the old one, and the next attempt continues where this one stopped.
 
 use std::fmt;
 
@@ -18,7 +19,8 @@ use crate::keys::versions::{open_version, seal_version};
 use crate::limits::RESEAL_BATCH;
 use crate::root_key::seals::{RecordSealer, SealError};
 
-/// Maximum number of passes over all records. Each pass picks up the records created during the previous one.
+/// Maximum number of passes over all records. Each pass picks up the records created during the
+/// previous one.
 const RESEAL_ROUNDS_MAX: usize = 16;
 
 /// Result of a root key rotation.
@@ -98,8 +100,8 @@ pub enum RotationError {
     Unfinished,
 }
 
-/// Each member's preferred root key, which is the first in its configuration. A rotation uses the key preferred by the
-/// member that receives the request.
+/// Each member's preferred root key, which is the first in its configuration. A rotation uses the
+/// key preferred by the member that receives the request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PreferredRootKeys {
     /// Each preferred root key, with the names of the members that prefer it.
@@ -142,7 +144,8 @@ impl fmt::Display for PreferredRootKeys {
     }
 }
 
-/// Rotates to this node's first configured root key. Rotating back to a previously used key requires `allow_former`.
+/// Rotates to this node's first configured root key. Rotating back to a previously used key
+/// requires `allow_former`.
 pub(crate) async fn rotate(
     raft: &RaftHandle,
     seals: &RecordSealer,
@@ -150,8 +153,8 @@ pub(crate) async fn rotate(
 ) -> Result<RootRotationResult, RotationError> {
     let key_id = seals.keyring().preferred().id();
 
-    // First add the active root key to the list of used keys. A cluster that is only seconds old may not have done so
-    // yet.
+    // First add the active root key to the list of used keys. A cluster that is only seconds old
+    // may not have done so yet.
     raft.root_keys().record_root_keys().await;
 
     let (objection, members) = tokio::join!(
@@ -190,8 +193,8 @@ pub(crate) async fn rotate(
 
         match raft.writes().propose(Op::EndRootRotation { epoch }).await {
             Ok(_) => {
-                // Wait for all members, because the operator will remove the old root key next. Each member needs that
-                // key until it has applied this entry.
+                // Wait for all members, because the operator will remove the old root key next.
+                // Each member needs that key until it has applied this entry.
                 raft.members().until_applied_by_all().await;
                 raft.root_keys().record_root_keys().await;
                 return Ok(RootRotationResult {
@@ -200,7 +203,8 @@ pub(crate) async fn rotate(
                     resealed,
                 });
             }
-            // A record was created with the old root key after this pass had already scanned past its name.
+            // A record was created with the old root key after this pass had already scanned past
+            // its name.
             Err(ProposeError::Rejected(Rejection::RecordsOfOlderEpoch)) => {}
             Err(error) => return Err(error.into()),
         }
@@ -234,7 +238,8 @@ fn check_members(
         let loaded = member.loaded.as_ref();
         loaded.is_none_or(|keys| !keys.contains(&key_id))
     });
-    // Don't advise adding a former root key to the other members. The mistake is on the member that lists it first.
+    // Don't advise adding a former root key to the other members. The mistake is on the member that
+    // lists it first.
     let is_former = active != Some(key_id) && is_used(members, key_id);
     if !nodes.is_empty() && !is_former {
         return Err(RotationError::NotEverywhere { key_id, nodes });
@@ -247,8 +252,8 @@ fn check_members(
     }
 }
 
-/// Builds the operation that starts a rotation to `key_id`. Returns `None` if that rotation has already started and
-/// only needs resuming.
+/// Builds the operation that starts a rotation to `key_id`. Returns `None` if that rotation has
+/// already started and only needs resuming.
 fn start_rotation_op(
     state: &State,
     seals: &RecordSealer,
@@ -300,8 +305,8 @@ async fn reseal_all(
         for outcome in raft.writes().propose_batch(ops).await? {
             match outcome {
                 Outcome::Done => resealed += 1,
-                // Skip a record that was deleted or re-encrypted concurrently. If it still uses an older root key, the
-                // next pass handles it.
+                // Skip a record that was deleted or re-encrypted concurrently. If it still uses an
+                // older root key, the next pass handles it.
                 Outcome::Rejected(_) => {}
                 other => return Err(ProposeError::unexpected(&other).into()),
             }
@@ -346,7 +351,8 @@ fn keys_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch,
     Ok((ops, None))
 }
 
-/// Builds a batch that re-encrypts key versions that use an older root key. First versions are handled by `keys_batch`.
+/// Builds a batch that re-encrypts key versions that use an older root key. First versions are
+/// handled by `keys_batch`.
 fn versions_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
     let current = state
         .current_root()
@@ -441,8 +447,8 @@ fn removed_versions_batch(
     Ok((ops, None))
 }
 
-/// Builds a batch that re-encrypts pending key values that use an older root key. These values are stored with key name
-/// locks.
+/// Builds a batch that re-encrypts pending key values that use an older root key. These values are
+/// stored with key name locks.
 pub(crate) fn claims_batch(
     state: &State,
     seals: &RecordSealer,
@@ -490,7 +496,8 @@ mod tests {
         }
     }
 
-    /// Returns the error message for a rotation request sent to the first member, or `None` if the request is accepted.
+    /// Returns the error message for a rotation request sent to the first member, or `None` if the
+    /// request is accepted.
     fn refusal(members: &[MemberRootKeys], active: RootKeyId) -> Option<String> {
         let loaded = members[0].loaded.as_ref().expect("it responds");
         let checked = check_members(members, loaded[0], Some(active));
@@ -553,8 +560,8 @@ mod tests {
         assert!(matches!(begin(&state, former, true), Ok(None)));
     }
 
-    /// One node still lists the old root key first after an earlier rotation. The error must not advise adding that key
-    /// back to the other nodes.
+    /// One node still lists the old root key first after an earlier rotation. The error must not
+    /// advise adding that key back to the other nodes.
     #[test]
     fn the_error_does_not_advise_adding_a_former_root_key() {
         let forgotten = member("c", &[OLD, NEW], &[OLD, NEW]);

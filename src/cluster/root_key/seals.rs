@@ -1,4 +1,5 @@
-//! Encrypts records with the cluster's current root key, and decrypts them with any root key that this node has.
+//! Encrypts records with the cluster's current root key, and decrypts them with any root key that
+//! this node has.
 
 use std::sync::Arc;
 
@@ -29,7 +30,8 @@ pub enum SealError {
         /// Epoch (sequence number) of the root key.
         epoch: Epoch,
     },
-    /// The configured root key has the right ID, but doesn't match the key check value stored in the cluster.
+    /// The configured root key has the right ID, but doesn't match the key check value stored in
+    /// the cluster.
     #[error(
         "root key {key_id} (epoch {epoch}) is not the one that the cluster's data is encrypted with"
     )]
@@ -61,7 +63,8 @@ pub enum SealError {
 /// Encrypts and decrypts records with the root keys of this node.
 pub struct RecordSealer {
     keyring: Published<Keyring>,
-    /// Cache of one `Sealer` per root key epoch, because deriving one takes longer than encrypting a record.
+    /// Cache of one `Sealer` per root key epoch, because deriving one takes longer than encrypting
+    /// a record.
     sealers: Published<Vec<CachedSealer>>,
 }
 
@@ -82,8 +85,8 @@ impl RecordSealer {
         }
     }
 
-    /// Builds the operation that initializes a new cluster with the first configured root key. Set `keys_elsewhere` if
-    /// an external keystore holds the keys.
+    /// Builds the operation that initializes a new cluster with the first configured root key. Set
+    /// `keys_elsewhere` if an external keystore holds the keys.
     ///
     /// # Errors
     ///
@@ -102,8 +105,8 @@ impl RecordSealer {
     ///
     /// # Errors
     ///
-    /// [`SealError::NotBootstrapped`] if the cluster is not bootstrapped, or [`SealError::UnknownRootKey`] if this node no longer
-    /// has the key.
+    /// [`SealError::NotBootstrapped`] if the cluster is not bootstrapped, or
+    /// [`SealError::UnknownRootKey`] if this node no longer has the key.
     pub(crate) fn next_root_key_op(
         &self,
         state: &State,
@@ -135,11 +138,13 @@ impl RecordSealer {
         self.keyring.load_full()
     }
 
-    /// Encrypts `plaintext` with the cluster's current root key, bound to the record's `kind` and `name`.
+    /// Encrypts `plaintext` with the cluster's current root key, bound to the record's `kind` and
+    /// `name`.
     ///
     /// # Errors
     ///
-    /// [`SealError`] if the root key is unavailable, `plaintext` is too large, or the random number generator fails.
+    /// [`SealError`] if the root key is unavailable, `plaintext` is too large, or the random number
+    /// generator fails.
     pub fn seal(
         &self,
         state: &State,
@@ -173,7 +178,8 @@ impl RecordSealer {
         Ok(self.sealer(state, root)?.open(kind, name, sealed)?)
     }
 
-    /// Checks that this node has every root key that the cluster uses. A cluster that is not bootstrapped yet uses none.
+    /// Checks that this node has every root key that the cluster uses. A cluster that is not
+    /// bootstrapped yet uses none.
     ///
     /// # Errors
     ///
@@ -239,13 +245,15 @@ impl RecordSealer {
             key_id,
             sealer: Arc::clone(&sealer),
         });
-        // Concurrent calls may overwrite each other's entry. That is harmless, because this is only a cache.
+        // Concurrent calls may overwrite each other's entry. That is harmless, because this is only
+        // a cache.
         self.sealers.publish(known);
         Ok(sealer)
     }
 }
 
-/// Builds the non-secret metadata that the cluster stores for a root key, including its ID and key check value.
+/// Builds the non-secret metadata that the cluster stores for a root key, including its ID and key
+/// check value.
 fn root_epoch(key: &RootKey, cluster_id: ClusterId, epoch: Epoch) -> RootKeyInfo {
     RootKeyInfo {
         epoch,

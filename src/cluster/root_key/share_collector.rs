@@ -11,7 +11,8 @@ use super::unusable_share::{MissingRootKeys, UnusableShare};
 /// What a node waits for while it is sealed.
 const KEY_SHARES: &str = "key shares";
 
-/// The key shares that this node has received, and the root keys reconstructed from them. Clones share their state.
+/// The key shares that this node has received, and the root keys reconstructed from them. Clones
+/// share their state.
 #[derive(Clone)]
 pub struct KeyShareCollector(Arc<CollectorState>);
 
@@ -27,7 +28,8 @@ struct CollectorState {
 struct SplitKey {
     id: RootKeyId,
     set: ShareSetMetadata,
-    /// Distinct, valid shares entered so far. An unsealed node keeps them for other nodes that are still sealed.
+    /// Distinct, valid shares entered so far. An unsealed node keeps them for other nodes that are
+    /// still sealed.
     shares: Vec<KeyShare>,
     /// The root key, once it has been reconstructed or unwrapped.
     whole: Option<RootKey>,
@@ -46,7 +48,8 @@ impl Default for KeyShareCollector {
 }
 
 impl KeyShareCollector {
-    /// Starts accepting shares for the root key `id`. Shares entered earlier are kept if the share set hasn't changed.
+    /// Starts accepting shares for the root key `id`. Shares entered earlier are kept if the share
+    /// set hasn't changed.
     pub fn accept_shares_of(&self, id: RootKeyId, set: &ShareSetMetadata) {
         let mut keys = self.keys();
         match keys.iter_mut().find(|key| key.id == id) {
@@ -58,7 +61,8 @@ impl KeyShareCollector {
             None => keys.push(SplitKey {
                 id,
                 set: set.clone(),
-                // Allocate the full capacity now, because reallocation would leave copies of the shares in memory.
+                // Allocate the full capacity now, because reallocation would leave copies of the
+                // shares in memory.
                 shares: Vec::with_capacity(set.count()),
                 whole: None,
                 is_awaited: false,
@@ -75,7 +79,8 @@ impl KeyShareCollector {
         }
     }
 
-    /// Drops the root keys for which `has_shares` returns `false`, and no longer accepts their shares.
+    /// Drops the root keys for which `has_shares` returns `false`, and no longer accepts their
+    /// shares.
     pub fn retain(&self, has_shares: impl Fn(RootKeyId) -> bool) {
         self.keys().retain(|key| has_shares(key.id));
     }
@@ -86,7 +91,8 @@ impl KeyShareCollector {
         keys.iter().find(|key| key.id == id)?.whole.clone()
     }
 
-    /// Waits until the root key `id` is available. Also wakes the callers of `until_startup_is_blocked`.
+    /// Waits until the root key `id` is available. Also wakes the callers of
+    /// `until_startup_is_blocked`.
     pub async fn wait_for_key(&self, id: RootKeyId) -> RootKey {
         let mut opened = self.0.opened.subscribe();
         if let Some(key) = self.keys().iter_mut().find(|key| key.id == id) {
@@ -103,7 +109,8 @@ impl KeyShareCollector {
         }
     }
 
-    /// Records that node startup is blocked until `what` is available. Clients get `what` as the reason.
+    /// Records that node startup is blocked until `what` is available. Clients get `what` as the
+    /// reason.
     pub fn record_wait_for(&self, what: &'static str) {
         self.0.waits_for.send_replace(Some(what));
     }
@@ -113,8 +120,8 @@ impl KeyShareCollector {
         let _ = self.0.waits_for.subscribe().wait_for(Option::is_some).await;
     }
 
-    /// Adds a key share, and reconstructs the root key once there are enough. Entering the same share again has no
-    /// effect.
+    /// Adds a key share, and reconstructs the root key once there are enough. Entering the same
+    /// share again has no effect.
     ///
     /// # Errors
     ///
@@ -141,7 +148,8 @@ impl KeyShareCollector {
         if split.whole.is_none() && split.shares.len() >= split.set.threshold() {
             split.whole = key_share::combine(&split.shares);
             if split.whole.is_none() {
-                // Valid shares failed to reconstruct the key, so the configured share set must have been altered.
+                // Valid shares failed to reconstruct the key, so the configured share set must have
+                // been altered.
                 split.shares.clear();
                 return Err(UnusableShare::Unknown { root_key, number });
             }

@@ -21,7 +21,8 @@ pub enum UnusableShare {
     },
 }
 
-/// IDs of the root keys for which a node needs shares. Its `Display` output is appended to an error message.
+/// IDs of the root keys for which a node needs shares. Its `Display` output is appended to an error
+/// message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MissingRootKeys(pub(super) Vec<RootKeyId>);
 

@@ -1,4 +1,5 @@
-//! Snapshots in a bucket. An object can't be renamed, so empty marker objects record the state of each snapshot.
+//! Snapshots in a bucket. An object can't be renamed, so empty marker objects record the state of
+//! each snapshot.
 //!
 //! ```text
 //! NAME              the snapshot
@@ -15,7 +16,8 @@ use keswick_keystore::bucket::{Bucket, ListedObject, ObjectEncryption, ObjectRea
 use keswick_wire::diagnosis::SnapshotState;
 use tokio::runtime::Handle;
 
-/// The states that a marker can record. If a snapshot has several markers, the first of them applies.
+/// The states that a marker can record. If a snapshot has several markers, the first of them
+/// applies.
 const MARKED_STATES: [SnapshotState; 3] = [
     SnapshotState::LostKeys,
     SnapshotState::Unverified,
@@ -52,12 +54,13 @@ pub async fn list_snapshots(
     Ok(with_state.collect())
 }
 
-/// Passes the content of the object `name` to `consume`. Returns its result, and how the store has encrypted the object.
-/// Blocks, while other threads run `runtime`.
+/// Passes the content of the object `name` to `consume`. Returns its result, and how the store has
+/// encrypted the object. Blocks, while other threads run `runtime`.
 ///
 /// # Errors
 ///
-/// [`io::Error`] if the object is missing or a request fails. The result of `consume` would then say nothing about the object.
+/// [`io::Error`] if the object is missing or a request fails. The result of `consume` would then
+/// say nothing about the object.
 pub fn read_object<T>(
     bucket: &dyn Bucket,
     name: &str,

@@ -17,7 +17,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Longest pause between two counts.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Ratio of the pause after a count to the duration of the count. It keeps the cost low in a large cluster.
+/// Ratio of the pause after a count to the duration of the count. It keeps the cost low in a large
+/// cluster.
 const PAUSE_PER_WORK: u32 = 100;
 
 /// The keys in a snapshot file, as sorted fingerprints.
@@ -37,7 +38,8 @@ impl SavedKeys {
     }
 }
 
-/// Returns a hash for each key. The hash changes when the key is rotated, or replaced by another key with the same name.
+/// Returns a hash for each key. The hash changes when the key is rotated, or replaced by another
+/// key with the same name.
 fn fingerprints(state: &State) -> impl Iterator<Item = u64> {
     state.keys_from("").map(|(name, record)| {
         let newest = state.versions_of(name).next_back();
@@ -54,11 +56,13 @@ fn fingerprints(state: &State) -> impl Iterator<Item = u64> {
 pub(crate) struct CoveredKeys {
     /// Keys in the latest scheduled file, which this node has read back.
     pub(crate) verified: u64,
-    /// Other keys in the latest download. The node doesn't know whether the client has stored that file.
+    /// Other keys in the latest download. The node doesn't know whether the client has stored that
+    /// file.
     pub(crate) only_downloaded: u64,
 }
 
-/// The keys in this node's latest snapshot files, and how many of them are current. Clones share their state.
+/// The keys in this node's latest snapshot files, and how many of them are current. Clones share
+/// their state.
 #[derive(Clone)]
 pub struct BackupCoverage {
     scheduled: Published<SavedKeys>,
@@ -91,7 +95,8 @@ impl BackupCoverage {
         self.file_changed.notify_one();
     }
 
-    /// Returns the result of the last count. A key that was created after the count is never included.
+    /// Returns the result of the last count. A key that was created after the count is never
+    /// included.
     pub(crate) fn covered_keys(&self) -> CoveredKeys {
         **self.count.load()
     }

@@ -63,11 +63,13 @@ pub struct SnapshotContents {
 
 impl SnapshotContents {
     /// Reads the summary from the start of a snapshot file. `head` must hold at least
-    /// [`SNAPSHOT_HEAD_BYTES`](keswick_crypto::at_rest::SNAPSHOT_HEAD_BYTES) bytes, or the whole file.
+    /// [`SNAPSHOT_HEAD_BYTES`](keswick_crypto::at_rest::SNAPSHOT_HEAD_BYTES) bytes, or the whole
+    /// file.
     ///
     /// # Errors
     ///
-    /// [`OpenSnapshotError`] if `head` cannot be decrypted or parsed. Corruption after `head` is not detected.
+    /// [`OpenSnapshotError`] if `head` cannot be decrypted or parsed. Corruption after `head` is
+    /// not detected.
     pub(crate) fn read(mut head: &[u8], seals: &RecordSealer) -> Result<Self, OpenSnapshotError> {
         let header = SnapshotHeader::read(&mut head)?;
         let sealer = sealer_of(&header, seals)?;
@@ -203,7 +205,8 @@ impl OpenedSnapshot {
         begin.into_iter().chain(records).chain([end])
     }
 
-    /// Restores the snapshot into a scratch state, so that a rejection is found before the real cluster has changed.
+    /// Restores the snapshot into a scratch state, so that a rejection is found before the real
+    /// cluster has changed.
     fn dry_run_restore(&self) -> Result<(), Rejection> {
         let root = RootKeyInfo {
             epoch: FIRST_EPOCH,
@@ -224,7 +227,8 @@ impl OpenedSnapshot {
     }
 }
 
-/// Decrypts and validates a snapshot file without a cluster, and returns its content. Blocks until done.
+/// Decrypts and validates a snapshot file without a cluster, and returns its content. Blocks until
+/// done.
 ///
 /// # Errors
 ///
@@ -306,8 +310,8 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
 /// Applies `ops` to `state` as separate proposals, and returns the first rejection.
 fn apply_ops(state: &mut State, ops: Vec<Op>) -> Result<(), Rejection> {
     let numbered = ops.into_iter().map(|op| {
-        // The state machine tracks the start and end of a restore by request ID, so those two need distinct IDs. The
-        // other operations can share one.
+        // The state machine tracks the start and end of a restore by request ID, so those two need
+        // distinct IDs. The other operations can share one.
         let request_id = match &op {
             Op::BeginRestore { .. } => 1,
             Op::EndRestore { .. } => 2,
@@ -346,7 +350,8 @@ fn next_batch(operations: &mut Peekable<impl Iterator<Item = Op>>) -> Option<Vec
     (!batch.is_empty()).then_some(batch)
 }
 
-/// Attributes an error to the layer that caused it: reading the file, decrypting it, or parsing its content.
+/// Attributes an error to the layer that caused it: reading the file, decrypting it, or parsing its
+/// content.
 fn image_error(error: ImageError) -> OpenSnapshotError {
     let ImageError::Io(error) = error else {
         return OpenSnapshotError::Image(error);

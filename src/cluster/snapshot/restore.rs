@@ -1,8 +1,8 @@
-//! Restores a snapshot file into an empty cluster. The whole file is uploaded, decrypted and validated before anything
-//! changes.
+//! Restores a snapshot file into an empty cluster. The whole file is uploaded, decrypted and
+//! validated before anything changes.
 //!
-//! While the data is being written, the cluster responds with 503. An interrupted restore must be started over, which
-//! discards the partial data.
+//! While the data is being written, the cluster responds with 503. An interrupted restore must be
+//! started over, which discards the partial data.
 
 mod aws_secret_records;
 pub(crate) mod differences;
@@ -84,7 +84,8 @@ pub enum RestoreError {
         /// Feature level that the snapshot needs.
         required: Level,
     },
-    /// Some members lack a root key of the snapshot. They could neither serve keys nor start after the restore.
+    /// Some members lack a root key of the snapshot. They could neither serve keys nor start after
+    /// the restore.
     #[error(
         "the snapshot is encrypted with root key {key_id}, which is not configured on: {}; add the \
          key to `cluster.root_key` there, reload these nodes, and try again",
@@ -102,7 +103,8 @@ pub enum RestoreError {
     /// Another restore or merge is in progress.
     #[error("a snapshot is already being restored")]
     Busy,
-    /// The upload ID is unknown: the upload was completed, superseded or timed out, or never existed.
+    /// The upload ID is unknown: the upload was completed, superseded or timed out, or never
+    /// existed.
     #[error(
         "restore not found: completed, superseded, or timed out after {} min without data",
         RESTORE_IDLE_TIMEOUT.as_secs() / 60
@@ -155,7 +157,8 @@ impl RestoreCoordinator {
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] if the cluster is not empty or is unavailable, or if a restore is in progress.
+    /// [`RestoreError`] if the cluster is not empty or is unavailable, or if a restore is in
+    /// progress.
     pub async fn begin(&self) -> Result<RestoreId, RestoreError> {
         self.check_empty().await?;
         self.begin_upload().await
@@ -190,13 +193,13 @@ impl RestoreCoordinator {
         Ok(id)
     }
 
-    /// Stores one chunk of an upload. The chunk must either follow the data received so far, or repeat an earlier
-    /// chunk.
+    /// Stores one chunk of an upload. The chunk must either follow the data received so far, or
+    /// repeat an earlier chunk.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] if the chunk is rejected or the upload is unknown. After a rejected chunk, the upload can
-    /// continue.
+    /// [`RestoreError`] if the chunk is rejected or the upload is unknown. After a rejected chunk,
+    /// the upload can continue.
     pub async fn write_chunk(
         &self,
         id: RestoreId,
@@ -211,14 +214,15 @@ impl RestoreCoordinator {
         .await
     }
 
-    /// Restores the uploaded snapshot file, and returns how many keys, policies and other records it contained.
+    /// Restores the uploaded snapshot file, and returns how many keys, policies and other records
+    /// it contained.
     ///
     /// Dropping the future interrupts the restore. To prevent that, run it in its own task.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] if the snapshot is invalid or the cluster can't accept it. The upload is discarded, except
-    /// after `Busy`.
+    /// [`RestoreError`] if the snapshot is invalid or the cluster can't accept it. The upload is
+    /// discarded, except after `Busy`.
     pub async fn commit(&self, id: RestoreId) -> Result<RecordCounts, RestoreError> {
         let _turn = self.acquire_permit()?;
         let upload = self.take_upload(id).await?;
@@ -248,7 +252,8 @@ impl RestoreCoordinator {
         );
 
         if let Some((key, begin)) = clients_key.zip(backup.operations(id).next()) {
-            // Ignore the outcomes: the first batch repeats `begin`, and fails if the cluster is not empty.
+            // Ignore the outcomes: the first batch repeats `begin`, and fails if the cluster is not
+            // empty.
             self.propose_with_retries(key.replacement(begin)?).await?;
         }
 
@@ -283,7 +288,8 @@ impl RestoreCoordinator {
         .await
     }
 
-    /// Checks that the cluster is empty, apart from the data of an unfinished restore, or from the returned key.
+    /// Checks that the cluster is empty, apart from the data of an unfinished restore, or from the
+    /// returned key.
     async fn check_empty(&self) -> Result<Option<UnusedClientsKey>, RestoreError> {
         match self.raft.reads().read_barrier().await {
             Err(ClusterError::NotMember) => return Err(RestoreError::NoCluster),
@@ -306,7 +312,8 @@ impl RestoreCoordinator {
         })
     }
 
-    /// Checks that no member reports that it lacks a root key of the snapshot. Older releases report no keys.
+    /// Checks that no member reports that it lacks a root key of the snapshot. Older releases
+    /// report no keys.
     async fn check_root_keys(&self, backup: &State) -> Result<(), RestoreError> {
         let members = self.raft.root_keys().root_keys_of_members().await;
         for key_id in backup.roots().iter().map(|root| RootKeyId(root.key_id)) {
@@ -332,7 +339,8 @@ impl RestoreCoordinator {
         }
     }
 
-    /// Commits idempotent `proposals`, retrying across leader changes for up to `RESTORE_RETRY_TIMEOUT`.
+    /// Commits idempotent `proposals`, retrying across leader changes for up to
+    /// `RESTORE_RETRY_TIMEOUT`.
     async fn propose_with_retries(
         &self,
         proposals: Vec<Proposal>,
@@ -357,7 +365,8 @@ impl RestoreCoordinator {
                         );
                         is_logged = true;
                     }
-                    // Pause before retrying, because without a quorum the proposal fails immediately.
+                    // Pause before retrying, because without a quorum the proposal fails
+                    // immediately.
                     tokio::time::sleep(FORWARD_RETRY_PAUSE).await;
                 }
                 Err(error) => return Err(error.into()),

@@ -1,8 +1,8 @@
-//! Creates snapshot files while the cluster keeps serving. A snapshot file holds all cluster data as one encrypted
-//! stream.
+//! Creates snapshot files while the cluster keeps serving. A snapshot file holds all cluster data
+//! as one encrypted stream.
 //!
-//! The stream is written from a cheap point-in-time copy of the state, so it is consistent however long it takes. It is
-//! encrypted chunk by chunk, no faster than the client reads it.
+//! The stream is written from a cheap point-in-time copy of the state, so it is consistent however
+//! long it takes. It is encrypted chunk by chunk, no faster than the client reads it.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -25,7 +25,8 @@ use crate::root_key::seals::{RecordSealer, SealError};
 use crate::snapshot::coverage::{BackupCoverage, SavedKeys};
 use crate::snapshot::open::{OpenSnapshotError, SnapshotContents};
 
-/// Maximum number of concurrent snapshot downloads. Each one holds a point-in-time copy of the cluster state.
+/// Maximum number of concurrent snapshot downloads. Each one holds a point-in-time copy of the
+/// cluster state.
 const SNAPSHOTS_MAX: usize = 2;
 
 /// How long a client may stop reading before its download is aborted.
@@ -66,8 +67,8 @@ pub struct SnapshotStream {
     coverage: BackupCoverage,
 }
 
-/// A message from the snapshot writer thread. `End` is sent explicitly, so that a closed channel is never mistaken for
-/// completion.
+/// A message from the snapshot writer thread. `End` is sent explicitly, so that a closed channel is
+/// never mistaken for completion.
 enum SnapshotMessage {
     Bytes(Bytes),
     End(SavedKeys),
@@ -136,8 +137,8 @@ impl SnapshotSaver {
     ///
     /// # Errors
     ///
-    /// [`SaveSnapshotError`] if there is no quorum, a restore or too many snapshots are in progress, or the root key is
-    /// missing.
+    /// [`SaveSnapshotError`] if there is no quorum, a restore or too many snapshots are in
+    /// progress, or the root key is missing.
     pub async fn begin(&self) -> Result<SnapshotStream, SaveSnapshotError> {
         let permit = self.permit()?;
         self.raft.reads().read_barrier().await?;
@@ -148,29 +149,32 @@ impl SnapshotSaver {
         })
     }
 
-    /// Returns the Unix time at which a client last downloaded a current snapshot, or `None` if none has since this node started.
+    /// Returns the Unix time at which a client last downloaded a current snapshot, or `None` if
+    /// none has since this node started.
     pub(crate) fn last_download(&self) -> Option<i64> {
         **self.last_download.load()
     }
 
-    /// Starts a snapshot file from this node's local data, for use when the cluster has no quorum. Also returns the
-    /// time up to which the snapshot is complete, if known.
+    /// Starts a snapshot file from this node's local data, for use when the cluster has no quorum.
+    /// Also returns the time up to which the snapshot is complete, if known.
     ///
     /// # Errors
     ///
-    /// [`SaveSnapshotError`] if a restore or too many snapshots are in progress, or the root key is missing.
+    /// [`SaveSnapshotError`] if a restore or too many snapshots are in progress, or the root key is
+    /// missing.
     pub fn begin_from_local_state(
         &self,
     ) -> Result<(SnapshotStream, Option<Timestamp>), SaveSnapshotError> {
         let permit = self.permit()?;
 
-        // Read the time since this node last heard from a quorum before copying the state. The copy is then at least
-        // that recent.
+        // Read the time since this node last heard from a quorum before copying the state. The copy
+        // is then at least that recent.
         let contact = self.raft.local().contact_age();
         let contact = contact.and_then(|age| SystemTime::now().checked_sub(age));
         let state = self.raft.local().state();
 
-        // Fall back to the time of the newest change: a node that has a change also has all earlier ones.
+        // Fall back to the time of the newest change: a node that has a change also has all earlier
+        // ones.
         let complete_until = contact
             .map(Timestamp::from)
             .or_else(|| state.latest_timestamp());
@@ -207,22 +211,25 @@ impl SnapshotSaver {
 }
 
 impl SnapshotSaver {
-    /// Returns the summary of the snapshot file that starts with `head`. See `SnapshotContents::read`.
+    /// Returns the summary of the snapshot file that starts with `head`. See
+    /// `SnapshotContents::read`.
     ///
     /// # Errors
     ///
-    /// [`OpenSnapshotError`] if `head` is not the start of a snapshot file that this node can decrypt.
+    /// [`OpenSnapshotError`] if `head` is not the start of a snapshot file that this node can
+    /// decrypt.
     pub fn inspect(&self, head: &[u8]) -> Result<SnapshotContents, OpenSnapshotError> {
         SnapshotContents::read(head, &self.seals)
     }
 
-    /// Returns a warning if the root key `key_id` is known to be missing from storage. A snapshot encrypted with that
-    /// key may be impossible to decrypt later.
+    /// Returns a warning if the root key `key_id` is known to be missing from storage. A snapshot
+    /// encrypted with that key may be impossible to decrypt later.
     pub fn root_key_problem(&self, key_id: RootKeyId) -> Option<String> {
         self.kept.root_key_problem(key_id)
     }
 
-    /// Returns whether `id` is this cluster's ID and the cluster keeps its keys in an external keystore.
+    /// Returns whether `id` is this cluster's ID and the cluster keeps its keys in an external
+    /// keystore.
     pub fn uses_external_keystore(&self, id: ClusterId) -> bool {
         let is_elsewhere = |state: &State| state.cluster_id() == Some(id) && state.keys_elsewhere();
         self.raft.local().with_state(is_elsewhere)
@@ -270,8 +277,8 @@ fn stream(
     }
 }
 
-/// Writes a snapshot file from a stopped node's data, using blocking I/O. The file is encrypted with the current root
-/// key from `keyring`.
+/// Writes a snapshot file from a stopped node's data, using blocking I/O. The file is encrypted
+/// with the current root key from `keyring`.
 ///
 /// # Errors
 ///
@@ -300,8 +307,8 @@ fn write<W: Write>(
     Ok(writer.finish()?)
 }
 
-/// Writer that sends its data to a `SnapshotStream` and blocks while the channel is full. Use only on threads that may
-/// block.
+/// Writer that sends its data to a `SnapshotStream` and blocks while the channel is full. Use only
+/// on threads that may block.
 struct ChunkSender {
     runtime: Handle,
     sender: mpsc::Sender<SnapshotMessage>,
@@ -310,7 +317,8 @@ struct ChunkSender {
 
 impl ChunkSender {
     fn send(&self, piece: SnapshotMessage) -> io::Result<()> {
-        // Time out, so that a stalled or disconnected client can't tie up this thread and the state copy.
+        // Time out, so that a stalled or disconnected client can't tie up this thread and the state
+        // copy.
         let sent = self.sender.send_timeout(piece, SNAPSHOT_STALL_TIMEOUT);
         self.runtime
             .block_on(sent)

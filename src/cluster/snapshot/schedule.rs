@@ -1,8 +1,9 @@
 //! Decides when this node writes a scheduled snapshot file (`cluster.snapshots`).
 //!
-//! A file is due when no responding member has one that is younger than the interval. It is written by the member whose own
-//! latest file is the oldest, so members with separate directories take turns. A member that fails steps back for a while.
-//! Nothing is replicated: after a restart, the names of the files are all that a node needs.
+//! A file is due when no responding member has one that is younger than the interval. It is written
+//! by the member whose own latest file is the oldest, so members with separate directories take
+//! turns. A member that fails steps back for a while. Nothing is replicated: after a restart, the
+//! names of the files are all that a node needs.
 //!
 //! Between two regular files, the member with the newest one saves new keys in an *early* file.
 //! Early files count neither for the interval nor for `keep`, and members don't announce them.
@@ -176,16 +177,17 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     unlisted_file: Option<String>,
     /// Failure of the last cleanup, while its file still exists.
     cleanup_failure: Option<CleanupFailure>,
-    /// Seconds to add to this node's clock to get the time of most members. Files are named and listed with that time,
-    /// because in a shared directory one wrong clock would otherwise make old files look new.
+    /// Seconds to add to this node's clock to get the time of most members. Files are named and
+    /// listed with that time, because in a shared directory one wrong clock would otherwise make
+    /// old files look new.
     clock_correction: i64,
     /// Time that this node took to write and verify its last file.
     write_duration: Duration,
 }
 
 impl<N: SnapshotNode> SnapshotScheduler<N> {
-    /// Creates the scheduler of the node with the data directory `data`. It publishes its results in `overview`,
-    /// and the keys of its latest file in `coverage`.
+    /// Creates the scheduler of the node with the data directory `data`. It publishes its results
+    /// in `overview`, and the keys of its latest file in `coverage`.
     pub fn new(
         node: N,
         seals: Arc<RecordSealer>,
@@ -243,7 +245,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         }
     }
 
-    /// Waits until `end`, or until a restore has replaced `cluster`. The restored cluster has other files.
+    /// Waits until `end`, or until a restore has replaced `cluster`. The restored cluster has other
+    /// files.
     async fn pause_until(&mut self, end: Instant, cluster: ClusterId) {
         while self.node.cluster_id() == Some(cluster) {
             match end.saturating_duration_since(Instant::now()) {
@@ -276,7 +279,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let state = self.node.confirmed_state().await;
         self.is_cut_off = state.is_none();
         self.announce(state.is_some(), false);
-        // During a restore, a file of the new, empty cluster would look like the latest snapshot of the old one.
+        // During a restore, a file of the new, empty cluster would look like the latest snapshot of
+        // the old one.
         self.is_unused = state.as_ref().is_some_and(State::is_unused);
         if self.is_unused {
             return;
@@ -286,7 +290,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         };
 
         if is_due && self.is_first(&others) {
-            // Announce first and query afterwards, so that of two members that begin together at least one sees the other.
+            // Announce first and query afterwards, so that of two members that begin together at
+            // least one sees the other.
             self.announce(true, true);
             if self.is_due(&self.node.others().await) {
                 self.write(FileKind::Regular, &snapshots, state).await;
@@ -330,7 +335,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         }
     }
 
-    /// Lists the files, newest first, or reuses a recent listing of a bucket. Returns `None` after a recorded failure.
+    /// Lists the files, newest first, or reuses a recent listing of a bucket. Returns `None` after
+    /// a recorded failure.
     async fn list(
         &mut self,
         schedule: &SnapshotSchedule,
@@ -352,7 +358,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.listing.as_ref().map(|(_, files)| files.clone())
     }
 
-    /// Lists the files, queries the other members, and publishes the results. Returns the members' announcements.
+    /// Lists the files, queries the other members, and publishes the results. Returns the members'
+    /// announcements.
     async fn refresh(
         &mut self,
         schedule: &SnapshotSchedule,
@@ -441,7 +448,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         others
     }
 
-    /// Ends the failures that the listed `files` show to be over. `latest` is the time of the newest usable file.
+    /// Ends the failures that the listed `files` show to be over. `latest` is the time of the
+    /// newest usable file.
     fn end_failures(
         &mut self,
         files: &[SnapshotFile],
@@ -457,7 +465,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         let is_listed_now =
             self.unlisted_file.as_deref().and_then(state_of) == Some(SnapshotState::Verified);
-        // Any newer file ends a failure, because this node may never get another turn in a shared directory.
+        // Any newer file ends a failure, because this node may never get another turn in a shared
+        // directory.
         let has_ended =
             |(at, _): &mut (i64, String)| is_readable_again || is_listed_now || latest > Some(*at);
         if self.failure.take_if(has_ended).is_some() {
@@ -471,7 +480,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         }
     }
 
-    /// Reads the keys of the `newest` file, unless they are known. A file that can't be restored counts as empty.
+    /// Reads the keys of the `newest` file, unless they are known. A file that can't be restored
+    /// counts as empty.
     async fn update_coverage(&mut self, newest: Option<(&ClusterSnapshots, &SnapshotFile)>) {
         let path_and_size =
             newest.map(|(snapshots, file)| (snapshots.storage.path_of(&file.name), file.bytes));
@@ -515,7 +525,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.bucket_encryption = encryption;
     }
 
-    /// Sets the clock correction from the median of the members' clocks. Returns whether the correction has changed.
+    /// Sets the clock correction from the median of the members' clocks. Returns whether the
+    /// correction has changed.
     fn update_clock_correction(&mut self, others: &[(NodeId, SnapshotStatus)]) -> bool {
         let now = self.node.now();
         // A member that is writing may have announced its time minutes ago.
@@ -543,7 +554,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.node.announce(Some(self.status));
     }
 
-    /// Returns the age of the cluster's latest file in seconds, or `None` if no responding member has a file.
+    /// Returns the age of the cluster's latest file in seconds, or `None` if no responding member
+    /// has a file.
     fn youngest_age(&self, others: &[(NodeId, SnapshotStatus)]) -> Option<u64> {
         others
             .iter()
@@ -552,7 +564,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             .min()
     }
 
-    /// Returns whether the cluster needs a file that no other member is writing. The shortest interval of all members applies.
+    /// Returns whether the cluster needs a file that no other member is writing. The shortest
+    /// interval of all members applies.
     fn is_due(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
         let interval = others
             .iter()
@@ -599,13 +612,15 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             .is_some_and(|(at, _)| self.node.now().abs_diff(*at) < pause)
     }
 
-    /// Runs `work` on its own thread, which a stopping node doesn't wait for. Returns `None` after a recorded failure.
+    /// Runs `work` on its own thread, which a stopping node doesn't wait for. Returns `None` after
+    /// a recorded failure.
     async fn run_file_operation<T: Send + 'static>(
         &mut self,
         work: impl FnOnce() -> Result<T, SnapshotFileError> + Send + 'static,
     ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
-        // Ignore the errors: without a thread the receiver fails, and without a receiver the node has stopped.
+        // Ignore the errors: without a thread the receiver fails, and without a receiver the node
+        // has stopped.
         let _ = std::thread::Builder::new()
             .name("snapshots".to_owned())
             .spawn(move || drop(sender.send(work())));
@@ -615,7 +630,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             Ok(result) => result,
             Err(_) => {
                 self.record_failure(&SnapshotFileError::TimedOut);
-                // Withdraw the announcement, whose age no longer advances. Keep waiting, so that threads don't pile up.
+                // Withdraw the announcement, whose age no longer advances. Keep waiting, so that
+                // threads don't pile up.
                 self.node.announce(None);
                 done.await
             }

@@ -13,7 +13,8 @@ pub(super) fn is_listen_address(text: &str) -> bool {
     is_host_port(text) || text.strip_prefix(':').is_some_and(is_port)
 }
 
-/// Returns `text` without a trailing slash if it has the form `https://HOST[:PORT]`, otherwise `None`.
+/// Returns `text` without a trailing slash if it has the form `https://HOST[:PORT]`, otherwise
+/// `None`.
 pub(super) fn https_origin(text: &str) -> Option<&str> {
     let text = text.strip_suffix('/').unwrap_or(text);
     let origin = text.strip_prefix("https://")?;

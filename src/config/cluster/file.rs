@@ -1,5 +1,5 @@
-//! Unvalidated values of the `cluster` section. Absent strings are empty. [`super::resolve`] reports missing and
-//! conflicting settings.
+//! Unvalidated values of the `cluster` section. Absent strings are empty. [`super::resolve`]
+//! reports missing and conflicting settings.
 
 use keswick_base::secret::SecretString;
 use keswick_base::text::duration::GoDuration;
@@ -23,10 +23,11 @@ pub(crate) struct RawClusterConfig {
     pub(super) unseal: Vec<(String, RawWrappingKeyConfig)>,
     /// Names and addresses of the founding members, in file order.
     pub(super) members: Vec<(String, String)>,
-    /// Address overrides, in file order. Each pairs a node's advertised address with the address to dial instead.
+    /// Address overrides, in file order. Each pairs a node's advertised address with the address to
+    /// dial instead.
     pub(super) routes: Vec<(String, String)>,
-    // These are `Option`s to distinguish an absent setting from an explicit zero, which is either rejected or disables
-    // a feature.
+    // These are `Option`s to distinguish an absent setting from an explicit zero, which is either
+    // rejected or disables a feature.
     pub(super) heartbeat: Option<GoDuration>,
     pub(super) election: Option<GoDuration>,
     pub(super) stale_reads: Option<GoDuration>,

@@ -1,7 +1,7 @@
 //! Reads root keys and join secrets as text, from a file or from the configuration itself.
 //!
-//! The secrets are read when a node starts, not when the configuration is parsed, because other commands that load the
-//! configuration don't need them.
+//! The secrets are read when a node starts, not when the configuration is parsed, because other
+//! commands that load the configuration don't need them.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -36,7 +36,8 @@ impl KeySource {
         }
     }
 
-    /// Reads the keys as text, in their configured order and without validating them. Returns at least one key.
+    /// Reads the keys as text, in their configured order and without validating them. Returns at
+    /// least one key.
     ///
     /// # Errors
     ///
@@ -88,7 +89,8 @@ impl SharedSecretKind {
     }
 }
 
-/// Reads a file with one key per line, without validating the keys. The error is a message for the user.
+/// Reads a file with one key per line, without validating the keys. The error is a message for the
+/// user.
 pub fn read_key_file(path: &Path) -> Result<Vec<SecretString>, String> {
     parse_key_lines(&decoding::utf8(&read_file(path)?)).map_err(|_| "not a text file".to_owned())
 }
@@ -98,7 +100,8 @@ fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
     let words = |error: io::Error| os_error::reason(&error);
     let file = File::open(path).map_err(words)?;
 
-    // Allocate the full capacity now, because reallocation would leave copies of the keys in memory.
+    // Allocate the full capacity now, because reallocation would leave copies of the keys in
+    // memory.
     let mut content = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MAX + 1));
     file.take(FILE_BYTES_MAX as u64 + 1)
         .read_to_end(&mut content)

@@ -21,7 +21,8 @@ pub use snapshots::{S3Config, S3Url, SnapshotPlace, SnapshotsConfig};
 pub struct ClusterConfig {
     /// Validated name of this node.
     pub name: String,
-    /// Address on which to listen for other nodes, as `IP:PORT` or `:PORT`. Fully validated only when the node starts.
+    /// Address on which to listen for other nodes, as `IP:PORT` or `:PORT`. Fully validated only
+    /// when the node starts.
     pub address: String,
     /// Address at which other nodes reach this node, `HOST:PORT`.
     pub advertise: String,
@@ -35,18 +36,19 @@ pub struct ClusterConfig {
     pub join_secrets: Option<KeySource>,
     /// Named services that unwrap root keys. Each wrapped root key refers to its service by name.
     pub unseal: Vec<(String, WrappingKeyConfig)>,
-    /// Name and `HOST:PORT` of each founding member, in file order. Names and addresses are unique. Empty for a node
-    /// that will join an existing cluster.
+    /// Name and `HOST:PORT` of each founding member, in file order. Names and addresses are unique.
+    /// Empty for a node that will join an existing cluster.
     pub members: Vec<(String, String)>,
-    /// Address overrides for other nodes: the advertised address of a node, and the address to dial instead. Both are
-    /// `HOST:PORT`, and the advertised addresses are unique.
+    /// Address overrides for other nodes: the advertised address of a node, and the address to dial
+    /// instead. Both are `HOST:PORT`, and the advertised addresses are unique.
     pub routes: Vec<(String, String)>,
     /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// Minimum election timeout. A follower waits up to twice as long for a heartbeat. At least three heartbeat
-    /// intervals.
+    /// Minimum election timeout. A follower waits up to twice as long for a heartbeat. At least
+    /// three heartbeat intervals.
     pub election: Duration,
-    /// How long a node keeps serving keys after losing contact with a quorum. Zero disables stale reads.
+    /// How long a node keeps serving keys after losing contact with a quorum. Zero disables stale
+    /// reads.
     pub stale_reads: Duration,
     /// Whether the node still decrypts after `stale_reads`, and after a start without a quorum.
     pub decrypts_without_quorum: bool,
@@ -56,8 +58,8 @@ pub struct ClusterConfig {
     pub id: Option<ClusterId>,
     /// Whether keys may migrate between the cluster and the configured external keystore.
     pub migrate: bool,
-    /// Delay before the feature level is raised automatically, counted from when all members support the new level. If
-    /// `None`, only an operator can raise it.
+    /// Delay before the feature level is raised automatically, counted from when all members
+    /// support the new level. If `None`, only an operator can raise it.
     pub raise_level_after: Option<Duration>,
     /// Number of hours for which a removed key can be restored. With 0, deletion is permanent.
     pub keep_deleted_hours: u32,

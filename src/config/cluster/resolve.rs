@@ -22,17 +22,19 @@ const HEARTBEAT_DEFAULT: GoDuration = GoDuration::from_nanos(100_000_000);
 const ELECTION_DEFAULT: GoDuration = GoDuration::from_nanos(600_000_000);
 const STALE_READS_DEFAULT: GoDuration = GoDuration::from_nanos(300_000_000_000);
 
-/// Default delay before the feature level is raised: one day, during which an upgrade can still be rolled back.
+/// Default delay before the feature level is raised: one day, during which an upgrade can still be
+/// rolled back.
 const RAISE_LEVEL_AFTER_DEFAULT: GoDuration = GoDuration::from_nanos(86_400_000_000_000);
 
 const KEEP_DELETED_DEFAULT: GoDuration =
     GoDuration::from_nanos(KEEP_DELETED_HOURS as i64 * 3_600_000_000_000);
 
-/// Minimum heartbeat interval. With a shorter one, nodes would do little besides sending heartbeats.
+/// Minimum heartbeat interval. With a shorter one, nodes would do little besides sending
+/// heartbeats.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
 
-/// Minimum number of heartbeat intervals in the election timeout, so that one lost or late heartbeat doesn't trigger an
-/// election.
+/// Minimum number of heartbeat intervals in the election timeout, so that one lost or late
+/// heartbeat doesn't trigger an election.
 const HEARTBEATS_PER_ELECTION: u32 = 3;
 
 pub(super) const NOT_SPECIFIED: &str = "not specified";
@@ -186,7 +188,8 @@ fn check_name(name: &str) -> Result<(), ConfigError> {
     }
 }
 
-/// Checks the names and addresses of the members. Names are already unique, because they are keys of one mapping.
+/// Checks the names and addresses of the members. Names are already unique, because they are keys
+/// of one mapping.
 fn check_members(members: &[(String, String)]) -> Result<(), ConfigError> {
     let mut by_address: HashMap<String, &str> = HashMap::new();
     for (name, address) in members {
@@ -212,8 +215,8 @@ fn check_members(members: &[(String, String)]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Checks the syntax of the address overrides in `routes`. They need not refer to current members, because nodes can
-/// join later.
+/// Checks the syntax of the address overrides in `routes`. They need not refer to current members,
+/// because nodes can join later.
 fn check_routes(routes: &[(String, String)]) -> Result<(), ConfigError> {
     let mut known: HashSet<String> = HashSet::new();
     for (address, dialed) in routes {
@@ -237,7 +240,8 @@ fn check_routes(routes: &[(String, String)]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Returns the address to advertise. Defaults to this node's address in `members` if none is configured.
+/// Returns the address to advertise. Defaults to this node's address in `members` if none is
+/// configured.
 fn resolve_advertise(
     given: String,
     name: &str,

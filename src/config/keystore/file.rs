@@ -1,5 +1,5 @@
-//! The `keystore` section as written in the file. Missing and null sections are `None`, and missing strings are empty.
-//! [`super::resolve`] reports incomplete or contradictory settings.
+//! The `keystore` section as written in the file. Missing and null sections are `None`, and missing
+//! strings are empty. [`super::resolve`] reports incomplete or contradictory settings.
 
 use std::path::PathBuf;
 
@@ -89,7 +89,8 @@ impl RawKeystoreConfig {
 
         let kes = read_kes(reader, &mut stores);
         let file = Self {
-            // `allow_missing_keys` only applies to the keystore in use, not to the source of a migration.
+            // `allow_missing_keys` only applies to the keystore in use, not to the source of a
+            // migration.
             allow_missing_keys: key == "keystore"
                 && reader.boolean(&mut stores, "allow_missing_keys"),
             kes,
@@ -347,8 +348,8 @@ fn read_entrust(reader: &mut Reader<'_>, section: &mut Section) -> EntrustConfig
 
 /// Reads the settings for using another KES server as the keystore.
 ///
-/// Old sample files contain this section without an endpoint, so that case only causes a warning. MinIO KES accepts it
-/// too, and has only type-checked this section since 2023.
+/// Old sample files contain this section without an endpoint, so that case only causes a warning.
+/// MinIO KES accepts it too, and has only type-checked this section since 2023.
 fn read_kes(reader: &mut Reader<'_>, stores: &mut Section) -> Option<RawKesConfig> {
     let at = stores.peek("kes").map(|node| node.at);
     let file = read(reader, stores, "kes", |reader, section| {
@@ -386,7 +387,8 @@ fn read_kes_access(reader: &mut Reader<'_>, section: &mut Section) -> RawKesConf
     }
 }
 
-/// Settings of a service that wraps root keys, as written in the file. Exactly one field should be set.
+/// Settings of a service that wraps root keys, as written in the file. Exactly one field should be
+/// set.
 pub(crate) struct RawWrappingKeyConfig {
     pub(super) vault: Option<RawVaultConfig>,
     pub(super) aws: Option<AwsConfig>,

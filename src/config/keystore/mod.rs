@@ -1,4 +1,5 @@
-//! Selects the keystore and describes how to connect to it. Each subsection of `keystore` has its own type.
+//! Selects the keystore and describes how to connect to it. Each subsection of `keystore` has its
+//! own type.
 //!
 //! All subsections can be parsed, even if this build doesn't support their keystore.
 
@@ -40,9 +41,11 @@ pub enum KeystoreConfig {
     Azure(AzureConfig),
     /// Entrust KeyControl.
     Entrust(EntrustConfig),
-    /// Another KES server (the central server), which performs the key operations and never reveals its keys.
+    /// Another KES server (the central server), which performs the key operations and never reveals
+    /// its keys.
     Kes(KesConfig),
-    /// Keys are stored in the cluster itself. Used if `cluster` is configured and `keystore` is empty.
+    /// Keys are stored in the cluster itself. Used if `cluster` is configured and `keystore` is
+    /// empty.
     Cluster,
 }
 
@@ -77,7 +80,8 @@ impl KeystoreConfig {
     ///
     /// # Errors
     ///
-    /// [`ConfigError::KeystoreNotCompiledIn`] if the keystore needs a Cargo feature that is disabled.
+    /// [`ConfigError::KeystoreNotCompiledIn`] if the keystore needs a Cargo feature that is
+    /// disabled.
     pub fn check_supported(&self) -> Result<(), ConfigError> {
         match self {
             Self::Fs(_)
@@ -176,8 +180,8 @@ pub struct GcpConfig {
     pub locations: Vec<String>,
     /// OAuth scopes; empty for the default.
     pub scopes: Vec<String>,
-    /// Email address of the service account. If all four service account fields are empty, credentials are taken from
-    /// the environment.
+    /// Email address of the service account. If all four service account fields are empty,
+    /// credentials are taken from the environment.
     pub client_email: String,
     /// Numeric ID of the service account.
     pub client_id: String,
@@ -196,7 +200,8 @@ pub struct AwsConfig {
     pub region: String,
     /// KMS key for new secrets; empty for the default.
     pub kms_key: String,
-    /// Static AWS access key. If all three credential fields are empty, the default credentials provider chain is used.
+    /// Static AWS access key. If all three credential fields are empty, the default credentials
+    /// provider chain is used.
     pub access_key: SecretString,
     /// Static AWS secret key.
     pub secret_key: SecretString,

@@ -1,4 +1,5 @@
-//! Validates the `keystore` section: it must configure a single keystore with complete and consistent settings.
+//! Validates the `keystore` section: it must configure a single keystore with complete and
+//! consistent settings.
 
 use std::path::PathBuf;
 
@@ -33,8 +34,8 @@ impl RawKeystoreConfig {
     ///
     /// # Errors
     ///
-    /// Fails if there is more than one subsection, or if a subsection is invalid. Subsections are checked in order, and
-    /// the first error is returned.
+    /// Fails if there is more than one subsection, or if a subsection is invalid. Subsections are
+    /// checked in order, and the first error is returned.
     pub(crate) fn resolve(self) -> Result<Option<KeystoreConfig>, ConfigError> {
         let mut chosen = None;
         select_keystore(&mut chosen, self.fs, resolve_fs)?;
@@ -67,7 +68,8 @@ fn select_keystore<T>(
     Ok(())
 }
 
-/// Checks that no required setting is empty. Each entry in `texts` holds a setting's value and its error message.
+/// Checks that no required setting is empty. Each entry in `texts` holds a setting's value and its
+/// error message.
 fn require_non_empty(store: &'static str, texts: &[(&str, &str)]) -> Result<(), ConfigError> {
     for (text, problem) in texts {
         if text.is_empty() {
@@ -188,7 +190,8 @@ fn resolve_vault_login(
     }
 }
 
-/// Resolves the `jwt` setting. A value that contains a slash is the path of a file, which must be readable at startup.
+/// Resolves the `jwt` setting. A value that contains a slash is the path of a file, which must be
+/// readable at startup.
 fn resolve_token(account: &RawKubernetesLoginConfig) -> Result<KubernetesTokenSource, ConfigError> {
     let jwt = account.jwt.expose();
     require_non_empty(
@@ -215,8 +218,8 @@ fn resolve_transit(transit: VaultTransit) -> Result<VaultTransit, ConfigError> {
     })
 }
 
-/// Validates the `status.ping` setting, which is otherwise ignored. MinIO KES pings Vault, but this server infers
-/// Vault's status from ordinary requests.
+/// Validates the `status.ping` setting, which is otherwise ignored. MinIO KES pings Vault, but this
+/// server infers Vault's status from ordinary requests.
 fn check_ping(ping: GoDuration) -> Result<(), ConfigError> {
     match ping.to_std() {
         Some(_) => Ok(()),
@@ -379,7 +382,8 @@ impl RawWrappingKeyConfig {
     ///
     /// # Errors
     ///
-    /// [`ConfigError::Cluster`] if the section doesn't have exactly one service, or if its settings are incomplete.
+    /// [`ConfigError::Cluster`] if the section doesn't have exactly one service, or if its settings
+    /// are incomplete.
     pub(crate) fn resolve(self, key: &str) -> Result<WrappingKeyConfig, ConfigError> {
         let below = |service: &str, error: ConfigError| match error {
             ConfigError::Keystore { problem, .. } => ConfigError::Cluster {

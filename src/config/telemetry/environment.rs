@@ -4,8 +4,8 @@ use keswick_base::secret::SecretString;
 
 use crate::env::Lookup;
 
-/// The OpenTelemetry environment variables that are set. As the specification requires, an empty variable counts as
-/// unset.
+/// The OpenTelemetry environment variables that are set. As the specification requires, an empty
+/// variable counts as unset.
 #[derive(Default)]
 pub(super) struct Environment {
     pub(super) service: Option<String>,
@@ -18,16 +18,18 @@ pub(super) struct Environment {
     pub(super) metrics: ExportEnvironment,
 }
 
-/// Name and value of an environment variable. If several variables control the same setting, the first valid one wins.
+/// Name and value of an environment variable. If several variables control the same setting, the
+/// first valid one wins.
 pub(super) type Variable = (&'static str, SecretString);
 
-/// Warnings about invalid environment variables. As the OpenTelemetry specification requires, such variables count as
-/// unset.
+/// Warnings about invalid environment variables. As the OpenTelemetry specification requires, such
+/// variables count as unset.
 #[derive(Default)]
 pub(super) struct IgnoredVariables(Vec<String>);
 
 impl IgnoredVariables {
-    /// Returns the first value in `variables` that `parse` accepts. Records a warning for each rejected value.
+    /// Returns the first value in `variables` that `parse` accepts. Records a warning for each
+    /// rejected value.
     pub(super) fn first_valid<T>(
         &mut self,
         variables: &[Variable],

@@ -1,5 +1,5 @@
-//! Reads the `telemetry` section as written in the file, and reports invalid values with their line numbers. Checks
-//! that involve several settings happen later.
+//! Reads the `telemetry` section as written in the file, and reports invalid values with their line
+//! numbers. Checks that involve several settings happen later.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -177,8 +177,8 @@ fn read_duration(
     duration
 }
 
-/// Reads a string and parses it with `parse`. Returns `None` if the value is missing or invalid, and records an error
-/// if it is invalid.
+/// Reads a string and parses it with `parse`. Returns `None` if the value is missing or invalid,
+/// and records an error if it is invalid.
 fn read_with<T>(
     reader: &mut Reader<'_>,
     section: &mut Section,

@@ -1,8 +1,8 @@
 //! The `telemetry` section and the equivalent OpenTelemetry environment variables:
 //! <https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/>.
 //!
-//! The file takes precedence, and variables supply the settings that it omits. Only variables that disable the export,
-//! such as `OTEL_SDK_DISABLED`, override the file.
+//! The file takes precedence, and variables supply the settings that it omits. Only variables that
+//! disable the export, such as `OTEL_SDK_DISABLED`, override the file.
 
 mod environment;
 mod file;
@@ -24,7 +24,8 @@ pub struct TelemetryConfig {
     pub traces: Option<TracesConfig>,
     /// Metric export settings, or `None` if metrics are not exported.
     pub metrics: Option<MetricsConfig>,
-    /// Number of keys that get per-key usage metrics, labelled with the key name. 0 disables these metrics.
+    /// Number of keys that get per-key usage metrics, labelled with the key name. 0 disables these
+    /// metrics.
     pub metric_keys: usize,
     /// Warnings about variables that were ignored because their values are invalid.
     pub warnings: Vec<String>,
@@ -62,11 +63,13 @@ pub struct ExportConfig {
     pub resource: Vec<(String, String)>,
 }
 
-/// Builds the telemetry settings from environment variables alone, for a server without a configuration file.
+/// Builds the telemetry settings from environment variables alone, for a server without a
+/// configuration file.
 ///
 /// # Errors
 ///
-/// Doesn't fail in practice, because only settings from a file can cause [`ConfigError::Telemetry`].
+/// Doesn't fail in practice, because only settings from a file can cause
+/// [`ConfigError::Telemetry`].
 ///
 /// [`ConfigError::Telemetry`]: super::ConfigError::Telemetry
 pub fn telemetry_from_environment(

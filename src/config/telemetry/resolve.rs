@@ -23,8 +23,8 @@ const METRIC_EXPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Default value of `service.name`.
 const SERVICE_DEFAULT: &str = "kes";
 
-/// Default fraction of requests that are traced. OpenTelemetry traces all requests by default, but that would cost more
-/// than serving them from the key cache.
+/// Default fraction of requests that are traced. OpenTelemetry traces all requests by default, but
+/// that would cost more than serving them from the key cache.
 const RATIO_DEFAULT: f64 = 0.01;
 
 /// Standard port of OTLP over gRPC.
@@ -103,8 +103,8 @@ impl ExportConfig {
 }
 
 impl RawExportConfig {
-    /// Builds the export settings for `signal`, without resource attributes. Returns `None` if the signal is not
-    /// exported.
+    /// Builds the export settings for `signal`, without resource attributes. Returns `None` if the
+    /// signal is not exported.
     fn resolve(
         self,
         environment: &ExportEnvironment,
@@ -178,7 +178,8 @@ pub(super) fn parse_protocol(text: &str) -> Option<Protocol> {
     }
 }
 
-/// Parses and validates an endpoint URL. The error never quotes the URL, which may contain a password.
+/// Parses and validates an endpoint URL. The error never quotes the URL, which may contain a
+/// password.
 pub(super) fn parse_endpoint(text: &str, protocol: Option<Protocol>) -> Result<Uri, String> {
     const FORM: &str = "is not of the form http://HOST:PORT or https://HOST:PORT";
     let uri: Uri = text.parse().map_err(|_| FORM.to_owned())?;
@@ -274,8 +275,8 @@ pub(super) fn parse_ratio(text: &str) -> Result<f64, String> {
     ratio.ok_or_else(|| "must be a number between 0 and 1".to_owned())
 }
 
-/// Parses an OpenTelemetry sampler name. Returns the sampling ratio and whether the sampler follows the caller's
-/// decision. The ratio is `None` if `OTEL_TRACES_SAMPLER_ARG` supplies it.
+/// Parses an OpenTelemetry sampler name. Returns the sampling ratio and whether the sampler follows
+/// the caller's decision. The ratio is `None` if `OTEL_TRACES_SAMPLER_ARG` supplies it.
 fn parse_sampler(text: &str) -> Result<(Option<f64>, bool), String> {
     Ok(match text {
         "always_on" => (Some(1.0), false),

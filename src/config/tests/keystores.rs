@@ -356,7 +356,8 @@ fn documented_configurations_are_valid() {
         let Some(vendor) = vendors.into_iter().find(is_of) else {
             continue;
         };
-        // Leave the OpenTelemetry variables unset, because they take effect even if the file doesn't reference them.
+        // Leave the OpenTelemetry variables unset, because they take effect even if the file
+        // doesn't reference them.
         let env = |name: &str| (!name.starts_with("OTEL_")).then(|| "x".to_owned());
         let config = parse(format!("{HEAD}{block}").as_bytes(), &env);
         let config = config.unwrap_or_else(|error| panic!("{error}\n{block}"));
@@ -407,7 +408,8 @@ fn keys_migrate_from_one_keystore_to_another() {
     assert!(error.to_string().contains("kes cluster migrate"), "{error}");
 }
 
-/// A misplaced section that determines where keys are stored is an error. Any other unknown key is ignored.
+/// A misplaced section that determines where keys are stored is an error. Any other unknown key is
+/// ignored.
 #[test]
 fn a_misplaced_key_storage_section_is_an_error() {
     let error = |yaml: &str| {

@@ -1,4 +1,5 @@
-//! End-to-end tests of parsing: each file must yield a certain configuration or an exact error message.
+//! End-to-end tests of parsing: each file must yield a certain configuration or an exact error
+//! message.
 
 use std::time::Duration;
 
@@ -277,7 +278,8 @@ fn trailing_line_breaks_are_stripped_from_secrets() {
     }
 }
 
-/// A trailing line break in the password is kept, because the private key may have been encrypted with it.
+/// A trailing line break in the password is kept, because the private key may have been encrypted
+/// with it.
 #[test]
 fn the_private_key_password_is_not_trimmed() {
     let yaml = valid_file_with("").replace("  cert: c\n", "  cert: c\n  password: ${LINE}\n");
@@ -730,8 +732,8 @@ fn proxies_without_a_certificate_header_cause_a_warning() {
     assert_eq!(warnings("", ""), none, "an entry that is not filled in");
 }
 
-/// An uppercase identity must not conflict with the same identity in lowercase elsewhere in the file. The lowercase
-/// entry wins.
+/// An uppercase identity must not conflict with the same identity in lowercase elsewhere in the
+/// file. The lowercase entry wins.
 #[test]
 fn a_lowercase_identity_wins_over_its_uppercase_form() {
     let upper = IDENTITY.to_uppercase();

@@ -1,7 +1,7 @@
 //! Checks that the manual lists exactly the settings that the code reads.
 //!
-//! The settings are discovered by parsing documents, because `Section` records every key that the code tries to read.
-//! Each recorded key is then given a subsection, to discover the keys below it.
+//! The settings are discovered by parsing documents, because `Section` records every key that the
+//! code tries to read. Each recorded key is then given a subsection, to discover the keys below it.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,8 @@ use crate::section::{REQUESTED_PATHS, legacy_paths};
 const CONFIGURATION: &str = include_str!("../../docs/reference/configuration.md");
 const KEYSTORES: &str = include_str!("../../docs/deploy/keystores.md");
 
-/// Possible values of a key that has nested keys: a section, a section with user-defined keys, and a list.
+/// Possible values of a key that has nested keys: a section, a section with user-defined keys, and
+/// a list.
 const FORMS: [&str; 3] = ["{}", "{\"<name>\": {}}", "[{}]"];
 
 /// Path of the section that has the same settings as `keystore`. The manual doesn't repeat them.
@@ -52,8 +53,8 @@ fn settings() -> BTreeSet<String> {
     settings
 }
 
-/// Returns the settings documented in `page`. Only tables whose first column heading starts with `setting` are read. A
-/// path in that heading is prepended to each setting.
+/// Returns the settings documented in `page`. Only tables whose first column heading starts with
+/// `setting` are read. A path in that heading is prepended to each setting.
 fn documented_settings(page: &str) -> BTreeSet<String> {
     let mut settings = BTreeSet::new();
     let mut start: Option<String> = None;
@@ -122,7 +123,8 @@ fn examples_are_valid() {
                 yaml.push_str(required);
             }
         }
-        // Leave the OpenTelemetry variables unset, because they take effect even if the file doesn't reference them.
+        // Leave the OpenTelemetry variables unset, because they take effect even if the file
+        // doesn't reference them.
         let env = |name: &str| (!name.starts_with("OTEL_")).then(|| IDENTITY.to_owned());
         let config = parse(yaml.as_bytes(), &env);
         let config = config.unwrap_or_else(|error| panic!("{error}\n{yaml}"));

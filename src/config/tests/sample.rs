@@ -1,11 +1,12 @@
-//! Checks that the packaged sample configuration is valid, both as shipped and with each commented-out part enabled.
+//! Checks that the packaged sample configuration is valid, both as shipped and with each
+//! commented-out part enabled.
 
 use super::*;
 
 const SAMPLE: &str = include_str!("../../../scripts/packages/config.yml");
 
-/// Returns the commented-out YAML of a paragraph. It starts with a line like `#keystore:`, whereas prose looks like
-/// `# Text`.
+/// Returns the commented-out YAML of a paragraph. It starts with a line like `#keystore:`, whereas
+/// prose looks like `# Text`.
 fn commented_out(paragraph: &str) -> Option<String> {
     let lines = paragraph
         .lines()

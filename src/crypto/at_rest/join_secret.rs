@@ -1,4 +1,5 @@
-//! Join secrets, which the nodes of a cluster can use instead of the root key to authenticate each other.
+//! Join secrets, which the nodes of a cluster can use instead of the root key to authenticate each
+//! other.
 
 use hkdf::Hkdf;
 use keswick_base::secret::{Key256, SecretString};
@@ -18,7 +19,8 @@ const TEXT: KeyTextFormat = KeyTextFormat {
 #[error("invalid join secret: {0}")]
 pub struct JoinSecretError(#[from] KeyTextError);
 
-/// A random 256-bit secret that admits a node to a cluster. It can't decrypt stored data. Wiped on drop.
+/// A random 256-bit secret that admits a node to a cluster. It can't decrypt stored data. Wiped on
+/// drop.
 #[derive(Clone)]
 pub struct JoinSecret(Key256);
 

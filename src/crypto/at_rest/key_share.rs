@@ -1,4 +1,5 @@
-//! Splits a root key into shares for several holders. A threshold number of shares reconstructs the key.
+//! Splits a root key into shares for several holders. A threshold number of shares reconstructs the
+//! key.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -32,9 +33,9 @@ pub struct KeyShareError(#[from] KeyTextError);
 
 /// One share of a root key. Wiped on drop.
 ///
-/// The text form is `kes:share:v1:` followed by unpadded base64url (RFC 4648, 5) of the root key ID, the share number,
-/// the share value (draft-mcgrew-tss-03) and a checksum. The checksum is the first four bytes of SHA-256("kes key
-/// share" ‖ the preceding fields).
+/// The text form is `kes:share:v1:` followed by unpadded base64url (RFC 4648, 5) of the root key
+/// ID, the share number, the share value (draft-mcgrew-tss-03) and a checksum. The checksum is the
+/// first four bytes of SHA-256("kes key share" ‖ the preceding fields).
 #[derive(Clone)]
 pub struct KeyShare {
     root_key: RootKeyId,
@@ -54,7 +55,8 @@ impl KeyShare {
 
         let values = Key256::from_slice(&bytes[ID_BYTES + 1..]);
         match (bytes[ID_BYTES], values) {
-            // Reject share number 0, because evaluating the polynomial at 0 yields the root key itself.
+            // Reject share number 0, because evaluating the polynomial at 0 yields the root key
+            // itself.
             (0, _) | (_, None) => Err(KeyTextError::Length.into()),
             (at, Some(values)) => Ok(Self {
                 root_key: RootKeyId(id),
@@ -86,7 +88,8 @@ impl KeyShare {
         bytes
     }
 
-    /// Returns a hash that identifies the share. The hash doesn't reveal the share, which contains 256 random bits.
+    /// Returns a hash that identifies the share. The hash doesn't reveal the share, which contains
+    /// 256 random bits.
     fn tag(&self) -> [u8; TAG_BYTES] {
         let mut hash = Sha256::new();
         hash.update(b"kes key share tag");
@@ -118,8 +121,8 @@ impl ShareSetMetadata {
         self.tags.len()
     }
 
-    /// Returns whether `share` belongs to this set. This detects a wrong share before it is combined, when it can still
-    /// be singled out.
+    /// Returns whether `share` belongs to this set. This detects a wrong share before it is
+    /// combined, when it can still be singled out.
     pub fn has(&self, share: &KeyShare) -> bool {
         let tag = usize::from(share.number())
             .checked_sub(1)
@@ -150,14 +153,14 @@ impl ShareSetMetadata {
     }
 }
 
-/// Returns whether a key can be split into `count` shares with this `threshold`. A threshold of 1 requires a single
-/// share, because each share would equal the key.
+/// Returns whether a key can be split into `count` shares with this `threshold`. A threshold of 1
+/// requires a single share, because each share would equal the key.
 pub fn is_valid_split(threshold: u8, count: u8) -> bool {
     threshold <= count && (threshold > 1 || (threshold, count) == (1, 1))
 }
 
-/// Splits `key` into `count` shares, any `threshold` of which reconstruct it. Also returns the public description of
-/// the shares.
+/// Splits `key` into `count` shares, any `threshold` of which reconstruct it. Also returns the
+/// public description of the shares.
 ///
 /// # Errors
 ///
@@ -178,7 +181,8 @@ pub fn split(
     Ok((ShareSetMetadata { threshold, tags }, shares))
 }
 
-/// Reconstructs the root key from distinct `shares`. Returns `None` if there are too few shares or a share is wrong.
+/// Reconstructs the root key from distinct `shares`. Returns `None` if there are too few shares or
+/// a share is wrong.
 pub fn combine(shares: &[KeyShare]) -> Option<RootKey> {
     let id = shares.first()?.root_key;
     let points: Vec<_> = shares.iter().map(|share| share.point.clone()).collect();

@@ -1,7 +1,7 @@
 //! Text encoding for secret keys.
 //!
-//! A prefix names the kind of key. It is followed by the key and a checksum in unpadded base64url (RFC 4648, 5). The
-//! checksum detects typos.
+//! A prefix names the kind of key. It is followed by the key and a checksum in unpadded base64url
+//! (RFC 4648, 5). The checksum detects typos.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -34,7 +34,8 @@ pub enum KeyTextError {
 pub(super) struct KeyTextFormat {
     /// Prefix of the text form.
     pub(super) prefix: &'static str,
-    /// Domain separation label for the checksum. The checksum is the first four bytes of SHA-256(label ‖ key).
+    /// Domain separation label for the checksum. The checksum is the first four bytes of
+    /// SHA-256(label ‖ key).
     pub(super) label: &'static [u8],
 }
 

@@ -1,8 +1,9 @@
 //! Node keys, which let a restarted node get its root key back from the other nodes.
 //!
-//! While a node has the root key, it derives a *possession proof* from the root key and its own public key. After a
-//! restart, any node that holds the root key can verify this proof. That node then encrypts the root key to the
-//! restarted node's public key (HPKE, RFC 9180). The proof and the response are useless to anyone else.
+//! While a node has the root key, it derives a *possession proof* from the root key and its own
+//! public key. After a restart, any node that holds the root key can verify this proof. That node
+//! then encrypts the root key to the restarted node's public key (HPKE, RFC 9180). The proof and
+//! the response are useless to anyone else.
 
 use keswick_base::secret::{Key256, SecretString};
 use keswick_base::text::redaction::NODE_KEY_PREFIX;
@@ -84,8 +85,8 @@ impl NodeKey {
         &self.public
     }
 
-    /// Decrypts the root key that another node has sent, or returns `None` if the response is invalid. `id` is the
-    /// expected root key ID, and `node` is this node's ID.
+    /// Decrypts the root key that another node has sent, or returns `None` if the response is
+    /// invalid. `id` is the expected root key ID, and `node` is this node's ID.
     pub fn open(&self, node: u64, id: RootKeyId, answer: &[u8]) -> Option<RootKey> {
         let (encapsulated, sealed) = answer.split_at_checked(PART_BYTES)?;
         let private = HpkePrivateKey::from(self.private.to_vec());
@@ -103,15 +104,15 @@ impl NodeKey {
     }
 }
 
-/// Computes a proof that a node has held the root key. The proof is bound to the node's ID and public key, and any
-/// holder of the root key can verify it.
+/// Computes a proof that a node has held the root key. The proof is bound to the node's ID and
+/// public key, and any holder of the root key can verify it.
 pub fn possession_proof(key: &RootKey, node: u64, public: &[u8]) -> Key256 {
     let marked = [b"kes/node/1".as_slice(), &node.to_be_bytes(), public].concat();
     key.derive(b"kes node key", &marked)
 }
 
-/// Encrypts the root key to another node's public key. Returns `None` if `shown` is not a valid proof that the node
-/// once held this root key.
+/// Encrypts the root key to another node's public key. Returns `None` if `shown` is not a valid
+/// proof that the node once held this root key.
 ///
 /// # Errors
 ///
@@ -132,7 +133,8 @@ pub fn encrypt_for(
     Ok(Some([encapsulated.0, sealed].concat()))
 }
 
-/// Returns the associated data that binds an encrypted root key to its ID and to the receiving node.
+/// Returns the associated data that binds an encrypted root key to its ID and to the receiving
+/// node.
 fn context(node: u64, id: RootKeyId) -> [u8; 16] {
     let mut context = [0; 16];
     context[..8].copy_from_slice(&node.to_be_bytes());

@@ -27,7 +27,8 @@ pub enum RootKeyError {
     Missing,
 }
 
-/// Identifies a root key without revealing it. The ID is derived from the key with a one-way function.
+/// Identifies a root key without revealing it. The ID is derived from the key with a one-way
+/// function.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RootKeyId(pub [u8; 8]);
 
@@ -39,8 +40,8 @@ impl fmt::Display for RootKeyId {
 
 /// A random 256-bit key that encrypts all records of a cluster. Wiped on drop.
 ///
-/// The text form is `kes:root:v1:` followed by unpadded base64url (RFC 4648, 5) of the key and the first four bytes of
-/// SHA-256("kes root key" ‖ key).
+/// The text form is `kes:root:v1:` followed by unpadded base64url (RFC 4648, 5) of the key and the
+/// first four bytes of SHA-256("kes root key" ‖ key).
 #[derive(Clone)]
 pub struct RootKey(Key256);
 
@@ -117,8 +118,8 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Creates a keyring. The first of `keys` is the preferred key, which is used to create a cluster and to
-    /// authenticate the node.
+    /// Creates a keyring. The first of `keys` is the preferred key, which is used to create a
+    /// cluster and to authenticate the node.
     ///
     /// # Errors
     ///

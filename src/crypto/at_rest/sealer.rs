@@ -7,8 +7,9 @@
 //! aad        = 1 ‖ epoch ‖ cluster id ‖ length of kind (1) ‖ kind ‖ name
 //! ```
 //!
-//! Each record has its own key, so the limit on random nonces per key (SP 800-38D, 8.3) is never reached. The
-//! associated data binds a record to its name, kind and cluster, so it can't be decrypted anywhere else.
+//! Each record has its own key, so the limit on random nonces per key (SP 800-38D, 8.3) is never
+//! reached. The associated data binds a record to its name, kind and cluster, so it can't be
+//! decrypted anywhere else.
 
 use aes_gcm::Aes256Gcm;
 use aes_gcm::aead::{AeadInOut, KeyInit};
@@ -86,12 +87,14 @@ impl Sealer {
         self.epoch
     }
 
-    /// Returns a key check value, which can only be computed with the root key but doesn't reveal it.
+    /// Returns a key check value, which can only be computed with the root key but doesn't reveal
+    /// it.
     pub fn check_value(&self) -> [u8; 32] {
         *self.derive(&[b"kes/chk/1"])
     }
 
-    /// Encrypts `plaintext` as the record with the given `kind` and `name`. `random` must never be reused.
+    /// Encrypts `plaintext` as the record with the given `kind` and `name`. `random` must never be
+    /// reused.
     ///
     /// # Errors
     ///
@@ -129,8 +132,8 @@ impl Sealer {
     ///
     /// # Errors
     ///
-    /// [`OpenError`] if the record is malformed, from another epoch or not authentic. No plaintext is returned in that
-    /// case.
+    /// [`OpenError`] if the record is malformed, from another epoch or not authentic. No plaintext
+    /// is returned in that case.
     pub fn open(&self, kind: &str, name: &str, sealed: &[u8]) -> Result<SecretBytes, OpenError> {
         match epoch_of(sealed) {
             None => return Err(OpenError::Malformed),
@@ -170,7 +173,8 @@ impl Sealer {
     }
 }
 
-/// Encrypts `buffer` in place with a single-use key. Returns the tag, or `None` if `buffer` is too large.
+/// Encrypts `buffer` in place with a single-use key. Returns the tag, or `None` if `buffer` is too
+/// large.
 pub(super) fn seal_in_place(
     key: &Key256,
     nonce: &[u8],

@@ -1,5 +1,5 @@
-//! Lets sealed nodes (nodes that wait for key shares) exchange the shares that they have received. The shares are
-//! encrypted, and only nodes that once had the root key can decrypt them.
+//! Lets sealed nodes (nodes that wait for key shares) exchange the shares that they have received.
+//! The shares are encrypted, and only nodes that once had the root key can decrypt them.
 
 use keswick_base::secret::Key256;
 use zeroize::Zeroizing;
@@ -12,8 +12,8 @@ use crate::random;
 /// Associated data of the encrypted shares.
 const PURPOSE: &[u8] = b"kes key shares for members/1";
 
-/// Key that encrypts key shares in transit between nodes. It is derived from the root key, but can't decrypt stored
-/// data.
+/// Key that encrypts key shares in transit between nodes. It is derived from the root key, but
+/// can't decrypt stored data.
 #[derive(Clone)]
 pub struct ShareTransportKey(Key256);
 
@@ -23,7 +23,8 @@ impl ShareTransportKey {
         Self(key.derive(b"kes share relay", b"kes/relay/1"))
     }
 
-    /// Restores a relay key from the output of [`Self::expose`]. Returns `None` if the length is wrong.
+    /// Restores a relay key from the output of [`Self::expose`]. Returns `None` if the length is
+    /// wrong.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         Key256::from_slice(bytes).map(Self)
     }
@@ -33,7 +34,8 @@ impl ShareTransportKey {
         self.0.as_slice()
     }
 
-    /// Encrypts `shares` for the other nodes. Returns `None` if `shares` is empty or the random number generator fails.
+    /// Encrypts `shares` for the other nodes. Returns `None` if `shares` is empty or the random
+    /// number generator fails.
     pub fn seal(&self, shares: &[KeyShare]) -> Option<Vec<u8>> {
         let texts: Vec<_> = shares.iter().map(KeyShare::to_text).collect();
         let length = texts.iter().map(|text| text.expose().len() + 1).sum();
@@ -49,7 +51,8 @@ impl ShareTransportKey {
         (!shares.is_empty()).then_some(sealed)
     }
 
-    /// Decrypts the shares that another node has sent. Returns no shares if the message is not authentic.
+    /// Decrypts the shares that another node has sent. Returns no shares if the message is not
+    /// authentic.
     pub fn open(&self, sealed: &[u8]) -> Vec<KeyShare> {
         let Ok(texts) = self.key().open(sealed, PURPOSE) else {
             return Vec::new();

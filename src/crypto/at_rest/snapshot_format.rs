@@ -10,9 +10,10 @@
 //! aad       = header
 //! ```
 //!
-//! Integers are big endian. This is the STREAM construction of Hoang, Reyhanitabar, Rogaway and Vizár
-//! (<https://eprint.iacr.org/2015/189>). The chunk number in the nonce detects reordering, and the last-chunk flag
-//! detects truncation. No plaintext of a chunk is returned before the chunk is authenticated.
+//! Integers are big endian. This is the STREAM construction of Hoang, Reyhanitabar, Rogaway and
+//! Vizár (<https://eprint.iacr.org/2015/189>). The chunk number in the nonce detects reordering,
+//! and the last-chunk flag detects truncation. No plaintext of a chunk is returned before the chunk
+//! is authenticated.
 
 use std::io::{self, Read, Write};
 
@@ -22,7 +23,8 @@ use super::root_key::RootKeyId;
 use super::sealer::{self, Sealer};
 use super::{ClusterId, Epoch};
 
-/// Number of random bytes needed to encrypt a snapshot file: the salt, followed by the nonce prefix.
+/// Number of random bytes needed to encrypt a snapshot file: the salt, followed by the nonce
+/// prefix.
 pub const SNAPSHOT_RANDOM_BYTES: usize = SALT_BYTES + PREFIX_BYTES;
 
 const MAGIC: [u8; 8] = *b"kes-bkup";
@@ -33,8 +35,9 @@ const HEADER_BYTES: usize = 8 + 1 + 8 + 4 + 16 + SNAPSHOT_RANDOM_BYTES;
 const CHUNK_BYTES: usize = 1 << 20;
 const TAG_BYTES: usize = 16;
 
-/// Number of bytes to read in order to decrypt a snapshot file's first chunk. This covers the header, the chunk, and
-/// one more byte to detect a following chunk. A shorter file must be read in full.
+/// Number of bytes to read in order to decrypt a snapshot file's first chunk. This covers the
+/// header, the chunk, and one more byte to detect a following chunk. A shorter file must be read in
+/// full.
 pub const SNAPSHOT_HEAD_BYTES: usize = HEADER_BYTES + CHUNK_BYTES + TAG_BYTES + 1;
 
 /// Error from decrypting a snapshot file.
@@ -74,7 +77,8 @@ impl SnapshotHeader {
     ///
     /// # Errors
     ///
-    /// [`SnapshotFormatError`] if reading fails or the input is not a snapshot file of a known version.
+    /// [`SnapshotFormatError`] if reading fails or the input is not a snapshot file of a known
+    /// version.
     pub fn read<R: Read>(reader: &mut R) -> Result<Self, SnapshotFormatError> {
         if read_array(reader)? != MAGIC {
             return Err(SnapshotFormatError::NotASnapshot);
@@ -116,8 +120,8 @@ fn read_array<const N: usize>(reader: &mut impl Read) -> Result<[u8; N], Snapsho
 }
 
 impl Sealer {
-    /// Writes a snapshot file header to `output`, and returns a writer that encrypts the file's content. `random` must
-    /// never be reused.
+    /// Writes a snapshot file header to `output`, and returns a writer that encrypts the file's
+    /// content. `random` must never be reused.
     ///
     /// # Errors
     ///
@@ -142,14 +146,18 @@ impl Sealer {
         })
     }
 
-    /// Returns a reader that decrypts a snapshot file. `header` must already have been read from `input`.
+    /// Returns a reader that decrypts a snapshot file. `header` must already have been read from
+    /// `input`.
     ///
-    /// If the file was modified or truncated, the reader fails with an [`InvalidData`](io::ErrorKind::InvalidData)
-    /// error that wraps [`SnapshotFormatError::NotAuthentic`]. The data returned before that error is authentic but incomplete.
+    /// If the file was modified or truncated, the reader fails with an
+    /// [`InvalidData`](io::ErrorKind::InvalidData) error that wraps
+    /// [`SnapshotFormatError::NotAuthentic`]. The data returned before that error is authentic but
+    /// incomplete.
     ///
     /// # Errors
     ///
-    /// [`SnapshotFormatError::OtherRootKey`] if `header` names a different root key, epoch or cluster.
+    /// [`SnapshotFormatError::OtherRootKey`] if `header` names a different root key, epoch or
+    /// cluster.
     pub fn open_snapshot<R: Read>(
         &self,
         header: &SnapshotHeader,
@@ -208,7 +216,8 @@ impl ChunkCipher {
         )
     }
 
-    /// Encrypts the next chunk in place and appends its tag. Returns `None` if no further chunk is allowed.
+    /// Encrypts the next chunk in place and appends its tag. Returns `None` if no further chunk is
+    /// allowed.
     fn seal(&mut self, buffer: &mut Vec<u8>, is_last: bool) -> Option<()> {
         let nonce = self.nonce(is_last)?;
         let tag = sealer::seal_in_place(&self.key, &nonce, &self.header, buffer)?;
@@ -216,7 +225,8 @@ impl ChunkCipher {
         Some(())
     }
 
-    /// Decrypts the next chunk in place and removes its tag. Returns `None` if the chunk is not authentic.
+    /// Decrypts the next chunk in place and removes its tag. Returns `None` if the chunk is not
+    /// authentic.
     fn open(&mut self, buffer: &mut Vec<u8>, is_last: bool) -> Option<()> {
         let nonce = self.nonce(is_last)?;
         let length = buffer.len().checked_sub(TAG_BYTES)?;
@@ -227,7 +237,8 @@ impl ChunkCipher {
     }
 }
 
-/// Writer that encrypts a snapshot file. The caller must call [`Self::finish`], or the file can't be decrypted.
+/// Writer that encrypts a snapshot file. The caller must call [`Self::finish`], or the file can't
+/// be decrypted.
 pub struct SnapshotWriter<W> {
     output: W,
     chunks: ChunkCipher,
@@ -248,7 +259,8 @@ impl<W: Write> SnapshotWriter<W> {
     }
 
     fn write_chunk(&mut self, is_last: bool) -> io::Result<()> {
-        // After a write error the content of the output is unknown, so no further chunk may be written.
+        // After a write error the content of the output is unknown, so no further chunk may be
+        // written.
         let failed = || io::Error::other("the snapshot is too large, or an earlier write failed");
         self.chunks
             .seal(&mut self.buffer, is_last)
@@ -287,7 +299,8 @@ enum ReaderState {
     Failed,
 }
 
-/// Reader that decrypts a snapshot file. The file is complete only if the reader reaches EOF without an error.
+/// Reader that decrypts a snapshot file. The file is complete only if the reader reaches EOF
+/// without an error.
 pub struct SnapshotReader<R> {
     input: R,
     chunks: ChunkCipher,
@@ -332,7 +345,8 @@ impl<R: Read> Read for SnapshotReader<R> {
                 ReaderState::Reading => {}
             }
 
-            // Assume failure until the chunk is decrypted, so that reading can't continue after an error.
+            // Assume failure until the chunk is decrypted, so that reading can't continue after an
+            // error.
             self.state = ReaderState::Failed;
             if let Err(error) = self.open_chunk() {
                 self.opened.clear();

@@ -15,8 +15,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The formats must never change. The expected bytes were computed independently from this module's format description,
-/// with Python's `hmac` and OpenSSL's AES-GCM.
+/// The formats must never change. The expected bytes were computed independently from this module's
+/// format description, with Python's `hmac` and OpenSSL's AES-GCM.
 #[test]
 fn formats_do_not_change() {
     let root = root(1);

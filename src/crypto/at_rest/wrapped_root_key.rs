@@ -1,4 +1,5 @@
-//! Wrapped root keys. At startup, a node recovers the root key through an external service or from key shares.
+//! Wrapped root keys. At startup, a node recovers the root key through an external service or from
+//! key shares.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -8,7 +9,8 @@ use keswick_base::secret::Key256;
 use super::key_share::ShareSetMetadata;
 use super::root_key::{RootKey, RootKeyId};
 
-/// Prefix of a wrapped root key's text form. That text doesn't reveal the key and needs no protection.
+/// Prefix of a wrapped root key's text form. That text doesn't reveal the key and needs no
+/// protection.
 pub const WRAPPED_KEY_PREFIX: &str = "kes:wrapped:v1:";
 
 /// Error from parsing a wrapped root key.
@@ -19,12 +21,13 @@ pub const WRAPPED_KEY_PREFIX: &str = "kes:wrapped:v1:";
 )]
 pub struct InvalidWrappedKey;
 
-/// A root key that can be recovered by any one of several external services, from enough key shares, or both ways.
+/// A root key that can be recovered by any one of several external services, from enough key
+/// shares, or both ways.
 ///
-/// The text form is `kes:wrapped:v1:`, the root key ID as 16 hexadecimal digits, and `:NAME=WRAPPED` for each service.
-/// `NAME` is the service's name in the configuration, and `WRAPPED` is its ciphertext in unpadded base64url (RFC 4648,
-/// 5). If the key was split, a suffix like `:3/5=TAGS` gives the threshold, the number of shares and the tags that
-/// identify them.
+/// The text form is `kes:wrapped:v1:`, the root key ID as 16 hexadecimal digits, and
+/// `:NAME=WRAPPED` for each service. `NAME` is the service's name in the configuration, and
+/// `WRAPPED` is its ciphertext in unpadded base64url (RFC 4648, 5). If the key was split, a suffix
+/// like `:3/5=TAGS` gives the threshold, the number of shares and the tags that identify them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WrappedRootKey {
     id: RootKeyId,
@@ -33,7 +36,8 @@ pub struct WrappedRootKey {
 }
 
 impl WrappedRootKey {
-    /// Creates a wrapped root key with the given ID. `copies` pairs each wrapping service's name with its ciphertext.
+    /// Creates a wrapped root key with the given ID. `copies` pairs each wrapping service's name
+    /// with its ciphertext.
     pub fn new(id: RootKeyId, copies: Vec<(String, Vec<u8>)>) -> Self {
         Self {
             id,
@@ -102,8 +106,8 @@ impl WrappedRootKey {
         self.id
     }
 
-    /// Returns the ciphertext from the wrapping service named `name`, or `None` if that service has not wrapped the
-    /// key.
+    /// Returns the ciphertext from the wrapping service named `name`, or `None` if that service has
+    /// not wrapped the key.
     pub fn ciphertext_for(&self, name: &str) -> Option<&[u8]> {
         let mut copies = self.copies.iter();
         copies
@@ -121,8 +125,8 @@ impl WrappedRootKey {
         self.shares.as_ref()
     }
 
-    /// Checks that the bytes returned by a wrapping service are the expected root key. Returns the key, or `None` on a
-    /// mismatch.
+    /// Checks that the bytes returned by a wrapping service are the expected root key. Returns the
+    /// key, or `None` on a mismatch.
     pub fn verify_unwrapped(&self, unwrapped: &[u8]) -> Option<RootKey> {
         let key = RootKey::from_bytes(Key256::from_slice(unwrapped)?);
         (key.id() == self.id).then_some(key)

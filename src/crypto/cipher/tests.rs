@@ -81,7 +81,8 @@ fn each_step_matches_its_vector() {
     ] {
         let key = counting_key(cipher, 0);
         assert_eq!(key.derive(cipher, &iv).as_slice(), hex(one_time_key));
-        // The vectors use the IV 10 11 … 1f and the nonce 20 21 …, which form one counting sequence.
+        // The vectors use the IV 10 11 … 1f and the nonce 20 21 …, which form one counting
+        // sequence.
         let ciphertext = key.seal(&random, b"hello kes", b"ctx").unwrap();
         assert_eq!(ciphertext, [hex(sealed), random.to_vec()].concat());
     }
@@ -155,7 +156,8 @@ fn legacy_ciphertexts_open_with_the_algorithm_they_name() {
         &decode(LEGACY_PACK_AES),
         &decode(LEGACY_PACK_CHACHA),
     ] {
-        // A key for the other cipher must also decrypt it, because keys from before 2022 don't record their cipher.
+        // A key for the other cipher must also decrypt it, because keys from before 2022 don't
+        // record their cipher.
         for cipher in CIPHERS {
             let opened = zero_key(cipher).open(ciphertext, b"");
             assert!(opened.is_ok_and(|plaintext| plaintext.expose() == [0; 16]));

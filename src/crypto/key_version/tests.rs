@@ -63,7 +63,8 @@ fn stored_keys_match_the_vectors() {
     }
 }
 
-/// Error messages match those of MinIO KES, except that they show the invalid number where MinIO KES always prints 0.
+/// Error messages match those of MinIO KES, except that they show the invalid number where MinIO
+/// KES always prints 0.
 #[test]
 fn errors_say_what_is_wrong() {
     let vectors = test_vectors::load(include_str!("../testdata/stored_keys.json"));

@@ -88,8 +88,9 @@ impl Algorithm {
 impl Curve {
     /// Returns the digest to sign for `input`.
     ///
-    /// The library accepts only digests of the curve's own hash function. ECDSA takes the leftmost bits of a digest as a
-    /// number, so cutting a longer digest, or putting zeros before a shorter one, doesn't change the signature.
+    /// The library accepts only digests of the curve's own hash function. ECDSA takes the leftmost
+    /// bits of a digest as a number, so cutting a longer digest, or putting zeros before a shorter
+    /// one, doesn't change the signature.
     pub(super) fn digest(
         &self,
         input: &[u8],
@@ -111,7 +112,8 @@ impl Curve {
 /// A padding with a hash function and a salt length: its parameters for signing and for verifying.
 type RsaScheme = (lc::RsaSignatureEncoding, lc::RsaParameters);
 
-/// Returns the schemes of one hash function: PKCS #1 v1.5, PSS with the longest salt, and PSS with the length of a digest.
+/// Returns the schemes of one hash function: PKCS #1 v1.5, PSS with the longest salt, and PSS with
+/// the length of a digest.
 macro_rules! rsa_schemes {
     ($pkcs1:ident, $verify_pkcs1:ident, $pss:ident, $verify_pss:ident) => {{
         static SCHEMES: [RsaScheme; 3] = [
@@ -126,7 +128,8 @@ macro_rules! rsa_schemes {
     }};
 }
 
-/// Returns the digest to sign for `input`, and the schemes that `options` allow. New signatures use the first scheme.
+/// Returns the digest to sign for `input`, and the schemes that `options` allow. New signatures use
+/// the first scheme.
 pub(super) fn rsa_parameters(
     modulus_bytes: usize,
     input: &[u8],

@@ -71,7 +71,8 @@ impl SigningKeyType {
         }
     }
 
-    /// Returns the usual hash function, or `None` if keys of this type sign the message itself instead of its digest.
+    /// Returns the usual hash function, or `None` if keys of this type sign the message itself
+    /// instead of its digest.
     pub fn default_hash(self) -> Option<HashAlgorithm> {
         match self {
             Self::P256 | Self::Secp256k1 | Self::Rsa2048 | Self::Rsa3072 | Self::Rsa4096 => {

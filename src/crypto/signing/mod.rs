@@ -1,7 +1,7 @@
 //! The signing keys of clients: ECDSA, Ed25519, RSA and ML-DSA.
 //!
-//! Start with [`VersionedSigningKey`]. No type of this module can encrypt, and only the stored form of a version contains
-//! its private key.
+//! Start with [`VersionedSigningKey`]. No type of this module can encrypt, and only the stored form
+//! of a version contains its private key.
 
 mod algorithms;
 mod key_type;

@@ -3,7 +3,8 @@
 use super::key_type::{RSA_TYPES, SigningKeyType};
 use crate::hash::HashAlgorithm;
 
-/// How a signature is made or verified. As in Vault, a key ignores the options that don't apply to its type.
+/// How a signature is made or verified. As in Vault, a key ignores the options that don't apply to
+/// its type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SignatureOptions {
     /// Hash function for ECDSA and RSA, or `None` for [`SigningKeyType::default_hash`].
@@ -16,7 +17,8 @@ pub struct SignatureOptions {
     pub salt_length: SaltLength,
     /// Whether an ECDSA signature has the fixed length that JWS requires, instead of being DER.
     pub is_jws: bool,
-    /// An algorithm that the key must support. It replaces the hash function, the padding and the salt length.
+    /// An algorithm that the key must support. It replaces the hash function, the padding and the
+    /// salt length.
     pub aws_algorithm: Option<&'static AwsAlgorithm>,
 }
 
@@ -128,8 +130,8 @@ pub(super) const WRONG_DIGEST_LENGTH: SignatureError = SignatureError::InvalidIn
 );
 
 impl SignatureOptions {
-    /// Returns the options with which a key of `key_type` handles `input`: with its default hash function, and with the
-    /// parameters of the AWS algorithm.
+    /// Returns the options with which a key of `key_type` handles `input`: with its default hash
+    /// function, and with the parameters of the AWS algorithm.
     pub(super) fn resolve(
         mut self,
         key_type: SigningKeyType,

@@ -24,7 +24,8 @@ impl PublicKey {
         pem::encode_public_key(&self.der)
     }
 
-    /// Returns the key as Vault shows it: the raw bytes in base64 for Ed25519 and ML-DSA, and otherwise PEM.
+    /// Returns the key as Vault shows it: the raw bytes in base64 for Ed25519 and ML-DSA, and
+    /// otherwise PEM.
     pub fn to_vault_text(&self) -> String {
         match self
             .raw_bytes()
@@ -41,7 +42,8 @@ impl PublicKey {
         der::take_only_element(der::BIT_STRING, key)?.strip_prefix(&[0])
     }
 
-    /// Returns whether `signature` is that of `input`. The `options` must come from [`SignatureOptions::resolve`].
+    /// Returns whether `signature` is that of `input`. The `options` must come from
+    /// [`SignatureOptions::resolve`].
     pub(super) fn verifies(
         &self,
         input: &[u8],

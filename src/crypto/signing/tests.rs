@@ -1,4 +1,5 @@
-//! Tests of signing keys. `cluster-tests` compares the signatures with those of other implementations.
+//! Tests of signing keys. `cluster-tests` compares the signatures with those of other
+//! implementations.
 
 use super::*;
 use crate::any_key::AnyVersion;

@@ -16,7 +16,8 @@ use crate::key_version::{
 pub struct SigningKeyVersion {
     /// The private key in PKCS #8. Empty if the version is erased.
     pub(super) private_key: SecretBytes,
-    /// The public key. An erased first version keeps it, so that a merge of snapshots recognizes the key.
+    /// The public key. An erased first version keeps it, so that a merge of snapshots recognizes
+    /// the key.
     pub public_key: PublicKey,
     /// Creation time.
     pub created_at: Timestamp,

@@ -15,7 +15,8 @@ pub struct VersionedSigningKey {
     /// The first version without its private key.
     first: SigningKeyVersion,
     versions: BTreeMap<u32, Box<Version>>,
-    /// Copies of this key that were rotated separately, and that a merge has added. They verify, but never sign.
+    /// Copies of this key that were rotated separately, and that a merge has added. They verify,
+    /// but never sign.
     pub added: Vec<Self>,
     /// Whether the whole key is disabled.
     pub is_disabled: bool,
@@ -99,12 +100,13 @@ impl VersionedSigningKey {
         keys.filter_map(move |key| key.versions.get(&number).map(Box::as_ref))
     }
 
-    /// Signs `input` with version `number`, or with the latest enabled version if `number` is `None`. Returns the version
-    /// number and the signature.
+    /// Signs `input` with version `number`, or with the latest enabled version if `number` is
+    /// `None`. Returns the version number and the signature.
     ///
     /// # Errors
     ///
-    /// [`SignatureError`] if the version is not enabled, or if the options or a digest don't fit the key.
+    /// [`SignatureError`] if the version is not enabled, or if the options or a digest don't fit
+    /// the key.
     pub fn sign(
         &self,
         number: Option<u32>,
@@ -138,7 +140,8 @@ impl VersionedSigningKey {
         ))
     }
 
-    /// Checks that version `number` of this key, or of an added key, has made `signature` for `input`.
+    /// Checks that version `number` of this key, or of an added key, has made `signature` for
+    /// `input`.
     ///
     /// # Errors
     ///
@@ -153,7 +156,8 @@ impl VersionedSigningKey {
         let options = options.resolve(self.key_type(), input)?;
 
         let is_disabled = |version: &Version| version.allowed == VersionUse::Nothing;
-        // Disabling a version also stops added versions of that number, which cannot be disabled on their own.
+        // Disabling a version also stops added versions of that number, which cannot be disabled on
+        // their own.
         if self
             .versions
             .get(&number)

@@ -1,4 +1,5 @@
-//! The certificate authority that `kes init` creates, which signs the certificates that nodes present to clients.
+//! The certificate authority that `kes init` creates, which signs the certificates that nodes
+//! present to clients.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -12,8 +13,8 @@ use super::certificate::{self, CertificateError, CertificateRequest, Signer, par
 use super::pem;
 use crate::api_key::ApiKey;
 
-/// Start of the common name of every authority. The rest is derived from its key, because clients that trust two authorities
-/// select the issuer by name.
+/// Start of the common name of every authority. The rest is derived from its key, because clients
+/// that trust two authorities select the issuer by name.
 const NAME_PREFIX: &str = "Keswick authority ";
 
 /// A private key with its self-signed CA certificate.
@@ -38,7 +39,8 @@ impl Authority {
         Ok(Self { key, certificate })
     }
 
-    /// Reads the result of [`Self::to_pem`]. Returns `None` for anything else, including the authorities of other programs.
+    /// Reads the result of [`Self::to_pem`]. Returns `None` for anything else, including the
+    /// authorities of other programs.
     pub fn from_pem(text: &[u8]) -> Option<Self> {
         let private_key = zeroize::Zeroizing::new(pem::private_key(text, None).ok()?);
         let key = pem::api_key_from_pkcs8(private_key.secret_der())?;
@@ -72,7 +74,8 @@ impl Authority {
         let mut params = parameters(key, request)?;
         params.not_after = params.not_after.min((SystemTime::UNIX_EPOCH + end).into());
 
-        // Strict clients, such as Python 3.13, require the key identifiers that these two settings add.
+        // Strict clients, such as Python 3.13, require the key identifiers that these two settings
+        // add.
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
 
@@ -85,8 +88,9 @@ impl Authority {
     }
 }
 
-/// Returns the contents of the certificate of the authority with `key`. The name and the key identifier must never change,
-/// because signed certificates refer to the stored certificate by them.
+/// Returns the contents of the certificate of the authority with `key`. The name and the key
+/// identifier must never change, because signed certificates refer to the stored certificate by
+/// them.
 fn own_parameters(key: &ApiKey, lifetime: Duration) -> Result<CertificateParams, CertificateError> {
     let name = format!("{NAME_PREFIX}{:.16}", key.identity().as_str());
     let request = CertificateRequest {

@@ -1,7 +1,7 @@
 //! Creates self-signed X.509 certificates and extracts fields from peer certificates.
 //!
-//! Extraction doesn't verify the signature, validity period or chain. A certificate is rejected if a needed extension
-//! is duplicated or malformed.
+//! Extraction doesn't verify the signature, validity period or chain. A certificate is rejected if
+//! a needed extension is duplicated or malformed.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -26,7 +26,8 @@ use x509_parser::prelude::FromDer;
 use crate::api_key::ApiKey;
 use crate::random::{self, RandomError};
 
-/// How long before its creation a certificate is valid, so that machines whose clock is behind accept it.
+/// How long before its creation a certificate is valid, so that machines whose clock is behind
+/// accept it.
 const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(60 * 60);
 
 /// Latest Unix time that X.509 can represent: the end of the year 9999.
@@ -75,7 +76,8 @@ pub struct CertificateRequest<'a> {
     pub ips: &'a [IpAddr],
     /// Lifetime of the certificate, counted from now.
     pub not_after: Duration,
-    /// Whether the certificate allows server authentication. It always allows client authentication.
+    /// Whether the certificate allows server authentication. It always allows client
+    /// authentication.
     pub server_auth: bool,
 }
 
@@ -100,7 +102,8 @@ pub fn self_signed(
     Ok(certificate.der().clone())
 }
 
-/// Converts `request` for `key`, without the extension that says whether the certificate is that of a CA.
+/// Converts `request` for `key`, without the extension that says whether the certificate is that of
+/// a CA.
 pub(super) fn parameters(
     key: &ApiKey,
     request: &CertificateRequest<'_>,
@@ -176,7 +179,8 @@ fn alternative_names(request: &CertificateRequest<'_>) -> Result<Vec<SanType>, C
     Ok(names)
 }
 
-/// Signs certificates without copying the secret key. rcgen's own key pair type keeps a copy that is never wiped.
+/// Signs certificates without copying the secret key. rcgen's own key pair type keeps a copy that
+/// is never wiped.
 pub(super) struct Signer {
     key_pair: Ed25519KeyPair,
     public_key: [u8; 32],
@@ -276,8 +280,8 @@ pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError>
     Ok(certificate)
 }
 
-/// Returns the extension with the given OID, or `None` if it is absent. Fails if the extension occurs twice, but not if
-/// it is malformed.
+/// Returns the extension with the given OID, or `None` if it is absent. Fails if the extension
+/// occurs twice, but not if it is malformed.
 fn extension<'a, 'der>(
     certificate: &'a X509Certificate<'der>,
     oid: &Oid<'_>,

@@ -1,8 +1,10 @@
-//! Verifies two kinds of end-entity certificates that webpki always rejects: X.509 version 1 certificates, and
-//! certificates that are marked as a CA. Common tools create both kinds, and MinIO KES accepts them.
+//! Verifies two kinds of end-entity certificates that webpki always rejects: X.509 version 1
+//! certificates, and certificates that are marked as a CA. Common tools create both kinds, and
+//! MinIO KES accepts them.
 //!
-//! This module is only used after webpki has rejected a certificate for one of these reasons. It trusts the same roots
-//! as webpki and is otherwise stricter: it rejects a certificate with any constraint that it doesn't check.
+//! This module is only used after webpki has rejected a certificate for one of these reasons. It
+//! trusts the same roots as webpki and is otherwise stricter: it rejects a certificate with any
+//! constraint that it doesn't check.
 
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime};
@@ -45,15 +47,15 @@ impl FallbackVerifier {
         }
     }
 
-    /// Verifies a certificate that webpki has rejected with the error `refusal`. `sent` holds the rest of the peer's
-    /// chain.
+    /// Verifies a certificate that webpki has rejected with the error `refusal`. `sent` holds the
+    /// rest of the peer's chain.
     ///
     /// The server name is not checked.
     ///
     /// # Errors
     ///
-    /// Fails if the certificate or its chain is invalid. Only version 1 and CA certificates are verified again: for any
-    /// other rejection, `refusal` is returned unchanged.
+    /// Fails if the certificate or its chain is invalid. Only version 1 and CA certificates are
+    /// verified again: for any other rejection, `refusal` is returned unchanged.
     pub fn verify_rejected(
         &self,
         refusal: Error,
@@ -128,8 +130,8 @@ impl FallbackVerifier {
         let signature = &certificate.parsed.signature_value;
         signature.unused_bits == 0
             && self.algorithms.all.iter().any(|algorithm| {
-                // Try only the algorithm that the certificate names. Otherwise an unauthenticated peer could force one
-                // verification per supported algorithm.
+                // Try only the algorithm that the certificate names. Otherwise an unauthenticated
+                // peer could force one verification per supported algorithm.
                 Some(algorithm.signature_alg_id().as_ref()) == named
                     && key
                         .verify_signature(*algorithm, signed, &signature.data)
@@ -146,14 +148,15 @@ fn signature_algorithm<'a>(certificate: &X509Certificate<'a>) -> Option<&'a [u8]
     Some(algorithm)
 }
 
-/// Returns whether webpki recognizes `der` as a CA certificate. This requires version 3, current validity, and a key
-/// that webpki doesn't distrust.
+/// Returns whether webpki recognizes `der` as a CA certificate. This requires version 3, current
+/// validity, and a key that webpki doesn't distrust.
 fn is_ca_to_webpki(der: &CertificateDer<'_>, now: UnixTime) -> bool {
     let Ok(certificate) = webpki::EndEntityCert::try_from(der) else {
         return false;
     };
 
-    // webpki reports a CA certificate with the error `CaUsedAsEndEntity`. Without roots, it verifies no signature.
+    // webpki reports a CA certificate with the error `CaUsedAsEndEntity`. Without roots, it
+    // verifies no signature.
     let usage = webpki::KeyUsage::client_auth();
     let verified = certificate.verify_for_usage(&[], &[], &[], now, usage, None, None);
     matches!(verified, Err(webpki::Error::CaUsedAsEndEntity))
@@ -169,8 +172,8 @@ pub(crate) fn check_trusted(
     purpose: Purpose,
     now: UnixTime,
 ) -> Result<(), CertificateError> {
-    // Check only the validity period and purpose. Other constraints only affect the certificates that this certificate
-    // issues.
+    // Check only the validity period and purpose. Other constraints only affect the certificates
+    // that this certificate issues.
     let parsed = X509Certificate::from_der(der);
     let (_, parsed) = parsed.map_err(|_| CertificateError::BadEncoding)?;
     check_validity(&parsed, now)?;
@@ -198,7 +201,8 @@ fn is_ca_or_v1_rejection(refusal: &Error) -> bool {
     )
 }
 
-/// A parsed certificate. Parsing fails if the certificate has a constraint that this module can't check.
+/// A parsed certificate. Parsing fails if the certificate has a constraint that this module can't
+/// check.
 struct Certificate<'a> {
     parsed: X509Certificate<'a>,
     is_ca: bool,
@@ -222,7 +226,8 @@ impl<'a> Certificate<'a> {
             is_for_clients: true,
         };
 
-        // Reject duplicate extensions, and an outer signature algorithm that differs from the signed one.
+        // Reject duplicate extensions, and an outer signature algorithm that differs from the
+        // signed one.
         let parsed = &certificate.parsed;
         if !rest.is_empty()
             || parsed.extensions_map().is_err()
@@ -260,7 +265,8 @@ impl<'a> Certificate<'a> {
         Ok(certificate)
     }
 
-    /// Returns whether this certificate may act as an issuer with `intermediates` CAs below it in the chain.
+    /// Returns whether this certificate may act as an issuer with `intermediates` CAs below it in
+    /// the chain.
     fn may_issue(&self, intermediates: usize) -> bool {
         let max = self.intermediates_max.map(usize::try_from);
         let is_near = max.is_none_or(|max| max.is_ok_and(|max| intermediates <= max));
@@ -277,8 +283,8 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// Returns whether Go's X.509 parser supports this type of name. Go rejects a critical SubjectAltName that has no
-/// supported name.
+/// Returns whether Go's X.509 parser supports this type of name. Go rejects a critical
+/// SubjectAltName that has no supported name.
 fn is_supported_by_go(name: &GeneralName<'_>) -> bool {
     matches!(
         name,

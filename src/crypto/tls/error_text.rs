@@ -7,8 +7,8 @@ use keswick_base::clock::Timestamp;
 use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 
-/// Formats a connection error. For a certificate that is expired or not yet valid, prints dates instead of rustls's
-/// Unix seconds.
+/// Formats a connection error. For a certificate that is expired or not yet valid, prints dates
+/// instead of rustls's Unix seconds.
 pub fn cause_text(error: &(dyn Error + 'static)) -> String {
     let date = |time: &UnixTime| {
         let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
@@ -39,8 +39,8 @@ pub fn cause_text(error: &(dyn Error + 'static)) -> String {
     format!("invalid peer certificate: {problem} (local clock: {now})")
 }
 
-/// Returns whether `error` shows that a TLS setting is wrong. A certificate that is not valid yet doesn't count, because the
-/// clock may not have been set.
+/// Returns whether `error` shows that a TLS setting is wrong. A certificate that is not valid yet
+/// doesn't count, because the clock may not have been set.
 pub fn is_tls_mismatch(error: &(dyn Error + 'static)) -> bool {
     use rustls::AlertDescription as Alert;
     match tls_error(error) {
@@ -63,7 +63,8 @@ pub fn is_tls_mismatch(error: &(dyn Error + 'static)) -> bool {
 }
 
 fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    // The TLS stream and the HTTP connector each wrap the error in an `io::Error`, whose `source` skips it.
+    // The TLS stream and the HTTP connector each wrap the error in an `io::Error`, whose `source`
+    // skips it.
     let mut inner = error;
     while let Some(wrapped) = inner.downcast_ref().and_then(io::Error::get_ref) {
         inner = wrapped;

@@ -1,6 +1,7 @@
 //! Decides which of several certificates expires next, and from when an operator should be warned.
 //!
-//! A certificate is due in the last tenth of its lifetime. Programs that renew certificates act earlier than that.
+//! A certificate is due in the last tenth of its lifetime. Programs that renew certificates act
+//! earlier than that.
 
 use std::path::Path;
 
@@ -16,10 +17,12 @@ const DAY: i64 = 24 * 60 * 60;
 /// Maximum length of a certificate's subject in a message.
 pub const SUBJECT_BYTES_MAX: usize = 128;
 
-/// Number of trusted certificates above which a file counts as a public bundle, in which some are always about to expire.
+/// Number of trusted certificates above which a file counts as a public bundle, in which some are
+/// always about to expire.
 const OWN_AUTHORITIES_MAX: usize = 20;
 
-/// Longest lifetime of a certificate that is never due. Only a program can renew it, and no operator could react in time.
+/// Longest lifetime of a certificate that is never due. Only a program can renew it, and no
+/// operator could react in time.
 const SHORT_LIFETIME_MAX: i64 = DAY + 2 * 60 * 60;
 
 /// The end of a certificate.
@@ -63,8 +66,9 @@ impl Expiry {
         first_due(latest_of_each_key(parse_all(chain)))
     }
 
-    /// Returns the issuer in a server's `chain` that is due first, or `None` without issuers. Of the `authorities`, those count
-    /// that have issued a certificate of the chain. Like the server's own certificate, an issuer is due for at least 14 days.
+    /// Returns the issuer in a server's `chain` that is due first, or `None` without issuers. Of
+    /// the `authorities`, those count that have issued a certificate of the chain. Like the
+    /// server's own certificate, an issuer is due for at least 14 days.
     pub fn of_issuers(
         chain: &[CertificateDer<'_>],
         authorities: &[CertificateDer<'_>],
@@ -87,8 +91,9 @@ impl Expiry {
         }))
     }
 
-    /// Returns the one of the `trusted` certificates that is due first, or `None` for a public bundle. Certificates that have
-    /// expired at `now` count only if no other is left, because they often remain in a file after their replacement.
+    /// Returns the one of the `trusted` certificates that is due first, or `None` for a public
+    /// bundle. Certificates that have expired at `now` count only if no other is left, because they
+    /// often remain in a file after their replacement.
     pub fn of_authorities(trusted: &[CertificateDer<'_>], now: i64) -> Option<Self> {
         let trusted = Some(trusted).filter(|trusted| trusted.len() <= OWN_AUTHORITIES_MAX)?;
         let (valid, expired): (Vec<_>, Vec<_>) = latest_of_each_key(parse_all(trusted))

@@ -1,5 +1,5 @@
-//! Verifies server certificates. Verification must be at least as strict as in Go's TLS library, except for pinned
-//! certificates.
+//! Verifies server certificates. Verification must be at least as strict as in Go's TLS library,
+//! except for pinned certificates.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 use crate::tls::chain::{FallbackVerifier, Purpose, check_trusted};
 use crate::tls::unsupported;
 
-/// Accepts a server whose certificate chains to a trusted root, is itself a trusted root, or is pinned.
+/// Accepts a server whose certificate chains to a trusted root, is itself a trusted root, or is
+/// pinned.
 #[derive(Debug)]
 pub struct TrustedServerVerifier {
     /// The webpki verifier, or `None` if there are no roots.
@@ -26,7 +27,8 @@ pub struct TrustedServerVerifier {
 }
 
 impl TrustedServerVerifier {
-    /// Creates a verifier. `pinned` certificates are accepted without any check, not even of the server name.
+    /// Creates a verifier. `pinned` certificates are accepted without any check, not even of the
+    /// server name.
     ///
     /// # Errors
     ///
@@ -82,7 +84,8 @@ impl ServerCertVerifier for TrustedServerVerifier {
         let verified =
             by_roots.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         let verified = verified.map(drop).or_else(|refusal| match refusal {
-            // webpki checks the name only after it has verified the chain, including all name constraints.
+            // webpki checks the name only after it has verified the chain, including all name
+            // constraints.
             Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             ) => verify_name(end_entity, server_name),
@@ -105,9 +108,11 @@ impl ServerCertVerifier for TrustedServerVerifier {
     crate::standard_signature_methods!();
 }
 
-/// Checks the name, validity period and purpose of a server certificate that is itself a trusted root.
+/// Checks the name, validity period and purpose of a server certificate that is itself a trusted
+/// root.
 ///
-/// Common tools mark self-signed certificates as a CA. Go accepts them for a server, but `webpki` doesn't.
+/// Common tools mark self-signed certificates as a CA. Go accepts them for a server, but `webpki`
+/// doesn't.
 fn verify_root_as_server(
     certificate: &CertificateDer<'_>,
     server_name: &ServerName<'_>,
@@ -118,8 +123,9 @@ fn verify_root_as_server(
     Ok(ServerCertVerified::assertion())
 }
 
-/// Checks that `certificate` is valid for `server_name`. Like Go, and unlike webpki, this accepts a wildcard before a single
-/// label, such as `*.vault-internal`, which is the name of a service in Kubernetes.
+/// Checks that `certificate` is valid for `server_name`. Like Go, and unlike webpki, this accepts a
+/// wildcard before a single label, such as `*.vault-internal`, which is the name of a service in
+/// Kubernetes.
 fn verify_name(
     certificate: &CertificateDer<'_>,
     server_name: &ServerName<'_>,

@@ -1,4 +1,5 @@
-//! Loads the system's trusted CA certificates. `SSL_CERT_FILE` and `SSL_CERT_DIR` override their location.
+//! Loads the system's trusted CA certificates. `SSL_CERT_FILE` and `SSL_CERT_DIR` override their
+//! location.
 
 use std::path::{Path, PathBuf};
 
@@ -17,12 +18,13 @@ const BUNDLES: [&str; 2] = [
     "/etc/pki/tls/certs/ca-bundle.crt",
 ];
 
-/// Returns the system's trusted root certificates. As in Go, unreadable certificates are skipped without an error.
+/// Returns the system's trusted root certificates. As in Go, unreadable certificates are skipped
+/// without an error.
 pub fn system_roots() -> Vec<CertificateDer<'static>> {
     let mut roots = rustls_native_certs::load_native_certs().certs;
 
-    // Read `SSL_CERT_FILE` again, because `rustls_native_certs` takes the variable literally and doesn't handle
-    // byte-order marks.
+    // Read `SSL_CERT_FILE` again, because `rustls_native_certs` takes the variable literally and
+    // doesn't handle byte-order marks.
     if let Some(Ok(certificates)) = load_ssl_cert_file() {
         roots.extend(certificates);
         roots.sort_unstable_by(|one, other| one[..].cmp(&other[..]));
@@ -42,7 +44,8 @@ pub fn system_root_paths() -> Vec<PathBuf> {
     configured.chain(BUNDLES.map(PathBuf::from)).collect()
 }
 
-/// Returns an error message if `SSL_CERT_FILE` is set but no certificates can be read from that file.
+/// Returns an error message if `SSL_CERT_FILE` is set but no certificates can be read from that
+/// file.
 pub fn file_error() -> Option<String> {
     let error = load_ssl_cert_file()?.err()?;
     Some(format!("failed to read {FILE}: {error}"))

@@ -1,4 +1,5 @@
-//! Explains why a certificate is rejected although Go programs may accept it, and what to do about it.
+//! Explains why a certificate is rejected although Go programs may accept it, and what to do about
+//! it.
 
 use std::sync::Arc;
 
@@ -24,8 +25,8 @@ const NAME_CONSTRAINT: &str = "a name constraint of a CA does not permit the cer
                                constraints permit all DNS names and IP addresses of the \
                                certificate, and concern nothing else";
 
-/// Replaces the `error` for `certificate` with one that names the cause and the remedy, if the cause is an unsupported
-/// feature. Returns any other error unchanged.
+/// Replaces the `error` for `certificate` with one that names the cause and the remedy, if the
+/// cause is an unsupported feature. Returns any other error unchanged.
 pub fn explain(error: Error, certificate: &CertificateDer<'_>) -> Error {
     let Error::InvalidCertificate(cause) = &error else {
         return error;

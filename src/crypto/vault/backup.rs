@@ -1,4 +1,5 @@
-//! Reads the backup of a transit key, which is unencrypted JSON in base64. No error quotes the backup.
+//! Reads the backup of a transit key, which is unencrypted JSON in base64. No error quotes the
+//! backup.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,10 +23,12 @@ use crate::version_mark::FIRST_VERSION;
 /// Highest version number of an imported key. All versions must fit into one Raft log entry.
 pub const IMPORTED_VERSIONS_MAX: u32 = 3000;
 
-/// Maximum number of JSON objects and arrays in a backup. It lists each version twice, and the rest is a generous margin.
+/// Maximum number of JSON objects and arrays in a backup. It lists each version twice, and the rest
+/// is a generous margin.
 const BRACKETS_MAX: usize = 10 * IMPORTED_VERSIONS_MAX as usize;
 
-/// Maximum number of kept versions of an imported RSA or ML-DSA key. They must fit into one request and one Raft log entry.
+/// Maximum number of kept versions of an imported RSA or ML-DSA key. They must fit into one request
+/// and one Raft log entry.
 const LARGE_VERSIONS_MAX: u32 = 100;
 
 const NANOS_PER_HOUR: u64 = 3600 * 1_000_000_000;
@@ -36,7 +39,8 @@ pub enum BackupError {
     /// The text is not a backup.
     #[error("the backup is damaged, or is not the field 'backup' of a response to 'backup/NAME'")]
     Malformed,
-    /// The version with this number is missing, has a wrong length, or differs between the two lists of the backup.
+    /// The version with this number is missing, has a wrong length, or differs between the two
+    /// lists of the backup.
     #[error("the backup is damaged: version {0} is missing or invalid")]
     Version(u32),
     /// The key has this type, which is not supported.
@@ -78,7 +82,8 @@ pub struct AcceptedLosses {
     pub rsa_decryption: bool,
 }
 
-/// Checks the settings of a signing key, which Vault also shows without a backup. `kept` are its version numbers.
+/// Checks the settings of a signing key, which Vault also shows without a backup. `kept` are its
+/// version numbers.
 ///
 /// # Errors
 ///
@@ -146,7 +151,8 @@ struct Settings {
     soft_deleted: Option<bool>,
 }
 
-/// All kept versions, starting with the number `min_available_version`. That is 0 for a key that was never trimmed.
+/// All kept versions, starting with the number `min_available_version`. That is 0 for a key that
+/// was never trimmed.
 #[derive(Serialize, Deserialize)]
 struct Archive {
     keys: Vec<Entry>,
@@ -199,14 +205,16 @@ impl VaultBackup {
         let json = base64::decode(text.trim().as_bytes()).map_err(|_| BackupError::Malformed)?;
         let json = Zeroizing::new(json);
 
-        // Count first, because a parsed entry takes many times the size of its text. Every entry opens a bracket.
+        // Count first, because a parsed entry takes many times the size of its text. Every entry
+        // opens a bracket.
         let brackets = json.iter().filter(|byte| matches!(byte, b'{' | b'['));
         if brackets.count() > BRACKETS_MAX {
             return Err(BackupError::TooManyVersions);
         }
 
         let mut backup: Self = serde_json::from_slice(&json).map_err(|_| BackupError::Malformed)?;
-        // Prefer the entries that Vault uses, because the archived entry of an old key may lack its HMAC key.
+        // Prefer the entries that Vault uses, because the archived entry of an old key may lack its
+        // HMAC key.
         for (number, entry) in std::mem::take(&mut backup.policy.keys) {
             let archived = backup
                 .index_of(number)
@@ -424,10 +432,11 @@ impl VaultKey {
         }
     }
 
-    /// Returns version 1 with `creator`, or a placeholder if that version was trimmed. Returns `None` only for a key without
-    /// versions.
+    /// Returns version 1 with `creator`, or a placeholder if that version was trimmed. Returns
+    /// `None` only for a key without versions.
     ///
-    /// The placeholder is the same in every import, so that a merge of snapshots recognizes the key.
+    /// The placeholder is the same in every import, so that a merge of snapshots recognizes the
+    /// key.
     pub fn first_version(&self, creator: &str) -> Option<AnyVersion> {
         let mut first = self.version(*self.kept.start())?;
         let is_trimmed = !self.kept.contains(&FIRST_VERSION);

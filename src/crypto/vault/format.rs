@@ -1,4 +1,5 @@
-//! The ciphertext format of Vault: `nonce ‖ encrypted data ‖ tag (16)`. The key version is only in the text prefix.
+//! The ciphertext format of Vault: `nonce ‖ encrypted data ‖ tag (16)`. The key version is only in
+//! the text prefix.
 
 use aes_gcm::aead::{Aead, KeyInit, Nonce, Payload};
 use aes_gcm::{Aes128Gcm, Aes256Gcm};
@@ -54,7 +55,8 @@ impl VaultCipher {
     }
 }
 
-/// How Vault derives the key of a ciphertext from the request's `context`. The numbers are part of stored keys.
+/// How Vault derives the key of a ciphertext from the request's `context`. The numbers are part of
+/// stored keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Derivation {
     /// The key is used as it is, and the context is ignored.
@@ -103,8 +105,8 @@ impl VaultFormat {
         open(&self.derive(key, context)?, ciphertext, associated_data).map(SecretBytes::new)
     }
 
-    /// Encrypts a test message with the version `key`, to check an import. Returns `None` if the random number generator
-    /// fails.
+    /// Encrypts a test message with the version `key`, to check an import. Returns `None` if the
+    /// random number generator fails.
     pub fn seal_test_message(
         self,
         key: &Key256,

@@ -8,7 +8,8 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use crate::signing::{Algorithm, PrivateKey, SigningKeyType};
 
-/// The decimal digits of a large number. Vault writes it as a JSON number, which a float would round. We write a string.
+/// The decimal digits of a large number. Vault writes it as a JSON number, which a float would
+/// round. We write a string.
 #[derive(Serialize, Zeroize, ZeroizeOnDrop)]
 pub(super) struct Decimal(String);
 
@@ -70,8 +71,9 @@ struct Precomputed {
     qinv: Decimal,
 }
 
-/// Returns the private key of a version, or `None` if the fields for `key_type` are missing or contradict each other.
-/// `seed` is the decoded field `key`, and the numbers are `ec_d`, `ec_x` and `ec_y`.
+/// Returns the private key of a version, or `None` if the fields for `key_type` are missing or
+/// contradict each other. `seed` is the decoded field `key`, and the numbers are `ec_d`, `ec_x` and
+/// `ec_y`.
 pub(super) fn private_key(
     key_type: SigningKeyType,
     seed: &[u8],

@@ -1,7 +1,8 @@
 //! Keys and ciphertexts of the transit engine of Vault and OpenBao.
 //!
-//! A key that is imported from there keeps its version numbers. The imported versions of an encryption key only decrypt,
-//! and the next version is one of our own. Those of a signing key go on signing.
+//! A key that is imported from there keeps its version numbers. The imported versions of an
+//! encryption key only decrypt, and the next version is one of our own. Those of a signing key go
+//! on signing.
 
 mod backup;
 mod format;

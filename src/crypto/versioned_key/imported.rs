@@ -38,7 +38,8 @@ impl VersionedKey {
         self.has_imported_versions
     }
 
-    /// Returns the format of the imported versions, or `None` if this key itself was not imported from Vault.
+    /// Returns the format of the imported versions, or `None` if this key itself was not imported
+    /// from Vault.
     pub fn vault_format(&self) -> Option<VaultFormat> {
         self.first.key.vault_format()
     }
@@ -51,7 +52,8 @@ impl VersionedKey {
         }
     }
 
-    /// Decrypts a ciphertext whose prefix names the version `number`. Returns `None` if no usable version has encrypted it.
+    /// Decrypts a ciphertext whose prefix names the version `number`. Returns `None` if no usable
+    /// version has encrypted it.
     pub fn open_for_transit(
         &self,
         number: u32,
@@ -68,14 +70,16 @@ impl VersionedKey {
                     fields.associated_data,
                 ),
                 None if version_of(ciphertext) != number => None,
-                // The other APIs, and edge servers of older releases, bind the context even if this key ignores it.
+                // The other APIs, and edge servers of older releases, bind the context even if this
+                // key ignores it.
                 None => [self.bound_context(fields), fields.combined]
                     .iter()
                     .find_map(|context| key.open(ciphertext, context).ok()),
             });
 
-        // Skip an earlier copy of a disabled version, which would still decrypt. If the version is usable, the copy may have
-        // another secret, because clones of a Vault are rotated separately.
+        // Skip an earlier copy of a disabled version, which would still decrypt. If the version is
+        // usable, the copy may have another secret, because clones of a Vault are rotated
+        // separately.
         let is_usable = self.usable_key(number).is_some();
         let mut added = self
             .added
@@ -94,7 +98,8 @@ impl VersionedKey {
         is_imported(self) && is_imported(other) && self.first.has_same_hmac_key(&other.first)
     }
 
-    /// Returns whether version `number` of this key, or of an added key, is disabled, removed or erased.
+    /// Returns whether version `number` of this key, or of an added key, is disabled, removed or
+    /// erased.
     pub fn has_disabled_version(&self, number: u32) -> bool {
         (self.has_own_version(number) && self.usable_key(number).is_none())
             || self
@@ -103,7 +108,8 @@ impl VersionedKey {
                 .any(|added| added.has_disabled_version(number))
     }
 
-    /// Returns the version for new HMACs in the transit API: the newest imported version, or else the first.
+    /// Returns the version for new HMACs in the transit API: the newest imported version, or else
+    /// the first.
     pub fn transit_hmac_version(&self) -> u32 {
         self.hmac_source()
             .vault_format()

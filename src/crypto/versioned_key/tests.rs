@@ -13,7 +13,8 @@ fn version(cipher: Cipher) -> KeyVersion {
     KeyVersion::generate(cipher, Timestamp::ZERO, "amy").expect("random bytes")
 }
 
-/// Returns a key with one additional version per element of `later`. `true` makes that version the one that encrypts.
+/// Returns a key with one additional version per element of `later`. `true` makes that version the
+/// one that encrypts.
 fn key(later: &[bool]) -> VersionedKey {
     let mut key = VersionedKey::from(version(Cipher::Aes256));
     for (number, is_used) in (2..).zip(later) {

@@ -206,7 +206,8 @@ async fn timed_the_circuit_opens_during_an_outage_and_closes_after_recovery() {
         if is_given_up && asked.elapsed() < Duration::from_millis(300) {
             break;
         }
-        // The circuit breaker lets a probe through after a pause, which may already have passed on a slow machine.
+        // The circuit breaker lets a probe through after a pause, which may already have passed on
+        // a slow machine.
         assert!(began.elapsed() < CIRCUIT_PAUSE_MAX, "{error}");
     }
     assert_eq!(client.circuit().phase, CircuitPhase::Open);
@@ -299,7 +300,8 @@ async fn concurrent_requests_are_limited() {
     while let Some(status) = tasks.join_next().await {
         assert_eq!(status.expect("no panic").expect("an answer"), 200);
     }
-    // Count requests, not connections: a connection may return to the pool just after the next request has started.
+    // Count requests, not connections: a connection may return to the pool just after the next
+    // request has started.
     let most = server.peak_in_flight();
     assert!((2..=REMOTE_REQUESTS_MAX).contains(&most), "{most}");
 }

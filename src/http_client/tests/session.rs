@@ -20,7 +20,8 @@ struct Service {
     log_ins: AtomicUsize,
     renewals: AtomicUsize,
     lifetime: Option<Duration>,
-    /// Lifetimes that successive renewals grant. Further renewals fail. `None` makes tokens non-renewable.
+    /// Lifetimes that successive renewals grant. Further renewals fail. `None` makes tokens
+    /// non-renewable.
     renewable_for: Option<Vec<Duration>>,
     /// Error of a failed renewal.
     renewal_failure: RemoteError,

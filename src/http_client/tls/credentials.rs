@@ -7,7 +7,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// Credentials that the client presents in the TLS handshake.
 pub enum Credentials {
-    /// An API key. The client generates a certificate for it, from which the server derives the identity.
+    /// An API key. The client generates a certificate for it, from which the server derives the
+    /// identity.
     ApiKey(ApiKey),
     /// An existing certificate with its private key.
     Certificate {
@@ -31,8 +32,9 @@ pub enum Credentials {
 pub enum TrustedServerCertificates {
     /// Trust any certificate, without verification.
     Insecure,
-    /// Trust the system's root certificates or, if they are set, `SSL_CERT_FILE` and `SSL_CERT_DIR`. For loopback
-    /// addresses, also trust the given development server certificates.
+    /// Trust the system's root certificates or, if they are set, `SSL_CERT_FILE` and
+    /// `SSL_CERT_DIR`. For loopback addresses, also trust the given development server
+    /// certificates.
     Pinned(Vec<CertificateDer<'static>>),
     /// Trust only the certificates in this file or directory.
     File(PathBuf),

@@ -37,7 +37,8 @@ impl SetUpError {
 }
 
 impl TlsOptions {
-    /// Reads the CA and certificate files, and builds the TLS config. Each new connection reads changed files again.
+    /// Reads the CA and certificate files, and builds the TLS config. Each new connection reads
+    /// changed files again.
     pub(crate) fn load(&self) -> Result<rustls::ClientConfig, SetUpError> {
         let credentials = match &self.client_certificate {
             None => Credentials::None,

@@ -10,8 +10,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{Error, SignatureScheme};
 
-/// Always presents the client certificate, whichever CAs the server asks for. KES servers identify clients by public
-/// key.
+/// Always presents the client certificate, whichever CAs the server asks for. KES servers identify
+/// clients by public key.
 #[derive(Debug)]
 pub(super) struct ReloadingCertificate(pub(super) Reloaded<Arc<CertifiedKey>>);
 

@@ -63,8 +63,9 @@ impl LastRecord {
 }
 
 impl Keys {
-    /// Adds the entries from number 1 on to `entries`, up to the first free number after all records. `seen` is the
-    /// number of the last record in this server's previous search, or `None` if there was no complete search.
+    /// Adds the entries from number 1 on to `entries`, up to the first free number after all
+    /// records. `seen` is the number of the last record in this server's previous search, or `None`
+    /// if there was no complete search.
     pub(super) async fn read_records(
         &self,
         clients_key: KeyName<'_>,
@@ -116,8 +117,9 @@ impl Keys {
         }
     }
 
-    /// Repeats a read that the keystore has denied. The entry counts as absent if the keystore denies it again although
-    /// it returns `clients_key`, because the credentials are then limited to named keys.
+    /// Repeats a read that the keystore has denied. The entry counts as absent if the keystore
+    /// denies it again although it returns `clients_key`, because the credentials are then limited
+    /// to named keys.
     async fn read_denied_entry(
         &self,
         clients_key: KeyName<'_>,

@@ -1,4 +1,5 @@
-//! Protects the records of changes to the AWS secrets. Without a record, revoked secrets would work again.
+//! Protects the records of changes to the AWS secrets. Without a record, revoked secrets would work
+//! again.
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
@@ -11,7 +12,8 @@ use crate::error::KeyError;
 use crate::handle::Keys;
 
 impl Keys {
-    /// Checks that `change`, which affects the name `name`, neither alters a record nor takes its place.
+    /// Checks that `change`, which affects the name `name`, neither alters a record nor takes its
+    /// place.
     pub(crate) async fn check_records_stay(
         &self,
         client: &Identity,
@@ -62,8 +64,8 @@ impl Keys {
         Ok(false)
     }
 
-    /// Returns whether the record `previous` was written after the key `id` was removed from `name`. Restoring that key
-    /// would then undo the newer change.
+    /// Returns whether the record `previous` was written after the key `id` was removed from
+    /// `name`. Restoring that key would then undo the newer change.
     async fn is_superseded(&self, name: &str, id: u128, previous: &str) -> Result<bool, KeyError> {
         let Some(previous) = KeyName::parse(previous) else {
             return Ok(false);

@@ -1,7 +1,7 @@
 //! The actor that evicts expired keys from the cache.
 //!
-//! Cache hits and loads bypass this actor and never wait for it. Eviction may touch many keys, so it runs on the
-//! blocking pool.
+//! Cache hits and loads bypass this actor and never wait for it. Eviction may touch many keys, so
+//! it runs on the blocking pool.
 
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture,
@@ -28,7 +28,8 @@ pub struct KeyCacheActor {
     offline_ticker: Option<SpawnHandle>,
     /// Whether an eviction is waiting for the result of a keystore probe.
     is_asking: bool,
-    /// Whether a sweep for unused keys is running. A second, concurrent sweep would see all keys as unused.
+    /// Whether a sweep for unused keys is running. A second, concurrent sweep would see all keys as
+    /// unused.
     is_sweeping_unused: bool,
     /// Keystore generation at the last check. It changes when the keystore is replaced.
     generation: u64,
@@ -123,8 +124,8 @@ impl KeyCacheActor {
         }));
     }
 
-    /// Returns whether to probe the keystore before `timer` evicts keys. If the keystore has gone offline since the
-    /// last probe, the keys must be kept.
+    /// Returns whether to probe the keystore before `timer` evicts keys. If the keystore has gone
+    /// offline since the last probe, the keys must be kept.
     fn should_probe_before(&self, timer: Timer) -> bool {
         let interval = timer.interval(&self.expiry);
         !self.expiry.offline.is_zero()
@@ -202,8 +203,8 @@ impl Handler<ReplaceExpiry> for KeyCacheActor {
         self.start_tickers(context);
         self.start_offline_ticker(context);
 
-        // Reply first, because wiping the keys can be slow. Keys from a replaced keystore are no longer served anyway.
-        // Ignore the error: the sender may have stopped waiting.
+        // Reply first, because wiping the keys can be slow. Keys from a replaced keystore are no
+        // longer served anyway. Ignore the error: the sender may have stopped waiting.
         let _ = message.reply.send(());
         self.clear(context);
     }

@@ -2,11 +2,12 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// Number of shards. If there are more threads than shards, some threads share one, which is slower but still correct.
+/// Number of shards. If there are more threads than shards, some threads share one, which is slower
+/// but still correct.
 const SHARDS: usize = 32;
 
-/// Shard index to assign to the next new thread. All counters share it, because it only distributes threads across
-/// shards.
+/// Shard index to assign to the next new thread. All counters share it, because it only distributes
+/// threads across shards.
 static NEXT_SHARD: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {

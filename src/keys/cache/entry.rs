@@ -12,17 +12,18 @@ use super::handle::LoadError;
 /// A decrypted key and its cache metadata.
 pub struct CachedKey {
     key: AnyKey,
-    /// Generation of the keystore from which the key was loaded. It changes when the keystore is replaced.
+    /// Generation of the keystore from which the key was loaded. It changes when the keystore is
+    /// replaced.
     generation: u64,
     /// Whether the key was used since the last sweep.
     used: AtomicBool,
-    /// Tracks which key uses were already recorded, so that each operation is recorded only once per key version and
-    /// hour.
+    /// Tracks which key uses were already recorded, so that each operation is recorded only once
+    /// per key version and hour.
     marks: VersionLastUses,
 }
 
-/// The last recorded use of each key version. Each mark holds the hours since 1970 in its high bits and one flag per
-/// operation in its low bits.
+/// The last recorded use of each key version. Each mark holds the hours since 1970 in its high bits
+/// and one flag per operation in its low bits.
 struct VersionLastUses {
     first: AtomicU32,
     /// Usage marks for key versions 2 and later, in order.
@@ -76,16 +77,16 @@ impl CachedKey {
         self.generation
     }
 
-    /// Marks the key as used. Hot path: reads the flag first, because a write would invalidate the cache line for all
-    /// other threads.
+    /// Marks the key as used. Hot path: reads the flag first, because a write would invalidate the
+    /// cache line for all other threads.
     pub(super) fn mark_used(&self) {
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Records that a key version was used for an operation in the given hour. `operation` is a single-bit flag.
-    /// Returns whether this is the first such use in that hour.
+    /// Records that a key version was used for an operation in the given hour. `operation` is a
+    /// single-bit flag. Returns whether this is the first such use in that hour.
     ///
     /// Hot path.
     pub fn record_use(&self, number: u32, hour: u32, operation: u8) -> bool {

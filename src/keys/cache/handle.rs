@@ -51,8 +51,8 @@ impl From<StoreError> for LoadError {
 
 /// Cache of decrypted keys that loads missing keys from the keystore. Clones share the cache.
 ///
-/// The cache only reads from the keystore. Call [`Self::invalidate_after`] after each change. The absence of a key is not
-/// cached.
+/// The cache only reads from the keystore. Call [`Self::invalidate_after`] after each change. The
+/// absence of a key is not cached.
 #[derive(Clone)]
 pub struct KeyCache {
     shared: Arc<CacheState>,
@@ -61,16 +61,17 @@ pub struct KeyCache {
 struct CacheState {
     gateway: KeystoreHandle,
     map: KeyMap,
-    /// Callback that returns whether cached keys must be reloaded because this node may have missed deletions for too
-    /// long. If `None`, keys stay valid until they expire.
+    /// Callback that returns whether cached keys must be reloaded because this node may have missed
+    /// deletions for too long. If `None`, keys stay valid until they expire.
     is_outdated: Option<IsOutdated>,
-    /// In-flight key loads. This lock must also be held when inserting into `map` or removing a single key from it.
+    /// In-flight key loads. This lock must also be held when inserting into `map` or removing a
+    /// single key from it.
     flights: Mutex<InFlightLoads>,
     hits: Counter,
     misses: Counter,
     created: Instant,
-    /// When the first key was inserted after the cache was last cleared, in milliseconds since `created`, plus one.
-    /// Zero means that no key has been inserted.
+    /// When the first key was inserted after the cache was last cleared, in milliseconds since
+    /// `created`, plus one. Zero means that no key has been inserted.
     first_key: AtomicU64,
     /// Recent key uses that are not yet reported to the cluster.
     uses: Arc<UnreportedKeyUses>,
@@ -83,7 +84,8 @@ struct CacheState {
 type IsOutdated = Box<dyn Fn() -> bool + Send + Sync>;
 
 impl CacheState {
-    /// Calls `f` with the cached key named `name`. Returns `None` if the key has to be loaded first.
+    /// Calls `f` with the cached key named `name`. Returns `None` if the key has to be loaded
+    /// first.
     ///
     /// Hot path.
     fn with_usable<R>(&self, name: &str, f: impl FnOnce(&Arc<CachedKey>) -> R) -> Option<R> {
@@ -106,8 +108,8 @@ impl CacheState {
         let _ = self.first_key.compare_exchange(0, at + 1, order, order);
     }
 
-    /// Marks in-flight loads of the key `name` as outdated, so that their results are not cached. Ignores case if the
-    /// keystore is case-insensitive.
+    /// Marks in-flight loads of the key `name` as outdated, so that their results are not cached.
+    /// Ignores case if the keystore is case-insensitive.
     fn detach(&self, flights: &mut InFlightLoads, name: &str) {
         match self.gateway.ignores_case() {
             true => flights.detach_ignoring_case(name),
@@ -121,8 +123,8 @@ impl CacheState {
 pub struct OutageRetention {
     /// When the keystore went offline.
     pub since: Instant,
-    /// Deadline until which cached keys are kept regardless of their age. It may be in the past. `None` if the normal
-    /// expiry applies.
+    /// Deadline until which cached keys are kept regardless of their age. It may be in the past.
+    /// `None` if the normal expiry applies.
     pub until: Option<Instant>,
 }
 
@@ -132,8 +134,8 @@ impl KeyCache {
         Self::with_capacity(gateway, CACHED_KEYS_MAX, None)
     }
 
-    /// Creates an empty cache in front of `gateway`. While `is_outdated` returns true, keys are reloaded on every use.
-    /// Each use of a cached key calls `is_outdated`, so it must be fast.
+    /// Creates an empty cache in front of `gateway`. While `is_outdated` returns true, keys are
+    /// reloaded on every use. Each use of a cached key calls `is_outdated`, so it must be fast.
     pub fn with_outdated_check(
         gateway: KeystoreHandle,
         is_outdated: impl Fn() -> bool + Send + Sync + 'static,
@@ -165,10 +167,11 @@ impl KeyCache {
         }
     }
 
-    /// Calls `f` with the key `name`, or returns `None` if it is not cached. Counts a hit or a miss.
+    /// Calls `f` with the key `name`, or returns `None` if it is not cached. Counts a hit or a
+    /// miss.
     ///
-    /// Hot path: no lock, no allocation, and no copy of the key. `f` must be quick, because evicted keys can't be freed
-    /// while it runs.
+    /// Hot path: no lock, no allocation, and no copy of the key. `f` must be quick, because evicted
+    /// keys can't be freed while it runs.
     pub(crate) fn with_cached<R>(
         &self,
         name: KeyName<'_>,
@@ -182,7 +185,8 @@ impl KeyCache {
         result
     }
 
-    /// Returns whether the key `name` is cached, in any spelling that the keystore treats as the same name.
+    /// Returns whether the key `name` is cached, in any spelling that the keystore treats as the
+    /// same name.
     pub fn contains(&self, name: KeyName<'_>) -> bool {
         let CacheState { gateway, map, .. } = &*self.shared;
         let generation = gateway.generation();
@@ -190,8 +194,8 @@ impl KeyCache {
             || gateway.ignores_case() && map.contains_ignoring_case(name.as_str(), generation)
     }
 
-    /// Returns whether the cache holds the only remaining copy of the key `name`, because the keystore no longer has
-    /// it. Creating a key with that name would drop this copy.
+    /// Returns whether the cache holds the only remaining copy of the key `name`, because the
+    /// keystore no longer has it. Creating a key with that name would drop this copy.
     pub(crate) async fn has_last_copy(&self, name: KeyName<'_>) -> bool {
         let gateway = &self.shared.gateway;
         let store = gateway.store();
@@ -222,7 +226,8 @@ impl KeyCache {
             && self.contains(name)
     }
 
-    /// Drops any cached keys that `command` may have changed, so that the client sees the change in its next request.
+    /// Drops any cached keys that `command` may have changed, so that the client sees the change in
+    /// its next request.
     pub(crate) fn invalidate_after(
         &self,
         command: &KeyCommand,
@@ -230,8 +235,8 @@ impl KeyCache {
     ) {
         let name = command.name().as_str();
         let is_outdated = match (&command.change, result) {
-            // If the key already exists, the cache may hold an older key with the same name that another server has
-            // deleted.
+            // If the key already exists, the cache may hold an older key with the same name that
+            // another server has deleted.
             (Change::Create(..), Ok(_) | Err(StoreError::Exists))
             | (Change::Delete, Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => {
                 true
@@ -241,8 +246,8 @@ impl KeyCache {
                 self.check_after_failed_deletion(command.name());
                 false
             }
-            // Keep the cached key. Clients retry creations and deletions during a keystore outage, when the cache has
-            // the only usable copy.
+            // Keep the cached key. Clients retry creations and deletions during a keystore outage,
+            // when the cache has the only usable copy.
             (
                 Change::Create(..)
                 | Change::CreateWith(..)
@@ -274,7 +279,8 @@ impl KeyCache {
         self.shared.map.remove(name);
         drop(flights);
 
-        // Remove names that differ only in case. This scans all keys, so do it without holding the lock.
+        // Remove names that differ only in case. This scans all keys, so do it without holding the
+        // lock.
         if self.shared.gateway.ignores_case() {
             self.shared.map.remove_ignoring_case(name);
         }
@@ -288,7 +294,8 @@ impl KeyCache {
     /// Drops all keys. Blocks until they are wiped.
     pub fn clear(&self) {
         self.lock_loads().detach_all();
-        // Reset the time of the first insertion before clearing, so that a concurrent insertion can set it again.
+        // Reset the time of the first insertion before clearing, so that a concurrent insertion can
+        // set it again.
         self.shared.first_key.store(0, Ordering::Relaxed);
         self.shared.map.clear();
     }
@@ -303,8 +310,8 @@ impl KeyCache {
         self.len() == 0
     }
 
-    /// Returns an upper bound on the age of any cached key. It is measured from the first insertion after the cache was
-    /// last cleared.
+    /// Returns an upper bound on the age of any cached key. It is measured from the first insertion
+    /// after the cache was last cleared.
     pub fn age(&self) -> Duration {
         match self.shared.first_key.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -325,14 +332,16 @@ impl KeyCache {
         self.shared.misses.total()
     }
 
-    /// Returns when the keystore went offline and how long keys are kept, or `None` if it is online.
+    /// Returns when the keystore went offline and how long keys are kept, or `None` if it is
+    /// online.
     pub fn offline(&self) -> Option<OutageRetention> {
         let since = self.shared.gateway.offline_since()?;
         let until = *self.offline_until();
         Some(OutageRetention { since, until })
     }
 
-    /// Sets when the cached keys expire while the keystore is offline. Only the cache actor calls this.
+    /// Sets when the cached keys expire while the keystore is offline. Only the cache actor calls
+    /// this.
     pub(super) fn set_offline_until(&self, until: Option<Instant>) {
         *self.offline_until() = until;
     }
@@ -366,7 +375,8 @@ impl KeyCache {
     }
 
     fn lock_loads(&self) -> MutexGuard<'_, InFlightLoads> {
-        // Poisoning is harmless: the lock covers only a few map operations, none of which can leave a partial change.
+        // Poisoning is harmless: the lock covers only a few map operations, none of which can leave
+        // a partial change.
         self.shared
             .flights
             .lock()

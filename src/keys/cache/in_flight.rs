@@ -1,7 +1,8 @@
 //! Tracks key loads in flight, so that concurrent requests for a key share one load.
 //!
-//! A load is *detached* when its result may be outdated, for example because a client has changed the key since the
-//! load began. No new request joins a detached load, and its result is not cached.
+//! A load is *detached* when its result may be outdated, for example because a client has changed
+//! the key since the load began. No new request joins a detached load, and its result is not
+//! cached.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,10 +37,11 @@ struct InFlightLoad {
 }
 
 impl InFlightLoads {
-    /// Returns an in-flight load that can serve a request for version `wanted` of the key `name`, if any.
+    /// Returns an in-flight load that can serve a request for version `wanted` of the key `name`,
+    /// if any.
     ///
-    /// A request for the first version never joins a load for a later version. That load could fail without a quorum,
-    /// even though this node has the key.
+    /// A request for the first version never joins a load for a later version. That load could fail
+    /// without a quorum, even though this node has the key.
     pub(super) fn join(
         &self,
         name: &str,
@@ -52,8 +54,8 @@ impl InFlightLoads {
         fits.then(|| flight.outcome.clone())
     }
 
-    /// Registers a new key load and returns its ID. It supersedes any earlier load of the same key, which new requests
-    /// can no longer join.
+    /// Registers a new key load and returns its ID. It supersedes any earlier load of the same key,
+    /// which new requests can no longer join.
     pub(super) fn start(
         &mut self,
         name: &str,
@@ -75,8 +77,8 @@ impl InFlightLoads {
         id
     }
 
-    /// Unregisters a key load. Returns `false` if the load is outdated or was superseded, in which case its result must
-    /// not be cached.
+    /// Unregisters a key load. Returns `false` if the load is outdated or was superseded, in which
+    /// case its result must not be cached.
     pub(super) fn end(&mut self, name: &str, id: u64) -> bool {
         self.in_progress = self.in_progress.saturating_sub(1);
         let is_attached = self
@@ -89,8 +91,8 @@ impl InFlightLoads {
         is_attached
     }
 
-    /// Marks any in-flight load of the key `name` as outdated. New requests can't join it, and its result is not
-    /// cached.
+    /// Marks any in-flight load of the key `name` as outdated. New requests can't join it, and its
+    /// result is not cached.
     pub(super) fn detach(&mut self, name: &str) {
         self.attached.remove(name);
     }

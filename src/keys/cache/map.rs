@@ -1,7 +1,7 @@
 //! The concurrent map from names to cached keys.
 //!
-//! Hot path: readers take no lock and allocate nothing. Writes to one name must not overlap, so callers of
-//! [`KeyMap::insert`] and [`KeyMap::remove`] hold a lock.
+//! Hot path: readers take no lock and allocate nothing. Writes to one name must not overlap, so
+//! callers of [`KeyMap::insert`] and [`KeyMap::remove`] hold a lock.
 
 use std::sync::Arc;
 
@@ -30,8 +30,8 @@ impl KeyMap {
         }
     }
 
-    /// Calls `f` with the key named `name` and marks the key as used. Returns `None` if the key is missing or came from
-    /// a replaced keystore.
+    /// Calls `f` with the key named `name` and marks the key as used. Returns `None` if the key is
+    /// missing or came from a replaced keystore.
     ///
     /// Hot path.
     pub(super) fn with<R>(
@@ -50,7 +50,8 @@ impl KeyMap {
         Some(f(entry))
     }
 
-    /// Returns whether the key `name` of the keystore `generation` is cached. This doesn't count as a use of the key.
+    /// Returns whether the key `name` of the keystore `generation` is cached. This doesn't count as
+    /// a use of the key.
     pub(super) fn contains(&self, name: &str, generation: u64) -> bool {
         let entries = self.entries.pin();
         entries
@@ -87,8 +88,8 @@ impl KeyMap {
         guard.flush();
     }
 
-    /// Returns whether the map has a key named `name`, ignoring case. Only keys from the given keystore generation
-    /// count. Scans the whole map.
+    /// Returns whether the map has a key named `name`, ignoring case. Only keys from the given
+    /// keystore generation count. Scans the whole map.
     pub(super) fn contains_ignoring_case(&self, name: &str, generation: u64) -> bool {
         let entries = self.entries.pin();
         let mut entries = entries.iter();
@@ -111,7 +112,8 @@ impl KeyMap {
         guard.flush();
     }
 
-    /// Drops all keys that were loaded from a replaced keystore. `generation` identifies the current keystore.
+    /// Drops all keys that were loaded from a replaced keystore. `generation` identifies the
+    /// current keystore.
     pub(super) fn drop_stale(&self, generation: u64) {
         let guard = self.entries.guard();
         self.entries
@@ -124,8 +126,8 @@ impl KeyMap {
         self.entries.len()
     }
 
-    /// Evicts some unused keys and returns whether it found any. The scan clears the used flags, so the next call can
-    /// evict keys that stay idle.
+    /// Evicts some unused keys and returns whether it found any. The scan clears the used flags, so
+    /// the next call can evict keys that stay idle.
     fn evict_unused(&self, guard: &impl Guard) -> bool {
         let mut dropped = 0;
         for (name, entry) in self.entries.iter(guard).take(EVICTION_SCAN) {

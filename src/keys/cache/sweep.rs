@@ -7,8 +7,8 @@ use super::ExpirySettings;
 /// Minimum timer interval, even if the configured expiry is shorter.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// The expiry timers of the cache. `Any` and `Unused` run continuously, and `Offline` starts when the keystore goes
-/// offline.
+/// The expiry timers of the cache. `Any` and `Unused` run continuously, and `Offline` starts when
+/// the keystore goes offline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Timer {
     /// Fires every [`ExpirySettings::any`].
@@ -42,7 +42,8 @@ impl Timer {
     }
 }
 
-/// Returns which keys to evict when `timer` fires. `offline` is the result of the last keystore probe.
+/// Returns which keys to evict when `timer` fires. `offline` is the result of the last keystore
+/// probe.
 pub(super) fn decide(expiry: &ExpirySettings, offline: bool, timer: Timer) -> EvictionScope {
     let offline_mode = offline && !expiry.offline.is_zero();
     match (timer, offline_mode) {

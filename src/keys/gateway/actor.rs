@@ -20,11 +20,13 @@ use crate::limits::{STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
 /// How often a key directory is checked for changes by other processes.
 const KEY_FILES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Background actor for a [`KeystoreHandle`]. Only this actor replaces the keystore and publishes its status.
+/// Background actor for a [`KeystoreHandle`]. Only this actor replaces the keystore and publishes
+/// its status.
 pub struct GatewayActor {
     gateway: KeystoreHandle,
     is_probing: bool,
-    /// Whether the latest outage began with an error of the cluster, and not of an external keystore.
+    /// Whether the latest outage began with an error of the cluster, and not of an external
+    /// keystore.
     is_cluster_outage: bool,
     watch: ActorExitGuard,
 }
@@ -62,8 +64,8 @@ impl GatewayActor {
         );
     }
 
-    /// Starts an extra status probe when a call fails on an online keystore or succeeds on an offline one. Runs at most
-    /// once per `STORE_REPROBE_INTERVAL_MIN`.
+    /// Starts an extra status probe when a call fails on an online keystore or succeeds on an
+    /// offline one. Runs at most once per `STORE_REPROBE_INTERVAL_MIN`.
     fn watch_probe_requests(&self, context: &mut Context<Self>) {
         let gateway = self.gateway.clone();
         let doubted = async move { gateway.wait_for_probe_request().await }.into_actor(self);
@@ -75,8 +77,8 @@ impl GatewayActor {
         }));
     }
 
-    /// Periodically checks whether another process has deleted or replaced key files, and invalidates cached keys if
-    /// so.
+    /// Periodically checks whether another process has deleted or replaced key files, and
+    /// invalidates cached keys if so.
     fn watch_files(&self, context: &mut Context<Self>) {
         let gateway = self.gateway.clone();
         let looked = async move {
@@ -92,16 +94,16 @@ impl GatewayActor {
         }));
     }
 
-    /// Publishes the result of a status probe. The result is discarded if the keystore was replaced or the key cache
-    /// was invalidated during the probe.
+    /// Publishes the result of a status probe. The result is discarded if the keystore was replaced
+    /// or the key cache was invalidated during the probe.
     fn publish_probe_result(&mut self, generation: u64, result: Result<Duration, StoreError>) {
         if generation != self.gateway.generation() {
             return;
         }
 
         match (self.gateway.status(), result) {
-            // A keystore that is still starting doesn't count as offline. Calls fail with the keystore's own error, and
-            // succeed as soon as it is ready.
+            // A keystore that is still starting doesn't count as offline. Calls fail with the
+            // keystore's own error, and succeed as soon as it is ready.
             (StoreStatus::Online, Err(error)) if is_node_starting(&error) => {}
             (StoreStatus::Online, Err(error)) => {
                 self.is_cluster_outage = is_cluster_outage(&error);
@@ -160,8 +162,8 @@ impl Handler<Stop> for GatewayActor {
     }
 }
 
-/// Closes the keystore at shutdown. Stops the gateway actor first, so that its probes don't report the closed keystore
-/// as offline.
+/// Closes the keystore at shutdown. Stops the gateway actor first, so that its probes don't report
+/// the closed keystore as offline.
 pub async fn close(actor: &Addr<GatewayActor>, gateway: &KeystoreHandle) {
     // Ignore the error: the actor has already stopped.
     let _ = actor.try_send(Stop);

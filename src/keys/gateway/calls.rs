@@ -26,20 +26,20 @@ use super::pending_keys::KeyIsPending;
 /// Timeout for a keystore status request.
 const STORE_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for listing a remote keystore, which takes one request per page. Each request has its own timeout, and the client
-/// waits only as long as the timeout of its route allows.
+/// Timeout for listing a remote keystore, which takes one request per page. Each request has its
+/// own timeout, and the client waits only as long as the timeout of its route allows.
 const REMOTE_LISTING_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl KeystoreHandle {
     /// Executes a key change in the caller's task.
     ///
-    /// The task must run on the gateway's runtime and must not be cancelled when a client disconnects. It must call
-    /// `KeyCache::invalidate_after` afterwards.
+    /// The task must run on the gateway's runtime and must not be cancelled when a client
+    /// disconnects. It must call `KeyCache::invalidate_after` afterwards.
     ///
     /// # Errors
     ///
-    /// Fails if [`KeyStore::change`](keswick_keystore::KeyStore::change) fails or times out. The key may have changed
-    /// despite the error.
+    /// Fails if [`KeyStore::change`](keswick_keystore::KeyStore::change) fails or times out. The
+    /// key may have changed despite the error.
     pub async fn change(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
         let (operation, verb) = StoreCall::of(&command.change);
         let span = keystore_span(verb, Some(command.name()));
@@ -91,7 +91,8 @@ impl KeystoreHandle {
         self.read(StoreCall::List, "list", None, call).await
     }
 
-    /// Lists removed keys with [`VersionedStore::list_deleted`](keswick_keystore::VersionedStore::list_deleted).
+    /// Lists removed keys with
+    /// [`VersionedStore::list_deleted`](keswick_keystore::VersionedStore::list_deleted).
     ///
     /// # Errors
     ///
@@ -113,8 +114,9 @@ impl KeystoreHandle {
         self.read(StoreCall::List, "list", None, call).await
     }
 
-    /// Looks up an alias with [`VersionedStore::find_alias`](keswick_keystore::VersionedStore::find_alias). The lookup runs in the caller's
-    /// task, because it usually reads only this node's memory.
+    /// Looks up an alias with
+    /// [`VersionedStore::find_alias`](keswick_keystore::VersionedStore::find_alias). The lookup
+    /// runs in the caller's task, because it usually reads only this node's memory.
     ///
     /// # Errors
     ///
@@ -127,7 +129,9 @@ impl KeystoreHandle {
         self.current().store.find_alias(alias, freshness).await
     }
 
-    /// Lists aliases with [`VersionedStore::list_aliases`](keswick_keystore::VersionedStore::list_aliases), in the caller's task.
+    /// Lists aliases with
+    /// [`VersionedStore::list_aliases`](keswick_keystore::VersionedStore::list_aliases), in the
+    /// caller's task.
     ///
     /// # Errors
     ///
@@ -151,14 +155,14 @@ impl KeystoreHandle {
         self.spawn(StoreCall::Status, health, span, call).await
     }
 
-    /// Returns the client for the central KES server that acts as the keystore, or `None` for other keystores. Calls on
-    /// this client should go through [`Self::read`].
+    /// Returns the client for the central KES server that acts as the keystore, or `None` for other
+    /// keystores. Calls on this client should go through [`Self::read`].
     pub fn central(&self) -> Option<KesStore> {
         self.store().central().cloned()
     }
 
-    /// Runs a read-only keystore call. `operation` labels the call in metrics. `verb` and `name` appear in its tracing
-    /// span.
+    /// Runs a read-only keystore call. `operation` labels the call in metrics. `verb` and `name`
+    /// appear in its tracing span.
     ///
     /// # Errors
     ///
@@ -200,7 +204,8 @@ impl KeystoreHandle {
         ended.unwrap_or_else(|cancelled| Err(failed(cancelled)))
     }
 
-    /// Runs `call` with a timeout and records its outcome. A panic in the keystore becomes an error.
+    /// Runs `call` with a timeout and records its outcome. A panic in the keystore becomes an
+    /// error.
     async fn run<T>(
         &self,
         operation: StoreCall,
@@ -227,8 +232,8 @@ impl KeystoreHandle {
         result
     }
 
-    /// Records the outcome of a keystore call. Triggers a status probe if the outcome suggests that the keystore has
-    /// gone offline or come back.
+    /// Records the outcome of a keystore call. Triggers a status probe if the outcome suggests that
+    /// the keystore has gone offline or come back.
     fn record_call_result<T>(
         &self,
         operation: StoreCall,

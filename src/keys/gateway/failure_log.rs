@@ -1,5 +1,5 @@
-//! Keeps the error log readable during a keystore outage or an overload. The first failed request is logged, and the
-//! rest are only counted.
+//! Keeps the error log readable during a keystore outage or an overload. The first failed request
+//! is logged, and the rest are only counted.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,8 +15,8 @@ pub(super) struct FailureLog {
     episode: Mutex<Option<FailureSeries>>,
 }
 
-/// Maximum number of error responses of the keystore that are logged in full between two summaries. Unlike the failures of
-/// an outage, they can have different causes.
+/// Maximum number of error responses of the keystore that are logged in full between two summaries.
+/// Unlike the failures of an outage, they can have different causes.
 const ERRORS_LOGGED_MAX: u64 = 20;
 
 /// A series of failed requests, which lasts until requests stop failing.
@@ -65,8 +65,8 @@ impl FailureLog {
 
     /// Summarizes the requests that have failed since the previous summary.
     ///
-    /// If none have failed, the failure series ends. It continues while the keystore is offline (`is_away`), because
-    /// there may simply have been no requests.
+    /// If none have failed, the failure series ends. It continues while the keystore is offline
+    /// (`is_away`), because there may simply have been no requests.
     pub(super) fn summarize(&self, is_away: bool) -> Summary {
         let mut current = self.lock_series();
         let Some(episode) = &mut *current else {
@@ -85,7 +85,8 @@ impl FailureLog {
         }
     }
 
-    /// Ends the series of failures because the keystore is online again. Returns the number of failed requests.
+    /// Ends the series of failures because the keystore is online again. Returns the number of
+    /// failed requests.
     pub(super) fn end(&self) -> u64 {
         self.lock_series().take().map_or(0, |episode| episode.total)
     }
@@ -99,8 +100,8 @@ impl FailureLog {
 impl KeystoreHandle {
     /// Records a request that failed with `error`, and returns whether to log it.
     ///
-    /// During a keystore outage, only the first failure is logged and the rest are counted. Nothing is logged while
-    /// this node is waiting for its cluster.
+    /// During a keystore outage, only the first failure is logged and the rest are counted. Nothing
+    /// is logged while this node is waiting for its cluster.
     pub fn record_failure(&self, error: &StoreError) -> bool {
         match error {
             error if is_node_starting(error) => false,
@@ -118,20 +119,22 @@ impl KeystoreHandle {
         }
     }
 
-    /// Counts a request that timed out or hit a load limit. Returns `true` if it is the first in a series and should be
-    /// logged.
+    /// Counts a request that timed out or hit a load limit. Returns `true` if it is the first in a
+    /// series and should be logged.
     pub fn record_refusal(&self, cause: &str) -> bool {
         self.shared.refusals.record(cause)
     }
 
-    /// Logs a summary of the failed requests that weren't logged individually. Only the gateway actor calls this.
+    /// Logs a summary of the failed requests that weren't logged individually. Only the gateway
+    /// actor calls this.
     pub(super) fn log_failures(&self) {
         self.shared.errors.store(0, Ordering::Relaxed);
         let is_away = self.status() == StoreStatus::Offline;
         match self.shared.failures.summarize(is_away) {
             Summary::Nothing => {}
             Summary::More(requests, last) => {
-                // Prefer the keystore's last error, which is more informative than "keystore is offline".
+                // Prefer the keystore's last error, which is more informative than "keystore is
+                // offline".
                 let failure = self.current().health.view().failure;
                 let cause = failure.map_or(last, |failure| failure.text);
                 tracing::error!(
@@ -160,8 +163,8 @@ impl KeystoreHandle {
         }
     }
 
-    /// Ends the series of keystore failures and returns the number of failed requests. Only the gateway actor calls
-    /// this.
+    /// Ends the series of keystore failures and returns the number of failed requests. Only the
+    /// gateway actor calls this.
     pub(super) fn end_failures(&self) -> u64 {
         self.shared.failures.end()
     }

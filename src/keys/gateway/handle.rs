@@ -47,23 +47,26 @@ pub(super) struct GatewayShared {
     ignores_case: AtomicBool,
     /// When the keystore went offline, or `None` if it is online.
     offline_since: watch::Sender<Option<Instant>>,
-    /// Triggers a status probe. Notified when a call suggests that the keystore has gone offline or come back.
+    /// Triggers a status probe. Notified when a call suggests that the keystore has gone offline or
+    /// come back.
     pub(super) doubted: Notify,
     pub(super) calls: CallCounters,
     pub(super) failures: FailureLog,
-    /// Number of requests to which the keystore has responded with an error since the last summary of `failures`.
+    /// Number of requests to which the keystore has responded with an error since the last summary
+    /// of `failures`.
     pub(super) errors: AtomicU64,
     /// Counts requests that timed out or hit a load limit, whether or not the keystore is online.
     pub(super) refusals: FailureLog,
-    /// Names of the predefined keys that a task is still creating. The list is dropped when that task ends.
+    /// Names of the predefined keys that a task is still creating. The list is dropped when that
+    /// task ends.
     pub(super) pending_keys: Published<Weak<Vec<String>>>,
     /// Serializes replacements of `current`.
     writer: Mutex<()>,
     runtime: Handle,
 }
 
-/// The keystore together with its generation number. The keystore is closed once it has been replaced and its last call
-/// has finished.
+/// The keystore together with its generation number. The keystore is closed once it has been
+/// replaced and its last call has finished.
 pub(crate) struct CurrentStore {
     pub(super) store: Arc<dyn KeyStore>,
     pub(super) health: Arc<Health>,
@@ -86,7 +89,8 @@ pub struct KeystoreStatusSnapshot {
 }
 
 impl CurrentStore {
-    /// Returns the generation number, which increases whenever the keystore is replaced or cached keys are invalidated.
+    /// Returns the generation number, which increases whenever the keystore is replaced or cached
+    /// keys are invalidated.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
@@ -100,7 +104,8 @@ impl CurrentStore {
 impl Drop for CurrentStore {
     fn drop(&mut self) {
         if !self.closed.load(Ordering::Acquire) {
-            // Does nothing if the runtime has shut down, in which case the keystore's tasks have ended too.
+            // Does nothing if the runtime has shut down, in which case the keystore's tasks have
+            // ended too.
             drop(task::spawn_unsupervised_on(
                 &self.runtime,
                 close(Arc::clone(&self.store)),
@@ -110,8 +115,8 @@ impl Drop for CurrentStore {
 }
 
 impl KeystoreStatusSnapshot {
-    /// Returns how long the circuit breaker has been open, or `None` if it is closed. Also returns `None` if the
-    /// keystore has recovered and the breaker will let the next call through.
+    /// Returns how long the circuit breaker has been open, or `None` if it is closed. Also returns
+    /// `None` if the keystore has recovered and the breaker will let the next call through.
     pub fn circuit_open_for(&self) -> Option<Duration> {
         let circuit = self.circuit.as_ref()?;
         let counts = circuit.refuses || self.health.failure.is_some();
@@ -120,7 +125,8 @@ impl KeystoreStatusSnapshot {
 }
 
 impl KeystoreHandle {
-    /// Creates a gateway to `store`. Keystore calls run on `runtime`, which must have time and I/O enabled.
+    /// Creates a gateway to `store`. Keystore calls run on `runtime`, which must have time and I/O
+    /// enabled.
     pub fn new(store: Arc<dyn KeyStore>, runtime: Handle) -> Self {
         let ignores_case = AtomicBool::new(store.properties().ignores_case);
         let current = CurrentStore {
@@ -151,20 +157,22 @@ impl KeystoreHandle {
         }
     }
 
-    /// Returns the current keystore. Use it only to describe the keystore. Don't make calls on it, because it is closed
-    /// when it is replaced.
+    /// Returns the current keystore. Use it only to describe the keystore. Don't make calls on it,
+    /// because it is closed when it is replaced.
     pub fn store(&self) -> Arc<dyn KeyStore> {
         Arc::clone(&self.shared.current.load().store)
     }
 
-    /// Returns the generation, which increases whenever the keystore is replaced or cached keys are invalidated.
+    /// Returns the generation, which increases whenever the keystore is replaced or cached keys are
+    /// invalidated.
     ///
     /// Hot path: one atomic load.
     pub fn generation(&self) -> u64 {
         self.shared.generation.load(Ordering::Acquire)
     }
 
-    /// Returns whether the keystore ignores the case of key names. See [`KeystoreGuarantees`](keswick_keystore::KeystoreGuarantees).
+    /// Returns whether the keystore ignores the case of key names. See
+    /// [`KeystoreGuarantees`](keswick_keystore::KeystoreGuarantees).
     ///
     /// Hot path: one atomic load.
     pub fn ignores_case(&self) -> bool {
@@ -222,12 +230,13 @@ impl KeystoreHandle {
         self.shared.calls.view()
     }
 
-    /// Queries the keystore's status and returns the latency. Skips the query if the keystore is known to be offline.
+    /// Queries the keystore's status and returns the latency. Skips the query if the keystore is
+    /// known to be offline.
     ///
     /// # Errors
     ///
-    /// Returns the keystore's error, [`StoreError::Unreachable`] on timeout, or [`Self::known_failure`] if the query is
-    /// skipped.
+    /// Returns the keystore's error, [`StoreError::Unreachable`] on timeout, or
+    /// [`Self::known_failure`] if the query is skipped.
     pub async fn probe_now(&self) -> Result<Duration, StoreError> {
         match self.known_failure() {
             Some(error) => Err(error),
@@ -237,8 +246,8 @@ impl KeystoreHandle {
 
     /// Returns an error if the keystore is known to be offline.
     ///
-    /// This is the case if the last probe failed and no call has succeeded since. The error has the same kind as the
-    /// last failure.
+    /// This is the case if the last probe failed and no call has succeeded since. The error has the
+    /// same kind as the last failure.
     pub fn known_failure(&self) -> Option<StoreError> {
         match self.status() {
             StoreStatus::Online => None,
@@ -249,8 +258,8 @@ impl KeystoreHandle {
         }
     }
 
-    /// Triggers a status probe if the keystore is considered offline. Other components call this when they see the
-    /// keystore respond.
+    /// Triggers a status probe if the keystore is considered offline. Other components call this
+    /// when they see the keystore respond.
     pub fn probe_if_offline(&self) {
         if self.status() == StoreStatus::Offline {
             self.shared.doubted.notify_one();
@@ -270,10 +279,11 @@ impl KeystoreHandle {
         self.shared.current.load_full()
     }
 
-    /// Checks that the keystore serves requests, by querying its status and rereading a recently used key.
+    /// Checks that the keystore serves requests, by querying its status and rereading a recently
+    /// used key.
     ///
-    /// The status alone is not enough, because many services report it even to clients whose other requests they
-    /// reject.
+    /// The status alone is not enough, because many services report it even to clients whose other
+    /// requests they reject.
     pub(crate) async fn check_serves_requests(
         &self,
         current: Arc<CurrentStore>,
@@ -297,7 +307,8 @@ impl KeystoreHandle {
         }
     }
 
-    /// Queries the given keystore's status. If the keystore has been rejecting calls, also reads a key as a test.
+    /// Queries the given keystore's status. If the keystore has been rejecting calls, also reads a
+    /// key as a test.
     pub(super) async fn probe(&self, current: Arc<CurrentStore>) -> Result<Duration, StoreError> {
         match current.health.is_refusing() {
             true => self.check_serves_requests(current).await,
@@ -305,13 +316,14 @@ impl KeystoreHandle {
         }
     }
 
-    /// Waits until a status probe is requested, because the keystore seems to have gone offline or come back. Only the
-    /// gateway actor calls this.
+    /// Waits until a status probe is requested, because the keystore seems to have gone offline or
+    /// come back. Only the gateway actor calls this.
     pub(super) async fn wait_for_probe_request(&self) {
         self.shared.doubted.notified().await;
     }
 
-    /// Invalidates cached keys if another process has deleted or replaced key files. Only the gateway actor calls this.
+    /// Invalidates cached keys if another process has deleted or replaced key files. Only the
+    /// gateway actor calls this.
     pub(super) async fn check_for_lost_keys(&self) {
         let current = self.current();
         let look = async move {
@@ -339,12 +351,13 @@ impl KeystoreHandle {
         self.shared.offline_since.send_replace(since);
     }
 
-    /// Increments the generation number without replacing the keystore. This makes caches reload their keys, which may
-    /// no longer exist.
+    /// Increments the generation number without replacing the keystore. This makes caches reload
+    /// their keys, which may no longer exist.
     pub fn start_new_generation(&self) {
         let _writer = self.lock_writer();
         let current = self.current();
-        // Mark the old generation as closed, so that dropping it doesn't close the keystore, which stays in use.
+        // Mark the old generation as closed, so that dropping it doesn't close the keystore, which
+        // stays in use.
         current.closed.store(true, Ordering::Release);
         self.publish_store(Arc::clone(&current.store), Arc::clone(&current.health));
     }
@@ -373,8 +386,8 @@ impl KeystoreHandle {
         let generation = self.generation() + 1;
         let ignores_case = store.properties().ignores_case;
 
-        // Enable the stricter name checks before publishing a case-insensitive keystore, and disable them only after it
-        // is replaced.
+        // Enable the stricter name checks before publishing a case-insensitive keystore, and
+        // disable them only after it is replaced.
         if ignores_case {
             self.shared.ignores_case.store(true, Ordering::Release);
         }

@@ -205,8 +205,8 @@ impl Health {
         outcome
     }
 
-    /// Remembers the name of a successfully read key, so that probes can use it to test the keystore. Clears the name
-    /// if that key no longer exists.
+    /// Remembers the name of a successfully read key, so that probes can use it to test the
+    /// keystore. Clears the name if that key no longer exists.
     pub(super) fn record_key_read<T>(&self, name: KeyName<'_>, result: &Result<T, StoreError>) {
         let mut state = self.state();
         let is_sample = state.sample.as_ref().map(OwnedKeyName::borrowed) == Some(name);
@@ -254,7 +254,8 @@ impl Health {
 
 impl HealthState {
     fn record_success(&mut self, operation: StoreCall, time: Duration) {
-        // A cluster node reads keys from its own state, which doesn't show that the cluster works again.
+        // A cluster node reads keys from its own state, which doesn't show that the cluster works
+        // again.
         if operation == StoreCall::Get
             && self
                 .failure
@@ -269,8 +270,8 @@ impl HealthState {
             self.latency = Some(time);
         }
 
-        // A successful status call doesn't clear the error of an ordinary call, because a service may report itself
-        // healthy and still reject requests.
+        // A successful status call doesn't clear the error of an ordinary call, because a service
+        // may report itself healthy and still reject requests.
         let is_over = |failing: &OngoingFailure| {
             operation != StoreCall::Status
                 || failing.operation == StoreCall::Status

@@ -1,7 +1,7 @@
 //! Provides access to the current keystore and tracks whether it is online.
 //!
-//! Other modules use [`KeystoreHandle`], which adds a timeout, metrics and a span to every keystore call. The gateway actor
-//! replaces the keystore and probes its status.
+//! Other modules use [`KeystoreHandle`], which adds a timeout, metrics and a span to every keystore
+//! call. The gateway actor replaces the keystore and probes its status.
 
 pub mod actor;
 mod calls;

@@ -1,6 +1,8 @@
-//! Creates the predefined keys of a cluster in the background, and reports those keys as pending until they exist.
+//! Creates the predefined keys of a cluster in the background, and reports those keys as pending
+//! until they exist.
 //!
-//! A node can't wait for its predefined keys at startup, because the other nodes may be waiting for this node.
+//! A node can't wait for its predefined keys at startup, because the other nodes may be waiting for
+//! this node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +17,8 @@ use super::predefined_keys::{KeyCreationSettings, ensure_keys, parse_key_names};
 /// Pause between attempts to create the predefined keys.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The requested key is listed in the configuration, but this node has not been able to create it yet.
+/// The requested key is listed in the configuration, but this node has not been able to create it
+/// yet.
 #[derive(Debug, thiserror::Error)]
 #[error("this predefined key is not created yet; try again")]
 pub struct KeyIsPending;
@@ -30,11 +33,11 @@ impl From<KeyIsPending> for StoreError {
 }
 
 impl KeystoreHandle {
-    /// Spawns a task that creates any of the named keys that don't exist in `store` yet. The task retries until it
-    /// succeeds or `store` is dropped.
+    /// Spawns a task that creates any of the named keys that don't exist in `store` yet. The task
+    /// retries until it succeeds or `store` is dropped.
     ///
-    /// In the meantime, reading one of the missing keys fails with [`KeyIsPending`], because clients treat "not found"
-    /// as final.
+    /// In the meantime, reading one of the missing keys fails with [`KeyIsPending`], because
+    /// clients treat "not found" as final.
     pub fn create_keys_when_possible(
         &self,
         store: &Arc<dyn KeyStore>,

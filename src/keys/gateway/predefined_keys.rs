@@ -35,22 +35,24 @@ pub enum EnsureKeyCause {
     NoAnswer,
 }
 
-/// Settings for creating predefined keys and for checking the key used to derive AWS KMS client secrets.
+/// Settings for creating predefined keys and for checking the key used to derive AWS KMS client
+/// secrets.
 #[derive(Clone, Default)]
 pub struct KeyCreationSettings {
     /// Value of the `admin.identity` setting.
     pub admin: String,
     /// Value of the `aws_kms.clients_key` setting, or its default.
     pub clients_key: String,
-    /// Whether the AWS KMS API is enabled. Its clients sign requests with secrets derived from `clients_key`.
+    /// Whether the AWS KMS API is enabled. Its clients sign requests with secrets derived from
+    /// `clients_key`.
     pub has_aws_clients: bool,
     /// Writes the audit record of each key that is created.
     pub recorder: OwnChangeRecorder,
 }
 
 impl KeyCreationSettings {
-    /// Returns the creator to record for a new key. The key used to derive AWS KMS client secrets gets a fixed creator
-    /// name, so that all servers recognize it.
+    /// Returns the creator to record for a new key. The key used to derive AWS KMS client secrets
+    /// gets a fixed creator name, so that all servers recognize it.
     fn creator_of(&self, name: KeyName<'_>, ignores_case: bool) -> &str {
         match self.is_clients_key(name, ignores_case) {
             true => CLIENTS_KEY_CREATOR,
@@ -65,8 +67,8 @@ impl KeyCreationSettings {
     }
 }
 
-/// Returns a warning if an ordinary client created the key used to derive AWS KMS client secrets. That client may know
-/// all the secrets.
+/// Returns a warning if an ordinary client created the key used to derive AWS KMS client secrets.
+/// That client may know all the secrets.
 ///
 /// Returns `None` if the admin or a server created the key, or if the key can't be read.
 pub async fn clients_key_warning(
@@ -96,8 +98,9 @@ pub async fn clients_key_warning(
 const REPLACEMENT: &str = "To replace the key, run 'kes key rm NAME && kes key create NAME' as the \
                            admin, and then 'kes identity aws' for each client";
 
-/// Advice on replacing the key used to derive AWS KMS client secrets, when the keystore is a central KES server. That
-/// server records this server as the creator of every key, even of keys that clients requested.
+/// Advice on replacing the key used to derive AWS KMS client secrets, when the keystore is a
+/// central KES server. That server records this server as the creator of every key, even of keys
+/// that clients requested.
 const REPLACEMENT_AT_CENTRAL_SERVER: &str = "To replace the key, make the identity of this server \
                                              the admin of the central server, set \
                                              'aws_kms.clients_key: NAME' there, and run 'kes key \
@@ -116,13 +119,13 @@ async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String>
     Some(key.hmac_created_by().to_owned())
 }
 
-/// Creates the keys in `names` that don't exist yet, in order. Logs each created key, so that an operator notices a
-/// misconfigured keystore.
+/// Creates the keys in `names` that don't exist yet, in order. Logs each created key, so that an
+/// operator notices a misconfigured keystore.
 ///
 /// # Errors
 ///
-/// Stops at the first key that can't be created, and returns an error with its name. A deleted key that the keystore
-/// still has only causes a warning.
+/// Stops at the first key that can't be created, and returns an error with its name. A deleted key
+/// that the keystore still has only causes a warning.
 pub async fn ensure_keys(
     store: &dyn KeyStore,
     names: &[KeyName<'_>],
@@ -130,8 +133,8 @@ pub async fn ensure_keys(
 ) -> Result<(), EnsureKeysError> {
     let was_empty = is_empty(store, names).await;
 
-    // Warn about a new keystore only if this node created a key. If another cluster node created the keys first, that
-    // node logs the warning.
+    // Warn about a new keystore only if this node created a key. If another cluster node created
+    // the keys first, that node logs the warning.
     let mut is_first = names.is_empty();
     for name in names {
         let created_by = creator.creator_of(*name, store.properties().ignores_case);
@@ -229,7 +232,8 @@ async fn ensure_key(
     }
 }
 
-/// Returns whether a central server describes the key. One without a quorum may do that, although it rejects every create.
+/// Returns whether a central server describes the key. One without a quorum may do that, although
+/// it rejects every create.
 async fn exists_at_central_server(store: &dyn KeyStore, name: KeyName<'_>) -> bool {
     let Some(central) = store.central() else {
         return false;

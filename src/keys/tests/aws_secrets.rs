@@ -1,4 +1,5 @@
-//! Tests which AWS secrets are valid when the records of their replacements are damaged, lost or unreadable.
+//! Tests which AWS secrets are valid when the records of their replacements are damaged, lost or
+//! unreadable.
 
 use keswick_crypto::aws_secret_record::name_of;
 use keswick_crypto::signing_secret::SecretAge;
@@ -18,7 +19,8 @@ async fn replace(server: &TestFrontEnd, keep_old_seconds: u32) {
         .expect("replaced");
 }
 
-/// Returns the HMAC inputs of all valid secrets of a client, after the server has read the records again.
+/// Returns the HMAC inputs of all valid secrets of a client, after the server has read the records
+/// again.
 async fn valid_secrets(server: &TestFrontEnd) -> Result<Vec<Vec<u8>>, ClientResponse> {
     for number in 1..=4 {
         server.cache.invalidate(&name_of("key", number));

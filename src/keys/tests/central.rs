@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::{TestFrontEnd, refused};
 
-/// Handler of a fake central server that has the key `key`. For the key `short`, it returns data keys that are too
-/// short.
+/// Handler of a fake central server that has the key `key`. For the key `short`, it returns data
+/// keys that are too short.
 fn handle_central_request(request: &FakeRequest) -> FakeResponse {
     let segments: Vec<&str> = request.path.split('/').skip(1).collect();
     let all = |plaintext: &[u8]| -> Value {

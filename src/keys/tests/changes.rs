@@ -110,8 +110,8 @@ async fn a_legacy_key_is_described_with_its_available_metadata() {
     assert_eq!(known.created_by, "me");
 }
 
-/// If the client disconnects during the keystore call, the key is still created, and both the audit event and the audit
-/// log show that.
+/// If the client disconnects during the keystore call, the key is still created, and both the audit
+/// event and the audit log show that.
 #[tokio::test]
 async fn a_change_completes_after_the_client_disconnects() {
     let (store, mut bench) = TestFrontEnd::new();
@@ -154,8 +154,8 @@ async fn a_change_is_rejected_without_capacity_for_its_audit_event() {
     assert_eq!(bench.recorder.requests().await, requests);
 }
 
-/// The key is cached but missing from the keystore, as after a rollback of the keystore or a deletion by another
-/// server.
+/// The key is cached but missing from the keystore, as after a rollback of the keystore or a
+/// deletion by another server.
 #[tokio::test]
 async fn a_key_that_only_the_cache_has_is_not_replaced() {
     let (store, bench) = TestFrontEnd::with_key().await;
@@ -170,7 +170,8 @@ async fn a_key_that_only_the_cache_has_is_not_replaced() {
         .await
         .expect("the cached key");
     assert!(store.get(name("key")).await.is_err());
-    // An explicit delete on this server drops the cached copy, although the keystore no longer has the key.
+    // An explicit delete on this server drops the cached copy, although the keystore no longer has
+    // the key.
     assert!(bench.delete("key").await.is_err());
     bench.create("key").await.expect("created");
 }

@@ -15,7 +15,8 @@ use crate::{Encrypt, KeyError};
 
 const BROKEN: &str = "random number generator or cipher failed";
 
-/// An error, its status and message for the client, its logged cause, and its rejection reason in metrics.
+/// An error, its status and message for the client, its logged cause, and its rejection reason in
+/// metrics.
 type Case = (
     KeyError,
     u16,

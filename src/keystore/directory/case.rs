@@ -1,5 +1,5 @@
-//! Detects whether file names in a directory are case-insensitive. This depends on the file system. On ext4 and f2fs,
-//! it is a per-directory setting.
+//! Detects whether file names in a directory are case-insensitive. This depends on the file system.
+//! On ext4 and f2fs, it is a per-directory setting.
 
 use rustix::fd::BorrowedFd;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, openat, statat, unlinkat};
@@ -10,8 +10,8 @@ use crate::limits::KEY_FILES_TRIED_MAX;
 
 /// Returns whether file names in `directory` are case-insensitive.
 ///
-/// Looks up an existing entry with the case of its name inverted. If no entry is suitable, probes with a temporary
-/// file. If that file can't be created, the directory counts as case-sensitive.
+/// Looks up an existing entry with the case of its name inverted. If no entry is suitable, probes
+/// with a temporary file. If that file can't be created, the directory counts as case-sensitive.
 pub(super) fn ignores_case(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
     let look = |name: &str| statat(directory, name, AtFlags::SYMLINK_NOFOLLOW);
     for entry in Dir::read_from(directory)?.take(KEY_FILES_TRIED_MAX) {
@@ -38,8 +38,8 @@ pub(super) fn ignores_case(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
 
 /// Returns whether the directory entry `name` can also be found with upper and lower case swapped.
 ///
-/// Returns `None` if the test is inconclusive: the name has no letters, the entry was just removed, or the file has
-/// several hard links, which could be the two spellings.
+/// Returns `None` if the test is inconclusive: the name has no letters, the entry was just removed,
+/// or the file has several hard links, which could be the two spellings.
 fn is_found_in_other_case(look: impl Fn(&str) -> Result<Stat, Errno>, name: &str) -> Option<bool> {
     let opposite = |char: char| match char.is_ascii_uppercase() {
         true => char.to_ascii_lowercase(),
@@ -98,7 +98,8 @@ mod tests {
     fn the_case_probe_leaves_no_file_behind() {
         let root = tempfile::tempdir().expect("a directory");
         let directory = File::open(root.path()).expect("opened");
-        // The temporary directory may or may not be case-sensitive, so only check that the results agree.
+        // The temporary directory may or may not be case-sensitive, so only check that the results
+        // agree.
         let is_ignored = || ignores_case(directory.as_fd()).expect("an answer");
         let when_empty = is_ignored();
         assert_eq!(

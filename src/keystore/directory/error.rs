@@ -142,14 +142,15 @@ pub(crate) enum FileError {
     /// The directory entry with the key's name is not a regular file.
     #[error("'{}' is not a regular file", path.display())]
     NotAFile { path: PathBuf },
-    /// The path no longer refers to the directory that was opened, for example because its volume was unmounted.
+    /// The path no longer refers to the directory that was opened, for example because its volume
+    /// was unmounted.
     #[error(
         "'{}' is not the directory that was opened; check that its volume is mounted",
         path.display()
     )]
     Replaced { path: PathBuf },
-    /// An fsync of the directory failed, so a power failure could undo the latest changes. The error is permanent, see
-    /// [`super::sync::DirectorySyncer`].
+    /// An fsync of the directory failed, so a power failure could undo the latest changes. The
+    /// error is permanent, see [`super::sync::DirectorySyncer`].
     #[error("failed to sync directory '{}': {source}", path.display())]
     NotSynced { path: PathBuf, source: Errno },
     /// The file system doesn't support fsync on directories, so changes would not be durable.

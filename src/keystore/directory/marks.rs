@@ -1,8 +1,8 @@
-//! Marker files, which nodes use to check that they all see the same directory. A copy of the directory has the same
-//! keys, but lacks a marker file that was just created.
+//! Marker files, which nodes use to check that they all see the same directory. A copy of the
+//! directory has the same keys, but lacks a marker file that was just created.
 //!
-//! Marker files are named like temporary files, so they don't appear in key listings (including those of other
-//! programs) and are removed when they are stale.
+//! Marker files are named like temporary files, so they don't appear in key listings (including
+//! those of other programs) and are removed when they are stale.
 
 use rustix::fs::{AtFlags, statat, unlinkat};
 use rustix::io::Errno;

@@ -15,7 +15,8 @@ const TEMPORARY_PREFIX: &str = ".tmp-";
 /// Number of hex digits after [`TEMPORARY_PREFIX`].
 const TEMPORARY_DIGITS: usize = 32;
 
-/// Age after which a temporary file is assumed to be left over from a crash. No write takes this long.
+/// Age after which a temporary file is assumed to be left over from a crash. No write takes this
+/// long.
 pub(super) const TEMPORARY_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// Returns a unique, random name for a temporary file.

@@ -1,7 +1,8 @@
-//! Detects when another process removes or replaces a key file that this server has read, and may still have cached.
+//! Detects when another process removes or replaces a key file that this server has read, and may
+//! still have cached.
 //!
-//! Key files are never modified, so the inode and modification time distinguish a file from a later one with the same
-//! name.
+//! Key files are never modified, so the inode and modification time distinguish a file from a later
+//! one with the same name.
 
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -30,8 +31,8 @@ struct State {
     files: HashMap<String, FileIdentity>,
     /// Whether a file was read but not tracked, because the `files` map was full.
     has_missed: bool,
-    /// The directory's modification time at each of the last two checks. One isn't enough, because a change right after
-    /// a check may leave the timestamp unchanged.
+    /// The directory's modification time at each of the last two checks. One isn't enough, because
+    /// a change right after a check may leave the timestamp unchanged.
     changed: [Option<(i64, i64)>; 2],
 }
 
@@ -65,8 +66,8 @@ impl Stamps {
 }
 
 impl Directory {
-    /// Returns whether another process has removed or replaced a tracked key file since the last call. Costs only one
-    /// `fstat` if the directory is unchanged.
+    /// Returns whether another process has removed or replaced a tracked key file since the last
+    /// call. Costs only one `fstat` if the directory is unchanged.
     pub(crate) fn has_external_removals(&self) -> bool {
         let Ok(found) = fstat(&self.opened) else {
             return false;

@@ -1,4 +1,5 @@
-//! Makes directory entries durable. Concurrent callers share one fsync, and a failed fsync is never retried.
+//! Makes directory entries durable. Concurrent callers share one fsync, and a failed fsync is never
+//! retried.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,9 +12,9 @@ use rustix::io::{Errno, retry_on_intr};
 
 /// Coordinates the fsync calls on one directory.
 ///
-/// A failed fsync is not retried. The kernel reports the error only once and may discard the data that it couldn't
-/// write, so the next fsync would succeed without writing that data. It is then unknown which entries would survive a
-/// power failure, so all later calls fail too.
+/// A failed fsync is not retried. The kernel reports the error only once and may discard the data
+/// that it couldn't write, so the next fsync would succeed without writing that data. It is then
+/// unknown which entries would survive a power failure, so all later calls fail too.
 #[derive(Default)]
 pub(super) struct DirectorySyncer {
     state: Mutex<State>,
@@ -32,8 +33,8 @@ struct State {
 impl DirectorySyncer {
     /// Makes all earlier changes to the directory durable.
     ///
-    /// Callers that arrive during an fsync wait and share the next one, because the running fsync may have started
-    /// before their change.
+    /// Callers that arrive during an fsync wait and share the next one, because the running fsync
+    /// may have started before their change.
     pub(super) fn sync(&self, fsync: impl FnOnce() -> Result<(), Errno>) -> Result<(), Errno> {
         let mut state = self.state();
         let enough = state.started + 1;
@@ -100,8 +101,8 @@ pub(super) fn sync_directory(directory: impl AsFd) -> Result<(), Errno> {
     retry_on_intr(|| system::sync_to_disk(directory.as_fd()))
 }
 
-/// Returns whether `error` means that the file system doesn't support fsync on directories, as with some read-only file
-/// systems.
+/// Returns whether `error` means that the file system doesn't support fsync on directories, as with
+/// some read-only file systems.
 pub(super) fn is_unsupported(error: Errno) -> bool {
     matches!(
         error,
@@ -128,7 +129,8 @@ pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
     let synced = rustix::fs::open(path, flags, Mode::empty()).and_then(sync_directory);
     match synced {
         Ok(()) => Ok(()),
-        // A process may be allowed to create a subdirectory without being allowed to read the parent.
+        // A process may be allowed to create a subdirectory without being allowed to read the
+        // parent.
         Err(error) if error == Errno::ACCESS || is_unsupported(error) => Ok(()),
         Err(error) => Err(error.into()),
     }

@@ -202,7 +202,8 @@ fn a_missing_directory_is_an_error_and_not_a_missing_key() {
     directory.status().expect("up");
 }
 
-/// Replaces the directory with an empty one, as unmounting a volume does. Returns the new path of the old directory.
+/// Replaces the directory with an empty one, as unmounting a volume does. Returns the new path of
+/// the old directory.
 fn replace(root: &TempDir, directory: &Directory) -> PathBuf {
     let aside = root.path().join("aside");
     std::fs::rename(&directory.path, &aside).expect("renamed");
@@ -363,7 +364,8 @@ fn after_a_failed_sync_operations_fail_until_the_keystore_is_reopened() {
     let path = directory.path.join("key");
     assert_eq!(std::fs::read(&path).expect("a file"), b"value");
     assert_eq!(std::fs::metadata(&path).expect("a file").nlink(), 2);
-    // Make fsync work again. A successful fsync doesn't prove that the changes before the failed one are durable.
+    // Make fsync work again. A successful fsync doesn't prove that the changes before the failed
+    // one are durable.
     directory.opened = File::open(&directory.path).expect("a directory");
     for name in ["key", "old", "none"] {
         assert!(is_unreachable(directory.get(name)), "{name}");

@@ -172,8 +172,8 @@ fn the_banner_names_kind_and_path() {
     assert_eq!(store.describe().to_string(), text);
 }
 
-/// A keystore that can't decrypt its existing keys must not open, so that no new key is written with the wrong
-/// settings.
+/// A keystore that can't decrypt its existing keys must not open, so that no new key is written
+/// with the wrong settings.
 #[tokio::test]
 async fn a_master_key_that_decrypts_no_key_is_rejected() {
     let (root, master_key_path) = root();

@@ -12,15 +12,16 @@ use super::KesStore;
 use super::call::{parse_response, path};
 use crate::{Freshness, StoreError};
 
-/// How long an alias is not looked up after a denial. Each denial is logged and counted by the central server.
+/// How long an alias is not looked up after a denial. Each denial is logged and counted by the
+/// central server.
 const DENIAL_PAUSE: Duration = Duration::from_secs(15 * 60);
 
 /// Maximum number of denied aliases that are remembered.
 const DENIALS_MAX: usize = 1024;
 
 impl KesStore {
-    /// Returns the name of the key that `alias` refers to. That is `alias` itself if the central server is too old to
-    /// resolve aliases, or doesn't allow this server to describe the name.
+    /// Returns the name of the key that `alias` refers to. That is `alias` itself if the central
+    /// server is too old to resolve aliases, or doesn't allow this server to describe the name.
     ///
     /// # Errors
     ///

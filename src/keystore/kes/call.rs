@@ -97,8 +97,8 @@ impl KesStore {
     ///
     /// # Errors
     ///
-    /// [`StoreError::RejectedByCentral`] if `ciphertext` is not authentic, or another [`StoreError`] if the request
-    /// fails.
+    /// [`StoreError::RejectedByCentral`] if `ciphertext` is not authentic, or another
+    /// [`StoreError`] if the request fails.
     pub async fn decrypt(
         &self,
         name: &str,
@@ -117,8 +117,8 @@ impl KesStore {
     ///
     /// # Errors
     ///
-    /// [`StoreError`] if `ciphertext` is not authentic, the central server doesn't support rewrapping, or the request
-    /// fails.
+    /// [`StoreError`] if `ciphertext` is not authentic, the central server doesn't support
+    /// rewrapping, or the request fails.
     pub async fn rewrap(
         &self,
         name: &str,
@@ -179,7 +179,8 @@ impl KesStore {
         parse_response(&answer, key::parse_deleted_keys)
     }
 
-    /// Computes the HMAC of `message`. Also returns its key version, which is 0 if the requested version gives no HMACs.
+    /// Computes the HMAC of `message`. Also returns its key version, which is 0 if the requested
+    /// version gives no HMACs.
     ///
     /// # Errors
     ///
@@ -236,7 +237,8 @@ impl KesStore {
         }
     }
 
-    /// Sends a request that MinIO KES and older central servers don't support. Any status other than 200 is an error.
+    /// Sends a request that MinIO KES and older central servers don't support. Any status other
+    /// than 200 is an error.
     pub(super) async fn send_if_supported(
         &self,
         request: Request,

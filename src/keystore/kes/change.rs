@@ -21,16 +21,16 @@ use crate::command::{
 use crate::versions::{import_unsupported, unsupported, versions_unsupported};
 
 impl KesStore {
-    /// Executes `command` on the central server. That server generates the material for new keys and versions, and
-    /// records this server's identity as the creator.
+    /// Executes `command` on the central server. That server generates the material for new keys
+    /// and versions, and records this server's identity as the creator.
     pub(super) async fn execute(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
         let name = command.name().as_str();
         let of_version = |version| to_go_json(&KeyVersionChangeRequest { version });
         let mut changed = ChangeOutcome::default();
 
         let (operation, body) = match command.change {
-            // Don't retry a create after a lost response: this server couldn't tell whether its own first attempt
-            // created the key.
+            // Don't retry a create after a lost response: this server couldn't tell whether its own
+            // first attempt created the key.
             Change::Create(_, KeyOrigin::Generated) => {
                 let request = Request::new(Method::POST, path("create", name));
                 return self
@@ -74,7 +74,8 @@ impl KesStore {
                 return Err(unsupported(STORE, reason));
             }
             Change::Edit(ref edit) => {
-                // The central server has a route for the schedule and one for the attributes. Both changes can be repeated.
+                // The central server has a route for the schedule and one for the attributes. Both
+                // changes can be repeated.
                 if let Some(hours) = edit.rotate_every {
                     Box::pin(
                         self.execute(&KeyCommand::new(command.name(), Change::Schedule(hours))),
@@ -96,8 +97,9 @@ impl KesStore {
             }
         };
 
-        // Don't retry after a lost response: the retry would find nothing to purge or restore. A purge can be slow,
-        // because it waits until the key material is erased from every disk in the central cluster.
+        // Don't retry after a lost response: the retry would find nothing to purge or restore. A
+        // purge can be slow, because it waits until the key material is erased from every disk in
+        // the central cluster.
         let request = json(Method::PUT, operation, name, body)?;
         let request = request
             .retry_policy(RetryPolicy::IfNoEffect)

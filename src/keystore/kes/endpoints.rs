@@ -1,7 +1,9 @@
-//! Keeps the requests at the central servers of one cluster, and returns to the first server after a failover.
+//! Keeps the requests at the central servers of one cluster, and returns to the first server after
+//! a failover.
 //!
-//! A cluster that stores its keys itself reports its ID in response to the readiness check. This server names that ID in
-//! each request, and a server of another cluster rejects the request instead of reporting the key as absent.
+//! A cluster that stores its keys itself reports its ID in response to the readiness check. This
+//! server names that ID in each request, and a server of another cluster rejects the request
+//! instead of reporting the key as absent.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +34,8 @@ impl KesStore {
         (**self.shared.cluster_id.load()).clone()
     }
 
-    /// Adds the ID of the central cluster to `request`. While the ID is unknown, the header is empty.
+    /// Adds the ID of the central cluster to `request`. While the ID is unknown, the header is
+    /// empty.
     pub(super) fn for_cluster(&self, request: Request) -> Result<Request, StoreError> {
         with_cluster_id(request, self.shared.cluster_id.load().as_deref())
     }
@@ -42,7 +45,8 @@ impl KesStore {
         self.for_cluster(self.health_check("/v1/ready"))
     }
 
-    /// Returns the check that also passes at a central server that only decrypts (`cluster.without_quorum`).
+    /// Returns the check that also passes at a central server that only decrypts
+    /// (`cluster.without_quorum`).
     pub(super) fn decrypt_readiness_request(&self) -> Result<Request, StoreError> {
         self.for_cluster(self.health_check("/v1/ready?decrypt"))
     }
@@ -57,15 +61,17 @@ impl KesStore {
         Request::new(Method::GET, path)
     }
 
-    /// Remembers the cluster ID in the response to a readiness check, unless an ID is known already.
+    /// Remembers the cluster ID in the response to a readiness check, unless an ID is known
+    /// already.
     pub(super) fn record_cluster_id(&self, answer: &RemoteResponse) {
         if self.shared.cluster_id.load().is_none() {
             self.shared.cluster_id.publish(cluster_id_in(answer));
         }
     }
 
-    /// Asks all central servers for their cluster. Returns whether all of them have been replaced by one other cluster, as
-    /// after the restore of a snapshot, which is then used. Otherwise logs the servers that are not used.
+    /// Asks all central servers for their cluster. Returns whether all of them have been replaced
+    /// by one other cluster, as after the restore of a snapshot, which is then used. Otherwise logs
+    /// the servers that are not used.
     pub(super) async fn compare_clusters(&self) -> bool {
         let (Some(known), Ok(request)) = (
             self.cluster_id(),
@@ -108,7 +114,8 @@ impl KesStore {
         is_replaced
     }
 
-    /// Tests in the background whether a central server that is configured before the one in use has recovered.
+    /// Tests in the background whether a central server that is configured before the one in use
+    /// has recovered.
     pub(super) fn start_fail_back_if_due(&self) {
         if self
             .shared

@@ -13,15 +13,18 @@ use super::endpoints::unready_phase;
 use crate::StoreError;
 use crate::remote::IntoStoreError as _;
 
-/// Internal status code that replaces a 502 caused by the central server's own keystore (a failure or an invalid key).
+/// Internal status code that replaces a 502 caused by the central server's own keystore (a failure
+/// or an invalid key).
 ///
-/// The central server has retried the request already, so it is repeated only at other central servers.
+/// The central server has retried the request already, so it is repeated only at other central
+/// servers.
 const CENTRAL_KEYSTORE_FAILED: u16 = 599;
 
 /// Status with which a central server rejects a request that is meant for another cluster.
 pub(super) const MISDIRECTED: u16 = 421;
 
-/// Returns the effective HTTP status of a response, as seen by the retry logic and the circuit breaker.
+/// Returns the effective HTTP status of a response, as seen by the retry logic and the circuit
+/// breaker.
 pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
     // A 502 from a proxy has no JSON body.
     match answer.status {
@@ -30,13 +33,14 @@ pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
     }
 }
 
-/// Classifies a response as a failure of the request or of the whole server. Returns `None` if all central servers would
-/// respond the same.
+/// Classifies a response as a failure of the request or of the whole server. Returns `None` if all
+/// central servers would respond the same.
 pub(super) fn failure_of(answer: &RemoteResponse) -> Option<FailureScope> {
     let is_failure = match answer.status {
         // Without a JSON body, the response is from a proxy that can't reach the central server.
         502..=504 if !is_json(answer) => return Some(FailureScope::Service),
-        // A central server without a quorum rejects changes and unknown names, but serves the keys that it has.
+        // A central server without a quorum rejects changes and unknown names, but serves the keys
+        // that it has.
         500 | 502..=504 | CENTRAL_KEYSTORE_FAILED | MISDIRECTED => true,
         status => status >= 400 && is_denial(status, &message(answer)),
     };
@@ -57,8 +61,8 @@ fn is_json(answer: &RemoteResponse) -> bool {
     content_type(answer).starts_with("application/json")
 }
 
-/// Converts an error response into a `StoreError`. `what` describes the operation, and `identity` is this server's
-/// identity.
+/// Converts an error response into a `StoreError`. `what` describes the operation, and `identity`
+/// is this server's identity.
 pub(super) fn refusal(what: &str, answer: &RemoteResponse, identity: &Identity) -> StoreError {
     let message = message(answer);
     match (answer.status, message.as_str()) {
@@ -83,8 +87,8 @@ pub(super) fn refusal(what: &str, answer: &RemoteResponse, identity: &Identity) 
     }
 }
 
-/// Converts an error response for an operation that some central servers don't support. If the operation is
-/// unsupported, the client gets status 501.
+/// Converts an error response for an operation that some central servers don't support. If the
+/// operation is unsupported, the client gets status 501.
 pub(super) fn refusal_or_unsupported(
     what: &str,
     answer: &RemoteResponse,
@@ -104,8 +108,8 @@ pub(super) fn refusal_or_unsupported(
     }
 }
 
-/// Converts an error response into a `StoreError`, for requests that contain no client input. The client can't be at
-/// fault, so unlike [`refusal`] this never forwards the rejection.
+/// Converts an error response into a `StoreError`, for requests that contain no client input. The
+/// client can't be at fault, so unlike [`refusal`] this never forwards the rejection.
 pub(super) fn store_error(what: &str, answer: &RemoteResponse, identity: &Identity) -> StoreError {
     match refusal(what, answer, identity) {
         StoreError::RejectedByCentral { status, message } => {
@@ -115,8 +119,8 @@ pub(super) fn store_error(what: &str, answer: &RemoteResponse, identity: &Identi
     }
 }
 
-/// Converts a failed readiness check into a `StoreError`. A status below 500 may mean that this server's credentials
-/// are wrong.
+/// Converts a failed readiness check into a `StoreError`. A status below 500 may mean that this
+/// server's credentials are wrong.
 pub(super) fn not_ready(answer: &RemoteResponse, identity: &Identity) -> StoreError {
     let reason = match unready_phase(answer) {
         Some(phase) => phase,
@@ -130,7 +134,8 @@ pub(super) fn not_ready(answer: &RemoteResponse, identity: &Identity) -> StoreEr
     }
 }
 
-/// Returns whether the central server denied access, which indicates a configuration mistake on either server.
+/// Returns whether the central server denied access, which indicates a configuration mistake on
+/// either server.
 pub(super) fn is_not_allowed(answer: &RemoteResponse) -> bool {
     matches!(answer.status, 401 | 403)
 }

@@ -13,7 +13,8 @@ use crate::StoreError;
 use crate::remote::all_pages;
 
 impl KesStore {
-    /// Fetches the names that start with `prefix`, and possibly others. Stops at the page that completes `enough` names.
+    /// Fetches the names that start with `prefix`, and possibly others. Stops at the page that
+    /// completes `enough` names.
     pub(super) async fn fetch_names(
         &self,
         prefix: &str,
@@ -26,7 +27,8 @@ impl KesStore {
         all_pages(super::STORE, enough, fetch).await
     }
 
-    /// Fetches one page of names. Also returns the pattern that requests the next page, if there is one.
+    /// Fetches one page of names. Also returns the pattern that requests the next page, if there is
+    /// one.
     async fn names(&self, pattern: &str) -> Result<(Vec<String>, Option<String>), StoreError> {
         let path = Request::path_of(["v1", "key", "list", pattern]);
         let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
@@ -42,8 +44,8 @@ impl KesStore {
         let list = parse_response(&answer, key::parse_key_list)?;
         let next = Some(list.continue_at).filter(|next| !next.is_empty());
         match next {
-            // MinIO KES can't continue a listing: it would treat its `continue_at` value as a prefix and skip the
-            // remaining keys.
+            // MinIO KES can't continue a listing: it would treat its `continue_at` value as a
+            // prefix and skip the remaining keys.
             Some(next) if !is_token(&next) => Err(failed(format!(
                 "the central server lists the first {} keys only; use a longer prefix",
                 list.names.len()
@@ -57,8 +59,8 @@ fn is_token(pattern: &str) -> bool {
     ListPattern::parse(pattern).is_some_and(|pattern| pattern.is_token())
 }
 
-/// Returns a list pattern that every KES server accepts. It matches all names that start with `prefix`, and possibly
-/// more.
+/// Returns a list pattern that every KES server accepts. It matches all names that start with
+/// `prefix`, and possibly more.
 fn pattern_for(prefix: &str) -> &str {
     let before_dots = prefix.split('.').next().unwrap_or_default();
     match before_dots.trim_end_matches('-') {

@@ -1,11 +1,12 @@
 //! Keystore backed by a *central server*: another Keswick or MinIO KES server that holds the keys.
 //!
-//! The KES API doesn't export key material, so keys can't be read, cached or copied from this keystore. Instead of
-//! reading values through [`KeyStore`], the edge server forwards encryption and decryption through [`KesStore`] and
-//! relays the responses. The central server produces the ciphertexts, so a client can use either server.
+//! The KES API doesn't export key material, so keys can't be read, cached or copied from this
+//! keystore. Instead of reading values through [`KeyStore`], the edge server forwards encryption
+//! and decryption through [`KesStore`] and relays the responses. The central server produces the
+//! ciphertexts, so a client can use either server.
 //!
-//! Only the API's exact "key does not exist" response counts as *not found*. An unknown path also yields 404, but says
-//! nothing about the key.
+//! Only the API's exact "key does not exist" response counts as *not found*. An unknown path also
+//! yields 404, but says nothing about the key.
 
 mod aliases;
 mod call;
@@ -41,14 +42,15 @@ use crate::{
 };
 pub use wrapping_key::KesWrappingKey;
 
-/// Short name of this keystore in errors and logs. Uses the full config section name, because `kes` alone would be
-/// confused with this program.
+/// Short name of this keystore in errors and logs. Uses the full config section name, because `kes`
+/// alone would be confused with this program.
 const STORE: &str = "keystore.kes";
 
 /// Settings of the config section `keystore.kes`.
 #[derive(Clone)]
 pub struct KesConfig {
-    /// Addresses of interchangeable central servers, as URLs or `host:port`. The first is preferred.
+    /// Addresses of interchangeable central servers, as URLs or `host:port`. The first is
+    /// preferred.
     pub endpoints: Vec<String>,
     /// Credentials for the central server.
     pub login: KesAuthMethod,
@@ -110,7 +112,8 @@ impl KeyStore for KesStore {
 
     fn properties(&self) -> KeystoreGuarantees {
         KeystoreGuarantees {
-            // The central server doesn't report whether its keystore ignores case, so assume that it does.
+            // The central server doesn't report whether its keystore ignores case, so assume that
+            // it does.
             ignores_case: true,
             ..KeystoreGuarantees::STRICT
         }

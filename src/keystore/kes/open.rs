@@ -1,4 +1,5 @@
-//! Connects to the central server and validates the settings, so that configuration errors surface at startup.
+//! Connects to the central server and validates the settings, so that configuration errors surface
+//! at startup.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -25,16 +26,18 @@ use crate::rest::{self, RestOpenError};
 
 const SECTION: &str = "keystore.kes";
 
-/// Maximum number of concurrent requests to the central servers. It is higher than for other keystores, because each
-/// request of a client is forwarded.
+/// Maximum number of concurrent requests to the central servers. It is higher than for other
+/// keystores, because each request of a client is forwarded.
 const CENTRAL_REQUESTS_MAX: usize = 512;
 
 impl KesStore {
-    /// Checks that a central server is ready and accepts this server's identity. Must succeed before the keystore is used.
+    /// Checks that a central server is ready and accepts this server's identity. Must succeed
+    /// before the keystore is used.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the
+    /// setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         self.check().await?;
 
@@ -56,8 +59,8 @@ impl KesStore {
         store.connect().await.map(|()| store)
     }
 
-    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
-    /// connections and background tasks.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime,
+    /// which then runs the connections and background tasks.
     ///
     /// # Errors
     ///
@@ -150,15 +153,16 @@ impl KesStore {
     }
 }
 
-/// Returns the limit for concurrent requests. Each one needs a connection, so they get at most a quarter of the open files.
+/// Returns the limit for concurrent requests. Each one needs a connection, so they get at most a
+/// quarter of the open files.
 fn requests_max() -> usize {
     let files = getrlimit(Resource::Nofile).current;
     let files = files.and_then(|files| usize::try_from(files).ok());
     (files.unwrap_or(usize::MAX) / 4).clamp(REMOTE_REQUESTS_MAX, CENTRAL_REQUESTS_MAX)
 }
 
-/// Adds `https://` to an endpoint without a scheme. Rejects other schemes, because authentication needs a TLS client
-/// certificate.
+/// Adds `https://` to an endpoint without a scheme. Rejects other schemes, because authentication
+/// needs a TLS client certificate.
 fn to_https_url(endpoint: &str) -> Result<String, RestOpenError> {
     match endpoint.split_once("://") {
         None => Ok(format!("https://{endpoint}")),

@@ -18,7 +18,8 @@ use crate::testing::fault_checks::name;
 use crate::wrapping::WrappingKey as _;
 use crate::{KeyStore, StoreError};
 
-/// Request handler of a fake central server with a single key, which can be deleted and created again.
+/// Request handler of a fake central server with a single key, which can be deleted and created
+/// again.
 fn handle_request(request: &FakeRequest, exists: &AtomicBool) -> FakeResponse {
     let segments: Vec<&str> = request.path.split('/').skip(1).collect();
     let absent = || FakeResponse::json(404, &json!({ "message": "key does not exist" }));

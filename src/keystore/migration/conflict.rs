@@ -13,8 +13,8 @@ pub enum ReconcileOutcome {
     Same,
     /// The new keystore was updated to match the old one.
     Copied,
-    /// Neither keystore has the key, although its name was listed. The key was deleted by another program or after the
-    /// listing.
+    /// Neither keystore has the key, although its name was listed. The key was deleted by another
+    /// program or after the listing.
     Absent,
 }
 
@@ -29,12 +29,13 @@ pub enum ReconcileStep {
 }
 
 impl ReconcileStep {
-    /// Decides what to do about one key. A key is never overwritten, and is removed only if `is_own_copy` confirms that this
-    /// migration has written its value.
+    /// Decides what to do about one key. A key is never overwritten, and is removed only if
+    /// `is_own_copy` confirms that this migration has written its value.
     ///
     /// # Errors
     ///
-    /// A [`Conflict`] for any other difference, or the error of an old entry that can't be decrypted.
+    /// A [`Conflict`] for any other difference, or the error of an old entry that can't be
+    /// decrypted.
     pub fn of(
         compared: KeyComparison,
         is_own_copy: impl FnOnce(&SecretBytes) -> bool,
@@ -53,8 +54,8 @@ impl ReconcileStep {
     }
 }
 
-/// Reason why a key can't be migrated: the new keystore has a key that didn't come from the old one, or the old key is
-/// damaged.
+/// Reason why a key can't be migrated: the new keystore has a key that didn't come from the old
+/// one, or the old key is damaged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Conflict {
     /// The two keystores have different keys with the name.

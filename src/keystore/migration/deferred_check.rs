@@ -1,7 +1,8 @@
-//! Checks the migration markers at the first request, for a keystore that has denied all calls at the start.
+//! Checks the migration markers at the first request, for a keystore that has denied all calls at
+//! the start.
 //!
-//! Credentials can be limited to named keys. Only a request for such a key shows that the credentials work, and that the
-//! denial of the markers is permanent.
+//! Credentials can be limited to named keys. Only a request for such a key shows that the
+//! credentials work, and that the denial of the markers is permanent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +19,9 @@ use crate::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };
 
-/// Checks that a migration has not marked `store` as incomplete or moved, and returns the keystore to serve. If `store`
-/// denies access, the returned keystore makes the check later. `allows_missing_keys` skips the check.
+/// Checks that a migration has not marked `store` as incomplete or moved, and returns the keystore
+/// to serve. If `store` denies access, the returned keystore makes the check later.
+/// `allows_missing_keys` skips the check.
 ///
 /// # Errors
 ///
@@ -36,7 +38,8 @@ pub async fn checked_for_use(
     }
 }
 
-/// Returns a keystore that reads and changes no key of `store` until the migration markers have been checked.
+/// Returns a keystore that reads and changes no key of `store` until the migration markers have
+/// been checked.
 pub fn checked_at_first_use(
     store: Arc<dyn KeyStore>,
     allows_missing_keys: bool,
@@ -55,7 +58,8 @@ struct UncheckedKeyStore {
 }
 
 impl UncheckedKeyStore {
-    /// Checks the markers unless a check has passed. `requested` is the key that a client has asked for, if any.
+    /// Checks the markers unless a check has passed. `requested` is the key that a client has asked
+    /// for, if any.
     async fn check(&self, requested: Option<KeyName<'_>>) -> Result<&dyn KeyStore, StoreError> {
         let check = || ensure_in_use_with(&*self.store, self.allows_missing_keys, requested);
         match self.checked.get_or_try_init(check).await {

@@ -1,15 +1,17 @@
 //! Migrates keys from one external keystore to another while the server keeps serving them.
 //!
-//! The old keystore is authoritative until the cut-over. The new keystore never has a key that the old one lacks: a key
-//! is created in the old keystore first, and deleted from the new keystore first. An interrupted change thus leaves a
-//! key to copy, never one to remove. Aborting the migration therefore loses nothing, and a killed process resumes by
-//! comparing the keystores.
+//! The old keystore is authoritative until the cut-over. The new keystore never has a key that the
+//! old one lacks: a key is created in the old keystore first, and deleted from the new keystore
+//! first. An interrupted change thus leaves a key to copy, never one to remove. Aborting the
+//! migration therefore loses nothing, and a killed process resumes by comparing the keystores.
 //!
-//! This holds only for calls that finish in time. A keystore may still execute a call that was abandoned, so the key
-//! name becomes a *suspect* and is compared again once the call can no longer be in flight.
+//! This holds only for calls that finish in time. A keystore may still execute a call that was
+//! abandoned, so the key name becomes a *suspect* and is compared again once the call can no longer
+//! be in flight.
 //!
-//! Marker entries (`notes`) keep a later configuration from serving the wrong keystore. Until the cut-over, the new
-//! keystore is marked as incomplete. Afterwards, the old keystore is marked as moved.
+//! Marker entries (`notes`) keep a later configuration from serving the wrong keystore. Until the
+//! cut-over, the new keystore is marked as incomplete. Afterwards, the old keystore is marked as
+//! moved.
 
 mod beginning;
 mod copying;
@@ -60,9 +62,11 @@ pub struct MigrationView {
     pub seen: u64,
     /// Number of compared keys that had to be copied.
     pub copied: u64,
-    /// Names of keys that can't be copied or didn't come from the old keystore. Truncated if there are many.
+    /// Names of keys that can't be copied or didn't come from the old keystore. Truncated if there
+    /// are many.
     pub conflicts: Vec<String>,
-    /// Reason why the last copying round didn't finish, or why its result is in doubt. Empty otherwise.
+    /// Reason why the last copying round didn't finish, or why its result is in doubt. Empty
+    /// otherwise.
     pub problem: String,
 }
 
@@ -72,22 +76,25 @@ pub struct LiveMigration {
     to: Arc<dyn KeyStore>,
     /// Locks on the names of keys that are being changed or copied.
     locks: NameLocks,
-    /// Each key change holds a read lock. The cut-over takes the write lock to wait for all changes.
+    /// Each key change holds a read lock. The cut-over takes the write lock to wait for all
+    /// changes.
     turn: RwLock<()>,
     is_cut_over: AtomicBool,
     suspects: UnsettledKeys,
     progress: CopyProgress,
-    /// Whether the last full comparison found both keystores equal, and nothing has put that in doubt since.
+    /// Whether the last full comparison found both keystores equal, and nothing has put that in
+    /// doubt since.
     is_complete: AtomicBool,
     /// Whether the current comparison round may have missed a key.
     was_missed: AtomicBool,
-    /// Contents of the "incomplete" marker in the new keystore. `None` if the marker is not written yet or the keystore
-    /// rejects it.
+    /// Contents of the "incomplete" marker in the new keystore. `None` if the marker is not written
+    /// yet or the keystore rejects it.
     note: Mutex<Option<SecretBytes>>,
     is_noted: AtomicBool,
     /// Tracks keys that clients use, because a listing of the old keystore may omit them.
     uses: Arc<KeyUseTracker>,
-    /// Whether a `FallbackKeyStore` still reads the old keystore after the cut-over, and is responsible for closing it.
+    /// Whether a `FallbackKeyStore` still reads the old keystore after the cut-over, and is
+    /// responsible for closing it.
     is_source_in_fallback: AtomicBool,
     /// Whether the process is shutting down, so that key changes are rejected.
     is_stopped: AtomicBool,
@@ -95,8 +102,8 @@ pub struct LiveMigration {
 }
 
 impl LiveMigration {
-    /// Starts a migration and returns a keystore that serves the keys in `from`. A background task on `runtime` copies
-    /// them to `to` until the returned keystore is closed or dropped.
+    /// Starts a migration and returns a keystore that serves the keys in `from`. A background task
+    /// on `runtime` copies them to `to` until the returned keystore is closed or dropped.
     pub fn open(from: Arc<dyn KeyStore>, to: Arc<dyn KeyStore>, runtime: &Handle) -> Arc<Self> {
         let uses = Arc::new(KeyUseTracker::of(&*from, &*to));
         let lag = from.properties().listing_lag;
@@ -164,7 +171,8 @@ impl LiveMigration {
         self.is_complete.load(Ordering::Acquire) && !self.suspects.has_abandoned_calls()
     }
 
-    /// Marks the migration as incomplete because the keystores may differ, so that all keys are compared again.
+    /// Marks the migration as incomplete because the keystores may differ, so that all keys are
+    /// compared again.
     fn mark_incomplete(&self) {
         self.was_missed.store(true, Ordering::Release);
         self.is_complete.store(false, Ordering::Release);
@@ -178,7 +186,8 @@ impl LiveMigration {
         }
     }
 
-    /// Reads from the authoritative keystore. Repeats the read if the cut-over happened in the meantime.
+    /// Reads from the authoritative keystore. Repeats the read if the cut-over happened in the
+    /// meantime.
     async fn read<'a, T>(
         &'a self,
         read: impl Fn(&'a dyn KeyStore) -> StoreFuture<'a, T>,
@@ -230,8 +239,8 @@ impl LiveMigration {
             }
         }
 
-        // The key now exists, even if writing to the new keystore fails. In that case, the background task copies it
-        // later.
+        // The key now exists, even if writing to the new keystore fails. In that case, the
+        // background task copies it later.
         match timeout(LIVE_COPY_TIMEOUT, self.write_copy(name, &value)).await {
             Ok(Ok(())) => {
                 self.uses.record_compared(name);
@@ -278,8 +287,8 @@ impl LiveMigration {
         let _name = self.locks.lock(name).await;
         let value = match self.from.get_newest(name).await {
             Ok(value) => value,
-            // The old value is unreadable, so there is no way to tell whether a key in the new keystore is its copy.
-            // The next comparison round reports such a key.
+            // The old value is unreadable, so there is no way to tell whether a key in the new
+            // keystore is its copy. The next comparison round reports such a key.
             Err(StoreError::NotAuthentic { .. }) => {
                 self.mark_incomplete();
                 return self.from.delete(name).await;
@@ -300,7 +309,8 @@ impl LiveMigration {
         Ok(())
     }
 
-    /// Deletes the key `name` from the new keystore if the predicate `is_ours` returns true for its value.
+    /// Deletes the key `name` from the new keystore if the predicate `is_ours` returns true for its
+    /// value.
     async fn remove_copy(
         &self,
         name: KeyName<'_>,
@@ -319,8 +329,9 @@ impl LiveMigration {
         }
     }
 
-    /// Starts tracking a change to the key `name`. The keystores are assumed to possibly differ until `end` is called
-    /// on the returned guard. `value` is what an interrupted call could leave in the new keystore.
+    /// Starts tracking a change to the key `name`. The keystores are assumed to possibly differ
+    /// until `end` is called on the returned guard. `value` is what an interrupted call could leave
+    /// in the new keystore.
     fn begin_change(&self, name: KeyName<'_>, value: &SecretBytes) -> suspects::ChangeGuard<'_> {
         let (doubt, is_known) = self.suspects.begin_change(name, Fingerprint::of(value));
         if !is_known {
@@ -337,7 +348,8 @@ impl KeyStore for LiveMigration {
 
     fn properties(&self) -> KeystoreGuarantees {
         KeystoreGuarantees {
-            // Consider both keystores, because a request may be checked before the cut-over and served after it.
+            // Consider both keystores, because a request may be checked before the cut-over and
+            // served after it.
             ignores_case: self.from.properties().ignores_case || self.to.properties().ignores_case,
             ..self.authoritative().properties()
         }
@@ -395,7 +407,8 @@ impl KeyStore for LiveMigration {
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        // Only requests read from this keystore, and `get` reads the newest value where they need it.
+        // Only requests read from this keystore, and `get` reads the newest value where they need
+        // it.
         self.get(name)
     }
 }

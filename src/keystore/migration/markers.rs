@@ -1,6 +1,6 @@
-//! Markers (*notes*) that a migration stores in a keystore next to the keys. A marker says that the keystore is
-//! incomplete, or that its keys have moved to another keystore. This protects against a configuration that is outdated
-//! or applied too early.
+//! Markers (*notes*) that a migration stores in a keystore next to the keys. A marker says that the
+//! keystore is incomplete, or that its keys have moved to another keystore. This protects against a
+//! configuration that is outdated or applied too early.
 //!
 //! Other programs see the markers as entries that are not valid keys.
 
@@ -17,8 +17,8 @@ use crate::{KeyStore, StoreError, StoreFuture};
 /// Marker line indicating that the other keystore may or may not be in use.
 const PERHAPS: &str = "perhaps";
 
-/// Marker line indicating that both keystores were marked as "perhaps moved". It follows `PERHAPS`. A keystore's marker
-/// is removed when a server uses that keystore on its own.
+/// Marker line indicating that both keystores were marked as "perhaps moved". It follows `PERHAPS`.
+/// A keystore's marker is removed when a server uses that keystore on its own.
 const BOTH: &str = "both";
 
 /// A keystore must not be served, because its keys may be missing or outdated.
@@ -49,7 +49,8 @@ pub enum KeystoreUnusable {
         /// Kind and location of the keystore that now has the keys.
         to: String,
     },
-    /// A server was stopped when its migration was complete, and may have used the new keystore since.
+    /// A server was stopped when its migration was complete, and may have used the new keystore
+    /// since.
     #[error(
         "all keys of {store} were migrated to {to}, which may have newer keys; configure {to} in \
          the section `keystore`. To roll the migration back, start with both keystores and \
@@ -134,7 +135,8 @@ pub(super) fn describe_store(store: &dyn KeyStore) -> String {
     store.describe().to_string()
 }
 
-/// Reads the marker `name` once. Returns `None` only if the keystore reports that there is no marker.
+/// Reads the marker `name` once. Returns `None` only if the keystore reports that there is no
+/// marker.
 async fn read_once(
     store: &dyn KeyStore,
     name: KeyName<'static>,
@@ -162,10 +164,11 @@ async fn within_timeout<T>(call: StoreFuture<'_, T>) -> Result<T, StoreError> {
     result.unwrap_or_else(|_elapsed| Err(cluster_unavailable("keystore timed out")))
 }
 
-/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may never read it.
+/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may never
+/// read it.
 ///
-/// A keystore can also deny all calls for a moment. A denial therefore counts as absence only if it is repeated after
-/// another call has succeeded: a read of the key `readable`, or else a listing.
+/// A keystore can also deny all calls for a moment. A denial therefore counts as absence only if it
+/// is repeated after another call has succeeded: a read of the key `readable`, or else a listing.
 async fn read_with(
     store: &dyn KeyStore,
     name: KeyName<'static>,
@@ -198,7 +201,8 @@ async fn read_with(
     }
 }
 
-/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may list keys but not read it.
+/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may list
+/// keys but not read it.
 pub(super) async fn read(
     store: &dyn KeyStore,
     name: KeyName<'static>,
@@ -214,7 +218,8 @@ pub(super) async fn erase(store: &dyn KeyStore, name: KeyName<'static>) -> Resul
     }
 }
 
-/// Deletes the marker `name` if it exists. Reads it first, because not every keystore allows deleting a missing entry.
+/// Deletes the marker `name` if it exists. Reads it first, because not every keystore allows
+/// deleting a missing entry.
 pub(super) async fn remove(store: &dyn KeyStore, name: KeyName<'static>) -> Result<(), StoreError> {
     match read(store, name).await? {
         None => Ok(()),
@@ -242,7 +247,8 @@ pub(super) async fn read_both(
     Ok([incomplete, read(store, KeyName::MOVED).await?])
 }
 
-/// Fails if the markers in `notes` say that `store` is incomplete, or is the old keystore of a complete migration.
+/// Fails if the markers in `notes` say that `store` is incomplete, or is the old keystore of a
+/// complete migration.
 fn check_markers(
     store: &dyn KeyStore,
     notes: &[Option<SecretBytes>; 2],
@@ -263,7 +269,8 @@ fn check_markers(
             store: describe_store(store),
             to: note.other,
         }),
-        // `is_in_both` identifies the old keystore, whose marker is written after that of the new one.
+        // `is_in_both` identifies the old keystore, whose marker is written after that of the new
+        // one.
         Some(note) if note.is_in_both => Err(KeystoreUnusable::PerhapsMoved {
             store: describe_store(store),
             to: note.other,
@@ -281,8 +288,8 @@ pub async fn check_in_use(store: &dyn KeyStore) -> Result<(), KeystoreUnusable> 
     check_markers(store, &read_both(store).await?)
 }
 
-/// Checks that a migration has not marked `store` as incomplete or moved. Then removes any leftover markers, because
-/// the keystore is about to be served. `allows_missing_keys` skips the check.
+/// Checks that a migration has not marked `store` as incomplete or moved. Then removes any leftover
+/// markers, because the keystore is about to be served. `allows_missing_keys` skips the check.
 ///
 /// # Errors
 ///
@@ -294,7 +301,8 @@ pub(crate) async fn ensure_in_use(
     ensure_in_use_with(store, allows_missing_keys, None).await
 }
 
-/// Like [`ensure_in_use`], for credentials that may read the key `readable`, but perhaps no marker and no listing.
+/// Like [`ensure_in_use`], for credentials that may read the key `readable`, but perhaps no marker
+/// and no listing.
 pub(super) async fn ensure_in_use_with(
     store: &dyn KeyStore,
     allows_missing_keys: bool,
@@ -344,8 +352,8 @@ pub(super) async fn ensure_in_use_with(
     Ok(())
 }
 
-/// Marks `store` as an incomplete copy of the keystore `from`. Does nothing if `store` already has keys or doesn't
-/// accept markers.
+/// Marks `store` as an incomplete copy of the keystore `from`. Does nothing if `store` already has
+/// keys or doesn't accept markers.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! Moves keys from one keystore to another. Migrations into or out of the cluster are in `cluster::migration`.
+//! Moves keys from one keystore to another. Migrations into or out of the cluster are in
+//! `cluster::migration`.
 
 pub mod conflict;
 mod deferred_check;

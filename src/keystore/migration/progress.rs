@@ -18,7 +18,8 @@ pub struct CopyProgress {
 /// Progress of the current or last round of copying keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CopyState {
-    /// Request ID of the proposal that started the migration, or `None` if this node is not copying.
+    /// Request ID of the proposal that started the migration, or `None` if this node is not
+    /// copying.
     id: Option<RequestId>,
     /// Number of key names seen in this round.
     pub seen: u64,
@@ -26,7 +27,8 @@ pub struct CopyState {
     pub copied: u64,
     /// Number of listed names for which no key exists.
     pub(crate) absent: u64,
-    /// Names of keys that can't be copied or didn't come from the old keystore. Truncated if there are many.
+    /// Names of keys that can't be copied or didn't come from the old keystore. Truncated if there
+    /// are many.
     pub conflicts: Vec<String>,
     /// Reason why the last copying round didn't finish. Empty if it finished.
     pub problem: String,
@@ -39,8 +41,8 @@ impl CopyProgress {
         state.id.is_some().then_some(state)
     }
 
-    /// Resets the progress for a new copying round. The previous round's error message is kept if it belongs to the
-    /// same migration.
+    /// Resets the progress for a new copying round. The previous round's error message is kept if
+    /// it belongs to the same migration.
     pub fn begin(&self, id: RequestId) {
         let mut state = self.state();
         let problem = match state.id == Some(id) {
@@ -70,7 +72,8 @@ impl CopyProgress {
         }
     }
 
-    /// Records that the key `name` can't be copied. Returns false if the list of reported names is full.
+    /// Records that the key `name` can't be copied. Returns false if the list of reported names is
+    /// full.
     pub(crate) fn record_conflict(&self, name: &str) -> bool {
         let mut state = self.state();
         state.seen += 1;

@@ -1,4 +1,5 @@
-//! Rounds of a migration. A round copies the keys that the new keystore lacks, and compares all other keys.
+//! Rounds of a migration. A round copies the keys that the new keystore lacks, and compares all
+//! other keys.
 
 use std::time::Duration;
 
@@ -26,8 +27,8 @@ pub trait KeyCopier: Sync {
     /// Returns the new keystore.
     fn target(&self) -> &dyn KeyStore;
 
-    /// Makes the new keystore match the old one for the key `name`. Fails with a [`Conflict`] if the new keystore has a
-    /// conflicting key.
+    /// Makes the new keystore match the old one for the key `name`. Fails with a [`Conflict`] if
+    /// the new keystore has a conflicting key.
     fn copy_one(
         &self,
         name: KeyName<'_>,
@@ -69,8 +70,8 @@ impl Conflicts {
     }
 }
 
-/// Compares all keys once, copies the missing ones and returns statistics. On success the keystores match, unless
-/// something else modifies them.
+/// Compares all keys once, copies the missing ones and returns statistics. On success the keystores
+/// match, unless something else modifies them.
 pub async fn compare_all(
     copying: &impl KeyCopier,
     progress: &CopyProgress,
@@ -84,7 +85,8 @@ pub async fn compare_all(
     let known = all_names(copying.source()).await?;
     round.copy(Vec::from_iter(known.iter().cloned())).await?;
 
-    // Also check keys that only the new keystore has, because clients would see them after the cut-over.
+    // Also check keys that only the new keystore has, because clients would see them after the
+    // cut-over.
     let mut extra = copying.unlisted();
     extra.extend(all_names(copying.target()).await?);
     extra.retain(|name| !known.contains(name));
@@ -112,7 +114,8 @@ pub async fn compare_some(
     Conflicts::check(progress).map(drop)
 }
 
-/// Logs that another round of copying is needed because `store` lists new keys with a delay. Returns the message.
+/// Logs that another round of copying is needed because `store` lists new keys with a delay.
+/// Returns the message.
 pub fn report_listing_lag(store: &dyn KeyStore) -> String {
     let minutes = store.properties().listing_lag.as_secs().div_ceil(60);
     let text = format!(
@@ -124,8 +127,9 @@ pub fn report_listing_lag(store: &dyn KeyStore) -> String {
     text
 }
 
-/// Returns the names in the new keystore that differ from `name` only in case. They are copies made for the spellings
-/// that clients use, and only exist if the old keystore is case-insensitive and the new one is case-sensitive.
+/// Returns the names in the new keystore that differ from `name` only in case. They are copies made
+/// for the spellings that clients use, and only exist if the old keystore is case-insensitive and
+/// the new one is case-sensitive.
 pub async fn other_spellings(
     from: &dyn KeyStore,
     to: &dyn KeyStore,
@@ -148,8 +152,8 @@ struct Round<'a, C: KeyCopier> {
 }
 
 impl<C: KeyCopier> Round<'_, C> {
-    /// Copies the named keys, several at a time. Waits if a quota is used up. Stops when a keystore fails, because the
-    /// remaining keys would fail too.
+    /// Copies the named keys, several at a time. Waits if a quota is used up. Stops when a keystore
+    /// fails, because the remaining keys would fail too.
     async fn copy(&mut self, names: Vec<String>) -> Result<(), StoreError> {
         let copying = self.copying;
         let progress = self.progress;
@@ -198,8 +202,8 @@ impl<C: KeyCopier> Round<'_, C> {
     }
 }
 
-/// Returns whether `error` may concern a single key rather than the whole keystore. One unreadable entry must not keep
-/// the other keys from being copied.
+/// Returns whether `error` may concern a single key rather than the whole keystore. One unreadable
+/// entry must not keep the other keys from being copied.
 fn may_be_key_specific(error: &StoreError) -> bool {
     matches!(
         error,

@@ -1,5 +1,5 @@
-//! Helpers for creating keys on remote services. They resolve creates with an unknown outcome, and serialize creates
-//! within this process if the service has no atomic create.
+//! Helpers for creating keys on remote services. They resolve creates with an unknown outcome, and
+//! serialize creates within this process if the service has no atomic create.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
@@ -11,23 +11,26 @@ use crate::StoreError;
 
 /// Reads a key back to determine whether an uncertain `create` succeeded.
 ///
-/// A create is uncertain if it got "already exists" or no response, but one of its attempts may have taken effect.
-/// `written` is the value that was sent, `outcome` is the error, and `stored` reads the current value.
+/// A create is uncertain if it got "already exists" or no response, but one of its attempts may
+/// have taken effect. `written` is the value that was sent, `outcome` is the error, and `stored`
+/// reads the current value.
 ///
-/// If the stored value equals `written`, the create succeeded: values contain random keys, so no other client can have
-/// written the same one. If no value can be read, the outcome remains unknown, because the request may still be in
-/// flight.
+/// If the stored value equals `written`, the create succeeded: values contain random keys, so no
+/// other client can have written the same one. If no value can be read, the outcome remains
+/// unknown, because the request may still be in flight.
 ///
 /// # Errors
 ///
-/// [`StoreError::Exists`] if a different value is stored. The original error `outcome` if no value can be read.
+/// [`StoreError::Exists`] if a different value is stored. The original error `outcome` if no value
+/// can be read.
 pub async fn resolve_uncertain_create(
     written: &[u8],
     outcome: StoreError,
     stored: impl Future<Output = Result<SecretBytes, StoreError>>,
 ) -> Result<(), StoreError> {
     match stored.await {
-        // A constant-time comparison is unnecessary, because both values were sent to the keystore anyway.
+        // A constant-time comparison is unnecessary, because both values were sent to the keystore
+        // anyway.
         Ok(stored) if stored.expose() == written => Ok(()),
         Ok(_) => Err(StoreError::Exists),
         Err(_) => Err(outcome),
@@ -53,8 +56,8 @@ impl NameLocks {
         }
     }
 
-    /// Locks the key name `name` within this process. The lock is case-insensitive, because some keystores are.
-    /// Unrelated names may share a lock.
+    /// Locks the key name `name` within this process. The lock is case-insensitive, because some
+    /// keystores are. Unrelated names may share a lock.
     pub async fn lock(&self, name: KeyName<'_>) -> MutexGuard<'_, ()> {
         let hash = self.hasher.hash_one(name.as_str().to_ascii_lowercase());
         let stripe = usize::try_from(hash % STRIPES as u64).unwrap_or(0);

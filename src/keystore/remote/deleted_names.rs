@@ -1,7 +1,7 @@
 //! Remembers recently deleted keys.
 //!
-//! A replica of a keystore may still return such a key. Only the server that accepts writes knows that the key was
-//! deleted, and whether the name has been reused since.
+//! A replica of a keystore may still return such a key. Only the server that accepts writes knows
+//! that the key was deleted, and whether the name has been reused since.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Maximum time for which a keystore replica may still return a deleted key. During this time, that key is read from
-/// the primary server.
+/// Maximum time for which a keystore replica may still return a deleted key. During this time, that
+/// key is read from the primary server.
 const REPLICA_LAG_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Maximum number of deleted key names that are remembered for [`REPLICA_LAG_MAX`].

@@ -8,8 +8,9 @@ use crate::StoreError;
 pub trait IntoStoreError {
     /// Converts this error into a `StoreError`.
     ///
-    /// The result is `Unreachable` if the service didn't respond, `Unavailable` if it is temporarily unavailable,
-    /// `Overloaded` if too many requests are in progress, and otherwise `Failed`.
+    /// The result is `Unreachable` if the service didn't respond, `Unavailable` if it is
+    /// temporarily unavailable, `Overloaded` if too many requests are in progress, and otherwise
+    /// `Failed`.
     fn into_store(self, store: &'static str) -> StoreError;
 }
 

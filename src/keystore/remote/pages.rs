@@ -5,18 +5,21 @@ use keswick_base::name::is_metadata_entry;
 
 use crate::StoreError;
 
-/// Returns whether a listing that has fetched `names` may stop, because its caller needs only `enough` names of keys.
+/// Returns whether a listing that has fetched `names` may stop, because its caller needs only
+/// `enough` names of keys.
 pub fn has_enough_names(names: &[String], enough: usize) -> bool {
     let keys = names.iter().filter(|name| !is_metadata_entry(name));
     names.len() >= enough && keys.count() >= enough
 }
 
-/// Collects the names from all pages, or from as many as have `enough` names of keys. `fetch` takes a page token (`None` for
-/// the first page), and returns the names of that page and the next token (`None` after the last page).
+/// Collects the names from all pages, or from as many as have `enough` names of keys. `fetch` takes
+/// a page token (`None` for the first page), and returns the names of that page and the next token
+/// (`None` after the last page).
 ///
 /// # Errors
 ///
-/// Any error of `fetch`; the names fetched until then are never returned. [`StoreError::Failed`] if the listing doesn't end.
+/// Any error of `fetch`; the names fetched until then are never returned. [`StoreError::Failed`] if
+/// the listing doesn't end.
 pub async fn all_pages<M, F>(
     store: &'static str,
     enough: usize,

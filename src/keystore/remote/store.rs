@@ -14,8 +14,9 @@ use crate::{
     StoreFuture, listing, rest,
 };
 
-/// A remote service that stores one value per name. Every implementation is also a [`KeyStore`] and must satisfy that
-/// trait's contract. The methods get and list [entry names](keswick_base::name::entry_name), which have no dots.
+/// A remote service that stores one value per name. Every implementation is also a [`KeyStore`] and
+/// must satisfy that trait's contract. The methods get and list [entry
+/// names](keswick_base::name::entry_name), which have no dots.
 pub trait RemoteStore: Send + Sync + 'static {
     /// Short name of the service, in errors and logs.
     const NAME: &'static str;
@@ -53,7 +54,8 @@ pub trait RemoteStore: Send + Sync + 'static {
     /// Deletes the value under `name`.
     fn remove(&self, name: KeyName<'_>) -> impl Future<Output = Result<(), StoreError>> + Send;
 
-    /// Deletes like [`Self::remove`]. A service that may keep the deleted value overrides this method to add a warning.
+    /// Deletes like [`Self::remove`]. A service that may keep the deleted value overrides this
+    /// method to add a warning.
     fn remove_with_outcome(
         &self,
         name: KeyName<'_>,
@@ -61,7 +63,8 @@ pub trait RemoteStore: Send + Sync + 'static {
         async move { self.remove(name).await.map(Into::into) }
     }
 
-    /// Lists all names, in any order. May stop early once it [has `enough`](super::has_enough_names) names of keys.
+    /// Lists all names, in any order. May stop early once it [has
+    /// `enough`](super::has_enough_names) names of keys.
     fn names(&self, enough: usize) -> impl Future<Output = Result<Vec<String>, StoreError>> + Send;
 
     /// Checks that the service responds, and returns how long that took.
@@ -69,7 +72,8 @@ pub trait RemoteStore: Send + Sync + 'static {
         rest::check_reachable(Self::NAME, self.client())
     }
 
-    /// Returns the check of this server's permissions, or `None` if the service doesn't report them.
+    /// Returns the check of this server's permissions, or `None` if the service doesn't report
+    /// them.
     fn permission_check(&self) -> Option<&dyn PermissionCheck> {
         None
     }
@@ -80,7 +84,8 @@ pub trait RemoteStore: Send + Sync + 'static {
     }
 }
 
-/// Lists the entries of `store` as [`RemoteStore::names`] does, and converts their names to key names.
+/// Lists the entries of `store` as [`RemoteStore::names`] does, and converts their names to key
+/// names.
 async fn key_names(
     store: &impl RemoteStore,
     enough: usize,

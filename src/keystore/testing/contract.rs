@@ -25,7 +25,8 @@ pub struct AcceptedValues {
     pub text_only: bool,
 }
 
-/// Runs all contract tests with values of up to `large` bytes. `make` must return an empty keystore on each call.
+/// Runs all contract tests with values of up to `large` bytes. `make` must return an empty keystore
+/// on each call.
 pub async fn check<S: KeyStore>(large: usize, make: impl Fn() -> Arc<S>) {
     let values = AcceptedValues {
         large,
@@ -53,7 +54,8 @@ pub async fn check_with<S: KeyStore>(values: AcceptedValues, make: impl AsyncFn(
     check_names(values, AcceptedNames::All, Duration::ZERO, make).await;
 }
 
-/// Runs all contract tests on a remote keystore. `start` starts a server, and `open` connects to it.
+/// Runs all contract tests on a remote keystore. `start` starts a server, and `open` connects to
+/// it.
 pub async fn check_remote<F: 'static, S: KeyStore>(
     values: AcceptedValues,
     names: AcceptedNames,
@@ -78,7 +80,8 @@ pub async fn check_remote_with_lag<F: 'static, S: KeyStore>(
     .await;
 }
 
-/// Runs all contract tests, using only key names that the keystore accepts. Waits `lag` between a change and a listing.
+/// Runs all contract tests, using only key names that the keystore accepts. Waits `lag` between a
+/// change and a listing.
 pub(crate) async fn check_names<S: KeyStore>(
     values: AcceptedValues,
     names: AcceptedNames,
@@ -99,8 +102,8 @@ pub(crate) async fn check_names<S: KeyStore>(
     store.close().await.expect("closed");
 }
 
-/// Checks that keys survive reopening the keystore. Each call of `open` must open the same keystore, which is initially
-/// empty.
+/// Checks that keys survive reopening the keystore. Each call of `open` must open the same
+/// keystore, which is initially empty.
 pub async fn check_durable<S: KeyStore>(open: impl Fn() -> Arc<S>) {
     let store = open();
     store
@@ -282,7 +285,8 @@ async fn pages_continue_where_they_ended(store: &impl KeyStore, lag: Duration) {
     }
 }
 
-/// Within one process, exactly one create succeeds, even without [`crate::KeystoreGuarantees::has_atomic_create`].
+/// Within one process, exactly one create succeeds, even without
+/// [`crate::KeystoreGuarantees::has_atomic_create`].
 async fn exactly_one_concurrent_create_succeeds<S: KeyStore>(store: Arc<S>, lag: Duration) {
     let mut tasks = Vec::new();
     for writer in 0..64_u8 {
@@ -292,7 +296,8 @@ async fn exactly_one_concurrent_create_succeeds<S: KeyStore>(store: Arc<S>, lag:
             loop {
                 attempts += 1;
                 match store.create(name("key"), value(&[writer; 1000])).await {
-                    // A real server on a busy machine can time out. The circuit breaker then rejects calls for a while.
+                    // A real server on a busy machine can time out. The circuit breaker then
+                    // rejects calls for a while.
                     Err(error)
                         if (matches!(error, StoreError::Unreachable { .. })
                             || error.is_throttled())

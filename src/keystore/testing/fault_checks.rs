@@ -35,10 +35,11 @@ pub fn failure<T>(result: Result<T, StoreError>) -> String {
     }
 }
 
-/// Checks that a fault is never reported as "not found", and that a retried create doesn't conflict with its own first
-/// attempt.
+/// Checks that a fault is never reported as "not found", and that a retried create doesn't conflict
+/// with its own first attempt.
 ///
-/// `open` opens a keystore on `server`, which must be empty. `odd` lists service-specific invalid responses to inject.
+/// `open` opens a keystore on `server`, which must be empty. `odd` lists service-specific invalid
+/// responses to inject.
 pub async fn check<S: KeyStore>(
     server: &FakeServer,
     odd: &[FakeResponse],
@@ -50,8 +51,8 @@ pub async fn check<S: KeyStore>(
     check_retried_creates(server, &open).await;
 }
 
-/// Checks how reads handle faults. Also suitable for keystores whose create takes several requests. `store` must
-/// contain a key named `there`.
+/// Checks how reads handle faults. Also suitable for keystores whose create takes several requests.
+/// `store` must contain a key named `there`.
 pub async fn check_reads<S: KeyStore>(
     server: &FakeServer,
     odd: &[FakeResponse],
@@ -63,7 +64,8 @@ pub async fn check_reads<S: KeyStore>(
     check_timeouts(server, &open().await).await;
 }
 
-/// Checks that the circuit breaker opens when the service keeps failing, and closes when it recovers.
+/// Checks that the circuit breaker opens when the service keeps failing, and closes when it
+/// recovers.
 pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_name: &str) {
     create(store, "circuit", "value").await.expect("created");
     for _ in 0..8 {
@@ -83,8 +85,8 @@ pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_nam
         if text.starts_with(&expected) && asked.elapsed() < Duration::from_millis(500) {
             break;
         }
-        // The circuit breaker lets a trial request through after a pause, which may already have passed on a slow
-        // machine.
+        // The circuit breaker lets a trial request through after a pause, which may already have
+        // passed on a slow machine.
         assert!(began.elapsed() < Duration::from_secs(5), "{text}");
         server.inject(&Fault::Reset, 3);
     }
@@ -104,7 +106,8 @@ async fn check_faults_are_not_missing_keys<S: KeyStore>(
     let common = [429, 500, 502, 503, 302, 410].map(FakeResponse::empty);
     let answers = odd.iter().chain(&common).cloned().map(Fault::Answer);
     for fault in answers.chain([Fault::Reset, Fault::Truncate]) {
-        // Open a new keystore for each fault, so that an open circuit breaker doesn't hide the fault.
+        // Open a new keystore for each fault, so that an open circuit breaker doesn't hide the
+        // fault.
         let store = open().await;
         // Inject the fault once for each of the three attempts.
         server.inject(&fault, 3);
@@ -199,7 +202,8 @@ async fn check_timeouts(server: &FakeServer, store: &impl KeyStore) {
     assert_eq!(get(store, "there").await.expect("a value"), "value");
 }
 
-/// Checks that all operations fail as unreachable once the server has stopped, and that the errors name the keystore.
+/// Checks that all operations fail as unreachable once the server has stopped, and that the errors
+/// name the keystore.
 pub async fn check_unreachable(store: &impl KeyStore, short_name: &str) {
     let outcomes = [
         store.get(name("key")).await.err(),
@@ -215,8 +219,8 @@ pub async fn check_unreachable(store: &impl KeyStore, short_name: &str) {
     }
 }
 
-/// Checks that the keystore honors `tls.ca` and sends no request to a server with an unknown CA. `open` tries to open
-/// the keystore at the given URL and returns the error text.
+/// Checks that the keystore honors `tls.ca` and sends no request to a server with an unknown CA.
+/// `open` tries to open the keystore at the given URL and returns the error text.
 pub async fn check_ca_verification(open: impl AsyncFn(String, Option<PathBuf>) -> String) {
     let pki = TempCertificateDirectory::generate();
     let server = FakeServer::start_tls(pki.server(false), |_| FakeResponse::empty(418));

@@ -40,7 +40,8 @@ struct ListingFaults {
     lag: Duration,
 }
 
-/// Wraps an in-memory keystore and injects faults. Without faults it behaves like the inner keystore.
+/// Wraps an in-memory keystore and injects faults. Without faults it behaves like the inner
+/// keystore.
 pub struct FaultStore {
     inner: MemoryStore,
     /// While true, every operation fails as unreachable.
@@ -93,12 +94,14 @@ impl FaultStore {
         self.refusing.store(refusing, Ordering::SeqCst);
     }
 
-    /// Makes listings fail with an HTTP status, and also reads of the names that contain the text. `None` ends the fault.
+    /// Makes listings fail with an HTTP status, and also reads of the names that contain the text.
+    /// `None` ends the fault.
     pub fn reject_reads(&self, rule: Option<(&'static str, u16)>) {
         self.rejected_reads.send_replace(rule);
     }
 
-    /// Applies the rule of [`Self::reject_reads`] to a read of `name`, or to a listing if `name` is `None`.
+    /// Applies the rule of [`Self::reject_reads`] to a read of `name`, or to a listing if `name` is
+    /// `None`.
     fn check_read(&self, name: Option<KeyName<'_>>) -> Result<(), StoreError> {
         match *self.rejected_reads.borrow() {
             Some((text, status)) if name.is_none_or(|name| name.as_str().contains(text)) => {

@@ -41,8 +41,8 @@ impl MemoryStore {
         Self::default()
     }
 
-    /// Creates an empty keystore with case-insensitive names, like Azure Key Vault. Listings show the spelling that a
-    /// key was created with.
+    /// Creates an empty keystore with case-insensitive names, like Azure Key Vault. Listings show
+    /// the spelling that a key was created with.
     pub fn ignoring_case() -> Self {
         Self {
             ignores_case: true,
@@ -50,7 +50,8 @@ impl MemoryStore {
         }
     }
 
-    /// Returns the spelling under which the key `name` is stored, or `name` if there is no such key.
+    /// Returns the spelling under which the key `name` is stored, or `name` if there is no such
+    /// key.
     fn spelling(&self, name: KeyName<'_>) -> String {
         let name = name.as_str();
         if !self.ignores_case {

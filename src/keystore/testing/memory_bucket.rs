@@ -21,7 +21,8 @@ pub struct BucketContent {
     pub encryption: ObjectEncryption,
     /// Whether the last byte of each part that is read is changed.
     pub corrupts_reads: bool,
-    /// Requests fail if their operation and name, such as `get NAME`, start with one of these texts.
+    /// Requests fail if their operation and name, such as `get NAME`, start with one of these
+    /// texts.
     pub failing: Vec<String>,
     /// Whether all listings are empty.
     pub lists_nothing: bool,

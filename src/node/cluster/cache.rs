@@ -17,14 +17,16 @@ use tokio::sync::watch;
 use super::RunningCluster;
 
 impl RunningCluster {
-    /// Creates a key cache in front of `gateway`. The cache drops keys when any node deletes or rotates one. If this
-    /// node has had no contact with a quorum for too long, keys stored in the cluster are reloaded on every use.
+    /// Creates a key cache in front of `gateway`. The cache drops keys when any node deletes or
+    /// rotates one. If this node has had no contact with a quorum for too long, keys stored in the
+    /// cluster are reloaded on every use.
     ///
     /// Also starts key maintenance, whose changes `recorder` writes to the audit log.
     pub(crate) fn cache(&self, gateway: KeystoreHandle, recorder: OwnChangeRecorder) -> KeyCache {
         let raft = self.node.handle().clone();
         let known = raft.clone();
-        // Keys from an external keystore need no quorum. Cache expiry limits how stale they can get.
+        // Keys from an external keystore need no quorum. Cache expiry limits how stale they can
+        // get.
         let is_external = |state: &State| state.key_location() == KeyLocation::Elsewhere;
         let is_outdated = move || {
             known.reads().has_lost_contact()
@@ -35,7 +37,8 @@ impl RunningCluster {
         let records = self.raft_keystore();
         let forgets = cache.clone();
         let uses = Arc::clone(cache.uses());
-        // Drop a rotated key from the cache immediately, so that this node doesn't lag behind the others.
+        // Drop a rotated key from the cache immediately, so that this node doesn't lag behind the
+        // others.
         let forget = move |name: &str| forgets.invalidate(name);
         drop(task::spawn(run_key_maintenance(
             records,
@@ -63,8 +66,8 @@ impl RunningCluster {
     }
 }
 
-/// Drops changed keys from the cache, or all keys if their names are unknown. A change is applied before this task sees it,
-/// so later loads include the change.
+/// Drops changed keys from the cache, or all keys if their names are unknown. A change is applied
+/// before this task sees it, so later loads include the change.
 ///
 /// `followed` receives the index of the last log entry that the cache reflects.
 async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Sender<u64>) {
@@ -92,8 +95,8 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
         revision = versions.revision();
         let (now, is_external) = seen();
 
-        // Each deletion in an external keystore releases a claim on the name. The other keys must stay, because the
-        // keystore may be unreachable.
+        // Each deletion in an external keystore releases a claim on the name. The other keys must
+        // stay, because the keystore may be unreachable.
         let has_all = |count: usize| {
             now == epoch || (was_external && is_external && now.wrapping_sub(epoch) <= count as u64)
         };
@@ -109,8 +112,8 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
     }
 }
 
-/// Logs when this node will stop serving keys, once for each loss of the quorum that outlasts an election. `checks` counts the
-/// consecutive calls that have found such a loss.
+/// Logs when this node will stop serving keys, once for each loss of the quorum that outlasts an
+/// election. `checks` counts the consecutive calls that have found such a loss.
 fn announce_read_deadline(raft: &RaftHandle, checks: &mut u32) {
     const LOGGED_AFTER: Duration = Duration::from_secs(5);
 
@@ -120,7 +123,8 @@ fn announce_read_deadline(raft: &RaftHandle, checks: &mut u32) {
         .filter(|_| raft.local().contact_age() > Some(LOGGED_AFTER));
     *checks = warning.as_ref().map_or(0, |_| checks.saturating_add(1));
 
-    // Wait for the second check: a leader's first contact with a quorum dates from its start until a read barrier confirms it.
+    // Wait for the second check: a leader's first contact with a quorum dates from its start until
+    // a read barrier confirms it.
     if let Some(warning) = warning.filter(|_| *checks == 2) {
         tracing::warn!("{warning}; run 'kes cluster diagnose'");
     }
@@ -128,8 +132,8 @@ fn announce_read_deadline(raft: &RaftHandle, checks: &mut u32) {
 
 /// Invalidates the cache while this node can't reach a quorum, because it would miss key deletions.
 ///
-/// Keys stored in the cluster can't be reloaded during that time. Keys from an external keystore are reloaded
-/// periodically. A node that rejects its leader loads no keys.
+/// Keys stored in the cluster can't be reloaded during that time. Keys from an external keystore
+/// are reloaded periodically. A node that rejects its leader loads no keys.
 async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
     let kept_at_most = raft
         .local()

@@ -1,7 +1,9 @@
-//! Selects the certificate authority (CA) that issues this node's certificate for the other nodes, after a reload.
+//! Selects the certificate authority (CA) that issues this node's certificate for the other nodes,
+//! after a reload.
 //!
-//! Without a join secret, the CA is derived from the first root key. A member that lacks this key would reject the
-//! certificate, so the node keeps its previous CA until those members have loaded the key.
+//! Without a join secret, the CA is derived from the first root key. A member that lacks this key
+//! would reject the certificate, so the node keeps its previous CA until those members have loaded
+//! the key.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -58,7 +60,8 @@ impl CertificateIssuer {
         })
     }
 
-    /// Returns the CAs for these secrets. Asks the members for their root keys if the first root key has changed.
+    /// Returns the CAs for these secrets. Asks the members for their root keys if the first root
+    /// key has changed.
     pub(super) async fn plan(
         &self,
         join_secrets: &JoinSecrets,
@@ -111,7 +114,8 @@ impl CertificateIssuer {
         Ok(())
     }
 
-    /// Switches to the preferred CA of `plan` once all members have its root key. Ends early after another reload.
+    /// Switches to the preferred CA of `plan` once all members have its root key. Ends early after
+    /// another reload.
     async fn finish(self: Arc<Self>, plan: Arc<AuthorityPlan>) {
         let is_active = |state: &State| {
             state
@@ -156,8 +160,8 @@ impl CertificateIssuer {
 
     /// Returns the names of the other members that lack `root_key`.
     ///
-    /// A member that doesn't respond counts only if it is in `known`. The others may be rejecting this node's current
-    /// certificate, in which case only the new one helps.
+    /// A member that doesn't respond counts only if it is in `known`. The others may be rejecting
+    /// this node's current certificate, in which case only the new one helps.
     async fn members_without(&self, root_key: RootKeyId, known: &[String]) -> Vec<String> {
         let lacks = |member: &MemberRootKeys| match &member.loaded {
             Some(loaded) => !loaded.contains(&root_key),

@@ -1,7 +1,8 @@
-//! Compares the snapshots that `kes cluster site rejoin` has saved beside the data directory with the cluster.
+//! Compares the snapshots that `kes cluster site rejoin` has saved beside the data directory with
+//! the cluster.
 //!
-//! During a takeover, the newest scheduled file is compared too. It may be from the lost site, and is marked as having lost keys
-//! only when the next file is written.
+//! During a takeover, the newest scheduled file is compared too. It may be from the lost site, and
+//! is marked as having lost keys only when the next file is written.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,10 +22,12 @@ use crate::startup::former_directory;
 /// Pause between two searches for former data.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Ratio of the pause after a comparison to its duration. It bounds the load in a large cluster that keeps changing.
+/// Ratio of the pause after a comparison to its duration. It bounds the load in a large cluster
+/// that keeps changing.
 const PAUSE_FACTOR: u32 = 10;
 
-/// Keeps `published` up to date for the node with the data directory `data`. Returns at once if the node has no site.
+/// Keeps `published` up to date for the node with the data directory `data`. Returns at once if the
+/// node has no site.
 pub(super) async fn watch(
     raft: RaftHandle,
     seals: Arc<RecordSealer>,
@@ -85,7 +88,8 @@ fn inspect(
             .unwrap_or_else(|| compare_former_snapshot(file, state, seals))
     };
 
-    // A file in a bucket is left out. Only missing keys and errors count, because the file may also be this site's own.
+    // A file in a bucket is left out. Only missing keys and errors count, because the file may also
+    // be this site's own.
     let scheduled = newest_scheduled
         .filter(|file| file.is_file())
         .map(|file| FormerSnapshot {

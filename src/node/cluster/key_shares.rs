@@ -1,4 +1,5 @@
-//! Fetches root keys from other members after a restart, and passes key shares on to sealed members.
+//! Fetches root keys from other members after a restart, and passes key shares on to sealed
+//! members.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -20,13 +21,14 @@ use crate::secrets::join_secrets::JoinSecrets;
 use crate::secrets::node_key;
 use crate::secrets::root_keys::ConfiguredRootKeys;
 
-/// How long a node keeps the key shares that unsealed it after the cluster has gained a quorum. The quorum could be
-/// lost again before all members are unsealed.
+/// How long a node keeps the key shares that unsealed it after the cluster has gained a quorum. The
+/// quorum could be lost again before all members are unsealed.
 const KEY_SHARE_RETENTION: Duration = Duration::from_secs(30);
 
 impl RunningCluster {
-    /// Offers the key shares entered on this node to sealed members. Drops the shares once the cluster has had a quorum
-    /// for `KEY_SHARE_RETENTION`, because members can then fetch the root key itself.
+    /// Offers the key shares entered on this node to sealed members. Drops the shares once the
+    /// cluster has had a quorum for `KEY_SHARE_RETENTION`, because members can then fetch the root
+    /// key itself.
     pub(super) fn offer_key_shares(&self) {
         let seals = Arc::clone(&self.seals);
         let holders = self.key_holders.clone();
@@ -58,10 +60,11 @@ impl RunningCluster {
         }));
     }
 
-    /// Writes or removes the `node.key` file, which lets this node fetch its root keys from other members after a
-    /// restart.
+    /// Writes or removes the `node.key` file, which lets this node fetch its root keys from other
+    /// members after a restart.
     ///
-    /// The file is only kept if a root key has key shares and the nodes authenticate with a join secret.
+    /// The file is only kept if a root key has key shares and the nodes authenticate with a join
+    /// secret.
     pub(super) async fn update_node_key_file(
         &self,
         given: &ConfiguredRootKeys,
@@ -85,8 +88,8 @@ impl RunningCluster {
     }
 }
 
-/// Asks the other members for the root keys that this sealed node is waiting for. This requires a `node.key` file and a
-/// join secret, and does nothing otherwise. Never returns.
+/// Asks the other members for the root keys that this sealed node is waiting for. This requires a
+/// `node.key` file and a join secret, and does nothing otherwise. Never returns.
 pub(super) async fn fetch_root_keys_from_members(
     path: &Path,
     (storage, settings): (&StorageHandle, &Settings),

@@ -24,8 +24,8 @@ impl RunningCluster {
         SharedKeyStore::new(store, raft, predefined_keys)
     }
 
-    /// Builds this node's keystore. It is backed by the external keystore, by the cluster's own storage, or by both if
-    /// keys may migrate between them.
+    /// Builds this node's keystore. It is backed by the external keystore, by the cluster's own
+    /// storage, or by both if keys may migrate between them.
     pub(super) fn store(
         &self,
         external: Option<Arc<SharedKeyStore>>,
@@ -58,8 +58,8 @@ impl RunningCluster {
     }
 }
 
-/// Checks that the cluster stores its keys where this node's configuration expects them. Always passes before the
-/// cluster is bootstrapped.
+/// Checks that the cluster stores its keys where this node's configuration expects them. Always
+/// passes before the cluster is bootstrapped.
 pub(super) fn check_key_location(
     state: &State,
     external: bool,

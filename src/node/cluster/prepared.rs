@@ -1,4 +1,5 @@
-//! The parsed `cluster` configuration section, before the data directory and cluster port are opened.
+//! The parsed `cluster` configuration section, before the data directory and cluster port are
+//! opened.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,7 +19,8 @@ use crate::secrets::join_secrets::JoinSecrets;
 use crate::secrets::root_keys::ConfiguredRootKeys;
 use crate::secrets::unseal::ConfigFile;
 
-/// Cluster configuration whose secrets have been loaded. The data directory and the cluster port are not open yet.
+/// Cluster configuration whose secrets have been loaded. The data directory and the cluster port
+/// are not open yet.
 pub(crate) struct PreparedCluster {
     pub(super) settings: Settings,
     pub(super) listen: SocketAddr,
@@ -53,8 +55,8 @@ pub(crate) struct ClusterStartupSettings {
 }
 
 impl ClusterStartupSettings {
-    /// Returns whether `other` differs at most in `cluster.members` and `cluster.id`. These settings decide whether a cluster
-    /// is bootstrapped, so a member needs no restart for them.
+    /// Returns whether `other` differs at most in `cluster.members` and `cluster.id`. These
+    /// settings decide whether a cluster is bootstrapped, so a member needs no restart for them.
     pub(crate) fn is_same_for_member(&self, other: &Self) -> bool {
         let settings = Settings {
             founders: self.settings.founders.clone(),
@@ -80,11 +82,13 @@ impl PreparedCluster {
         }
     }
 
-    /// Prepares the cluster of `config` and reads its root keys. Returns `None` if no cluster is configured.
+    /// Prepares the cluster of `config` and reads its root keys. Returns `None` if no cluster is
+    /// configured.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if a root key or join secret can't be read, or an address or the bucket is invalid.
+    /// [`NodeError`] if a root key or join secret can't be read, or an address or the bucket is
+    /// invalid.
     pub(crate) fn load(config: &Config) -> Result<Option<Self>, NodeError> {
         let Some(cluster) = &config.cluster else {
             return Ok(None);
@@ -110,7 +114,8 @@ impl PreparedCluster {
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] instead of the warning if the node is new, and would found or join a cluster with other nodes.
+    /// [`NodeError::Cluster`] instead of the warning if the node is new, and would found or join a
+    /// cluster with other nodes.
     pub(crate) fn check_advertised_address(&self) -> Result<Option<String>, NodeError> {
         let Err(wildcard) = self.settings.check_advertised_address() else {
             return Ok(None);
@@ -124,7 +129,8 @@ impl PreparedCluster {
         }
     }
 
-    /// Lets the node take corrected unseal services from the configuration `file` while it waits for its root key.
+    /// Lets the node take corrected unseal services from the configuration `file` while it waits
+    /// for its root key.
     pub(crate) fn with_config_file(mut self, file: ConfigFile) -> Self {
         self.root_keys.set_config_file(file);
         self
@@ -150,8 +156,8 @@ impl PreparedCluster {
         (self.path, self.root_keys, self.join_secrets, self.settings)
     }
 
-    /// Checks that the root keys can be obtained. Returns the data directory, and warnings about the services that
-    /// unwrap root keys.
+    /// Checks that the root keys can be obtained. Returns the data directory, and warnings about
+    /// the services that unwrap root keys.
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! Applies a new configuration to a running node: root keys, join secrets and the external keystore.
+//! Applies a new configuration to a running node: root keys, join secrets and the external
+//! keystore.
 
 use std::sync::Arc;
 
@@ -17,12 +18,14 @@ use crate::secrets::root_key_file::IN_MEMORY;
 use crate::secrets::unseal::UnwrapRetry;
 
 impl RunningCluster {
-    /// Prepares the keystore and secrets for a configuration reload. The new configuration must include every root key
-    /// that the cluster uses. Other cluster settings keep their startup values.
+    /// Prepares the keystore and secrets for a configuration reload. The new configuration must
+    /// include every root key that the cluster uses. Other cluster settings keep their startup
+    /// values.
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] if a root key is missing, or if the cluster's keys are not in the configured keystore.
+    /// [`NodeError::Cluster`] if a root key is missing, or if the cluster's keys are not in the
+    /// configured keystore.
     pub(crate) async fn prepare_reload(
         &self,
         prepared: PreparedCluster,
@@ -47,8 +50,8 @@ impl RunningCluster {
             known.map_err(|error| self.missing_root_key_error(state, &error))
         };
         if raft.local().with_state(fits).is_err() {
-            // Catch up first, because this node may not have seen a migration or root key rotation finish. Ignore the
-            // error: without a quorum, the local state is used.
+            // Catch up first, because this node may not have seen a migration or root key rotation
+            // finish. Ignore the error: without a quorum, the local state is used.
             let _ = raft.reads().read_barrier().await;
         }
         raft.local().with_state(fits)?;
@@ -58,7 +61,8 @@ impl RunningCluster {
             .any(|id| next.keyring().get(*id).is_none())
         {
             self.check_former_keys_unused(&next).await?;
-            // A start checks the root keys against the stored state, which may still use the key that is removed.
+            // A start checks the root keys against the stored state, which may still use the key
+            // that is removed.
             let stored = raft.local().make_state_durable().await;
             stored.map_err(|error| NodeError::ClusterComponent(error.into()))?;
         }
@@ -126,8 +130,8 @@ impl RunningCluster {
         }
     }
 
-    /// Prepares `next` to replace the current external keystore. Unless missing keys are allowed, checks that `next`
-    /// has the current keys and that the other nodes use the same keystore.
+    /// Prepares `next` to replace the current external keystore. Unless missing keys are allowed,
+    /// checks that `next` has the current keys and that the other nodes use the same keystore.
     async fn prepare_replacement_keystore(
         &self,
         next: ExternalKeystore,
@@ -158,8 +162,8 @@ impl RunningCluster {
         Ok(next)
     }
 
-    /// Builds the error for a root key that the cluster uses but the new configuration lacks. Warns against a restart
-    /// if this node still has the key in memory, because it may be the last copy.
+    /// Builds the error for a root key that the cluster uses but the new configuration lacks. Warns
+    /// against a restart if this node still has the key in memory, because it may be the last copy.
     fn missing_root_key_error(&self, state: &State, error: &SealError) -> NodeError {
         let is_known = self.seals.check(state).is_ok();
         NodeError::Cluster(match error {
@@ -176,7 +180,8 @@ impl RunningCluster {
     ///
     /// # Errors
     ///
-    /// [`NodeError::ClusterComponent`] if TLS can't use the new secrets. The former ones stay in use in that case.
+    /// [`NodeError::ClusterComponent`] if TLS can't use the new secrets. The former ones stay in
+    /// use in that case.
     pub(crate) fn use_secrets(&self, next: &ReloadedClusterSecrets) -> Result<(), NodeError> {
         let proven = self
             .node

@@ -1,4 +1,5 @@
-//! Runs the task that writes scheduled snapshots, counts the keys in them, and compares former data.
+//! Runs the task that writes scheduled snapshots, counts the keys in them, and compares former
+//! data.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -46,7 +47,8 @@ pub(super) struct SnapshotTask {
 }
 
 impl SnapshotTask {
-    /// Starts the task for the node with the data directory `data`. Without a schedule, the task waits for one.
+    /// Starts the task for the node with the data directory `data`. Without a schedule, the task
+    /// waits for one.
     pub(super) fn start(
         raft: RaftHandle,
         seals: Arc<RecordSealer>,

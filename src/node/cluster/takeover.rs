@@ -8,7 +8,8 @@ use keswick_storage::{DataDirCopy, PreparedTakeover, Storage};
 use super::open_storage;
 use crate::error::NodeError;
 
-/// Returns the storage with which the node starts. It is unchanged unless a takeover is prepared and still safe.
+/// Returns the storage with which the node starts. It is unchanged unless a takeover is prepared
+/// and still safe.
 pub(super) async fn take_over_if_prepared(
     mut storage: Storage,
     settings: &Settings,

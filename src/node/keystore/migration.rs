@@ -1,4 +1,5 @@
-//! Tracks a migration between two external keystores across reloads (configuration section `migrate`).
+//! Tracks a migration between two external keystores across reloads (configuration section
+//! `migrate`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use tokio::runtime::Handle;
 
 use crate::error::NodeError;
 
-/// Time limit at shutdown for a migration to write the markers that say that both keystores match. Azure takes two
-/// seconds for each of the three changes.
+/// Time limit at shutdown for a migration to write the markers that say that both keystores match.
+/// Azure takes two seconds for each of the three changes.
 const LIVE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Fingerprints of the configured keystores, used to recognize them after a reload.
@@ -20,7 +21,8 @@ const LIVE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) struct StoreFingerprints {
     /// Fingerprint of the authoritative keystore.
     counting: Option<YamlSubtreeFingerprint>,
-    /// Fingerprint of the migration's target keystore. Equal to `counting` if there is no migration.
+    /// Fingerprint of the migration's target keystore. Equal to `counting` if there is no
+    /// migration.
     target: Option<YamlSubtreeFingerprint>,
     /// Whether the configuration has the section `cluster`.
     has_cluster: bool,
@@ -44,7 +46,8 @@ impl StoreFingerprints {
         self.counting.is_some() && self.counting == other.counting
     }
 
-    /// Returns whether `other` is known to have the same authoritative keystore and the same target.
+    /// Returns whether `other` is known to have the same authoritative keystore and the same
+    /// target.
     fn is_same(&self, other: &Self) -> bool {
         self.has_same_authoritative_store(other)
             && self.target.is_some()
@@ -74,7 +77,8 @@ impl CurrentMigration {
             .is_some_and(|running| !running.store.is_cut_over())
     }
 
-    /// Starts a migration between two keystores, or reuses the running one if the keystore fingerprints match.
+    /// Starts a migration between two keystores, or reuses the running one if the keystore
+    /// fingerprints match.
     ///
     /// # Errors
     ///
@@ -87,7 +91,8 @@ impl CurrentMigration {
         allows_missing_keys: bool,
     ) -> Result<Arc<LiveMigration>, NodeError> {
         if let Some(running) = self.matching_migration(prints) {
-            // Keep the running migration with its locks and progress, and close the newly opened keystores.
+            // Keep the running migration with its locks and progress, and close the newly opened
+            // keystores.
             let (from, to) = tokio::join!(from.close(), to.close());
             from.and(to)?;
             return Ok(running);
@@ -99,8 +104,8 @@ impl CurrentMigration {
         Ok(LiveMigration::open(from, to, &Handle::current()))
     }
 
-    /// Ends the running migration by cutting over to the keystore `next`, and returns the keystore to serve. No
-    /// cut-over happens if `next` is the migration's old keystore.
+    /// Ends the running migration by cutting over to the keystore `next`, and returns the keystore
+    /// to serve. No cut-over happens if `next` is the migration's old keystore.
     ///
     /// # Errors
     ///
@@ -125,7 +130,8 @@ impl CurrentMigration {
         Ok(running.store.store_after_cut_over(next))
     }
 
-    /// Returns the running migration if its keystore fingerprints match `prints` and it has not been cut over yet.
+    /// Returns the running migration if its keystore fingerprints match `prints` and it has not
+    /// been cut over yet.
     fn matching_migration(&self, prints: &StoreFingerprints) -> Option<Arc<LiveMigration>> {
         let running = self.0.load_full();
         let running = (*running).as_ref()?;

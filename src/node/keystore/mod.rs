@@ -40,7 +40,8 @@ pub(crate) const MIGRATE_FROM: &str = "migrate.from";
 pub(crate) enum KeystoreOpening {
     /// The node starts, and waits for a keystore that is unavailable.
     Start,
-    /// The node reloads its configuration, in which the settings of the keystore in use are unchanged.
+    /// The node reloads its configuration, in which the settings of the keystore in use are
+    /// unchanged.
     Reload,
     /// The node reloads its configuration, which has other settings for the keystore in use.
     Replacement,
@@ -55,7 +56,8 @@ pub(crate) struct PreparedKeystore {
     pub(crate) allow_missing_keys: bool,
 }
 
-/// Where a prepared configuration stores its keys. For a reload, the keystores are already connected.
+/// Where a prepared configuration stores its keys. For a reload, the keystores are already
+/// connected.
 pub(crate) enum PreparedKeyLocation {
     /// A single keystore.
     Open(UnconnectedKeystore),
@@ -82,8 +84,8 @@ pub(crate) struct NextKeystore {
 }
 
 impl PreparedKeyLocation {
-    /// Opens the configured keystore, behind `cluster` if there is one. `names` are the predefined keys, which probably
-    /// exist.
+    /// Opens the configured keystore, behind `cluster` if there is one. `names` are the predefined
+    /// keys, which probably exist.
     ///
     /// # Errors
     ///
@@ -108,7 +110,8 @@ impl PreparedKeyLocation {
         let connect = move || connect_for_use(keystore.clone(), allow_missing_keys);
         let store = match connect().await {
             Ok(store) => store,
-            // Start the node anyway: the other nodes may need its vote, and the keys may be in the cluster.
+            // Start the node anyway: the other nodes may need its vote, and the keys may be in the
+            // cluster.
             Err(error) if error.is_transient() && opening == KeystoreOpening::Start => {
                 let store = checked_at_first_use(store, allow_missing_keys);
                 connect_in_background(store, error, move || connect().map_ok(drop))
@@ -193,8 +196,8 @@ async fn open(
     Ok(PreparedKeyLocation::Migrating { from, to })
 }
 
-/// Connects to a keystore, and checks that no migration has marked it as incomplete or moved. Returns the keystore to
-/// serve.
+/// Connects to a keystore, and checks that no migration has marked it as incomplete or moved.
+/// Returns the keystore to serve.
 async fn connect_for_use(
     keystore: UnconnectedKeystore,
     allow_missing_keys: bool,
@@ -205,8 +208,9 @@ async fn connect_for_use(
 
 /// Connects to both keystores of a migration at startup, and returns them.
 ///
-/// If only the new keystore is unavailable, and nothing indicates that it was in use, the node starts with the old one. Until
-/// the two have been compared, the old keystore only serves the keys that it has, because the new one may have more.
+/// If only the new keystore is unavailable, and nothing indicates that it was in use, the node
+/// starts with the old one. Until the two have been compared, the old keystore only serves the keys
+/// that it has, because the new one may have more.
 async fn connect_pair(
     from: &UnconnectedKeystore,
     to: &UnconnectedKeystore,
@@ -254,7 +258,8 @@ async fn connect_pair(
     }
 }
 
-/// Checks that no key would be lost if `next` replaced the keystore `current`. `names` lists the predefined keys.
+/// Checks that no key would be lost if `next` replaced the keystore `current`. `names` lists the
+/// predefined keys.
 pub(crate) async fn ensure_has_keys_of(
     current: &dyn KeyStore,
     next: &Arc<dyn KeyStore>,
@@ -277,15 +282,17 @@ pub(crate) struct StartedKeystore {
 }
 
 impl PreparedKeystore {
-    /// Starts the keystore, and the cluster if there is one. Also creates any predefined keys (`names`) that don't
-    /// exist yet, unless that needs other nodes.
+    /// Starts the keystore, and the cluster if there is one. Also creates any predefined keys
+    /// (`names`) that don't exist yet, unless that needs other nodes.
     ///
-    /// `key_holders` receives key shares, if the root keys need them. `watch` creates the guards that stop the node if
-    /// a component dies. While the keystore is unavailable, this function waits, and passes each error to `on_wait`.
+    /// `key_holders` receives key shares, if the root keys need them. `watch` creates the guards
+    /// that stop the node if a component dies. While the keystore is unavailable, this function
+    /// waits, and passes each error to `on_wait`.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if the keystore must not be served, the cluster can't start, or a key can't be created.
+    /// [`NodeError`] if the keystore must not be served, the cluster can't start, or a key can't be
+    /// created.
     pub(crate) async fn start(
         self,
         migration: &CurrentMigration,
@@ -333,8 +340,8 @@ impl PreparedKeystore {
         })
     }
 
-    /// Checks that no keys would be lost by switching from the `current` keystore to this one. `names` lists the
-    /// predefined keys, which probably exist.
+    /// Checks that no keys would be lost by switching from the `current` keystore to this one.
+    /// `names` lists the predefined keys, which probably exist.
     ///
     /// # Errors
     ///
@@ -417,7 +424,8 @@ impl PreparedKeystore {
     }
 }
 
-/// Creates any of the named keys that don't exist in `store` yet, recording `creator` as their creator.
+/// Creates any of the named keys that don't exist in `store` yet, recording `creator` as their
+/// creator.
 ///
 /// # Errors
 ///

@@ -67,8 +67,8 @@ impl UnconnectedKeystore {
         })
     }
 
-    /// Creates the configured keystore without creating its directory, so that a mistyped path doesn't look like an empty
-    /// keystore.
+    /// Creates the configured keystore without creating its directory, so that a mistyped path
+    /// doesn't look like an empty keystore.
     ///
     /// # Errors
     ///
@@ -136,18 +136,21 @@ impl UnconnectedKeystore {
             KeystoreConfig::Kes(kes) => {
                 Self::of_service(KesStore::new(&kes), |store| Box::pin(store.connect()))
             }
-            // Only the cluster keystore gets here: `check_supported` has rejected keystores that this build doesn't include.
+            // Only the cluster keystore gets here: `check_supported` has rejected keystores that
+            // this build doesn't include.
             _ => Err(NodeError::OpenStore(
                 "the keys of a cluster can only be reached through its nodes".into(),
             )),
         }
     }
 
-    /// Logs in to the service of the keystore, if it has one, and checks the settings. Can be repeated.
+    /// Logs in to the service of the keystore, if it has one, and checks the settings. Can be
+    /// repeated.
     ///
     /// # Errors
     ///
-    /// [`NodeError::KeystoreUnavailable`] if a retry may succeed, and [`NodeError::OpenStore`] otherwise.
+    /// [`NodeError::KeystoreUnavailable`] if a retry may succeed, and [`NodeError::OpenStore`]
+    /// otherwise.
     pub(crate) async fn connect(&self) -> Result<(), NodeError> {
         let Some(connect) = &self.connect else {
             return Ok(());
@@ -175,7 +178,8 @@ pub async fn open_existing(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, 
         .await
 }
 
-/// Opens the configured keystore. For a remote keystore, this logs in and spawns its tasks on the current runtime.
+/// Opens the configured keystore. For a remote keystore, this logs in and spawns its tasks on the
+/// current runtime.
 ///
 /// # Errors
 ///
@@ -187,8 +191,8 @@ pub async fn open(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError
         .await
 }
 
-/// Creates a client for an external service that wraps root keys. `section` names its configuration section. No request
-/// is sent yet. The client runs its tasks on the current runtime.
+/// Creates a client for an external service that wraps root keys. `section` names its configuration
+/// section. No request is sent yet. The client runs its tasks on the current runtime.
 ///
 /// # Errors
 ///

@@ -1,6 +1,7 @@
 //! `kes server --check`: runs the startup checks on a configuration without starting a server.
 //!
-//! Nothing is created or changed. The check logs in to external services, but sends them only read-only requests.
+//! Nothing is created or changed. The check logs in to external services, but sends them only
+//! read-only requests.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,7 +40,8 @@ pub struct Findings {
     pub unchecked: Vec<String>,
 }
 
-/// Checks the configuration file at `path`. If `address` is set, it overrides the configured listen address.
+/// Checks the configuration file at `path`. If `address` is set, it overrides the configured listen
+/// address.
 ///
 /// # Errors
 ///
@@ -136,7 +138,8 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         match opened.as_slice() {
             _ if config.allow_missing_keys => {}
             [from, to] => check_pair(&**from, &**to).await?,
-            // In a migration this is the old keystore, because the directory of the new one doesn't exist yet.
+            // In a migration this is the old keystore, because the directory of the new one doesn't
+            // exist yet.
             [store] => match check_in_use(&**store).await {
                 Err(error) if error.is_access_denied() => findings.unchecked.push(
                     "whether a migration is unfinished, because the keystore denies access to its \
@@ -186,7 +189,8 @@ async fn check_snapshot_destination(destination: SnapshotDestination, findings: 
     findings.warnings.extend(warning);
 }
 
-/// Checks that a node could use the data directory at `path`. A running node may be using the directory.
+/// Checks that a node could use the data directory at `path`. A running node may be using the
+/// directory.
 fn check_data_directory(path: &Path) -> Result<(), DirError> {
     DataDir::check(path)?;
     check_created_directory(path).map_err(|source| DirError::Io {
@@ -201,8 +205,8 @@ fn check_data_directory(path: &Path) -> Result<(), DirError> {
 
 /// Opens the keystore configured in `section`, and checks this server's permissions on it.
 ///
-/// Adds the keystore to `opened`, unless a start would have to create it. With `clients`, also checks the key used for AWS KMS
-/// clients.
+/// Adds the keystore to `opened`, unless a start would have to create it. With `clients`, also
+/// checks the key used for AWS KMS clients.
 async fn check_keystore(
     section: &str,
     config: KeystoreConfig,
@@ -222,7 +226,8 @@ async fn check_keystore(
         }
 
         if !directory.exists() && section == MIGRATE_FROM {
-            // A missing source directory is an error, because the server doesn't create it for a migration.
+            // A missing source directory is an error, because the server doesn't create it for a
+            // migration.
             let opened = open::open_existing(config).await.map(drop);
             return opened.map_err(|error| NodeError::OpenStore(format!("{section}: {error}")));
         }

@@ -26,15 +26,16 @@ use crate::secrets::unseal::UnwrapRetry;
 pub enum RecoveryMode {
     /// Inspect the node without changing it.
     Inspect,
-    /// Make the node the only member of its cluster. Fails if a majority of the cluster still responds, or if a
-    /// responding member has newer data or objects. Does nothing if the node is already the result of a recovery, and
-    /// has no other members.
+    /// Make the node the only member of its cluster. Fails if a majority of the cluster still
+    /// responds, or if a responding member has newer data or objects. Does nothing if the node is
+    /// already the result of a recovery, and has no other members.
     SingleNode,
     /// Make the node the only member, even if other members respond.
     ForceSingleNode,
-    /// Prepare the node to become the only voter at its next start, and to keep the other members of its site. Unless `force`
-    /// is set, fails if the other site responds or a member of this site may have newer data. A node with a damaged database
-    /// can't start as it is, so it takes over at once.
+    /// Prepare the node to become the only voter at its next start, and to keep the other members
+    /// of its site. Unless `force` is set, fails if the other site responds or a member of this
+    /// site may have newer data. A node with a damaged database can't start as it is, so it takes
+    /// over at once.
     Takeover {
         /// IDs of the other members of the node's site.
         site: BTreeSet<NodeId>,
@@ -45,7 +46,8 @@ pub enum RecoveryMode {
     },
 }
 
-/// A stopped node and the state that it has (or would have) after being recovered as the only member.
+/// A stopped node and the state that it has (or would have) after being recovered as the only
+/// member.
 pub struct RecoveryPreview {
     /// ID of the node.
     pub id: u64,
@@ -57,7 +59,8 @@ pub struct RecoveryPreview {
     pub written: Option<Timestamp>,
     /// Path of the replaced database, if the node was made the only member.
     pub replaced: Option<PathBuf>,
-    /// Whether the node was left unchanged, because an earlier recovery has already made it the only member.
+    /// Whether the node was left unchanged, because an earlier recovery has already made it the
+    /// only member.
     pub is_repeated: bool,
     /// Descriptions of the corrupted files and of what is missing because of them.
     pub damage: Vec<String>,
@@ -85,15 +88,15 @@ impl RecoveryPreview {
     }
 }
 
-/// Inspects a stopped node, or makes it the only member of its cluster. `data` overrides the data directory of the
-/// configuration at `path`.
+/// Inspects a stopped node, or makes it the only member of its cluster. `data` overrides the data
+/// directory of the configuration at `path`.
 ///
 /// Works on a copy, which replaces the original data as a whole at the end.
 ///
 /// # Errors
 ///
-/// [`NodeError`] if the data can't be read, or other members are still running the cluster. Nothing is changed in that
-/// case.
+/// [`NodeError`] if the data can't be read, or other members are still running the cluster. Nothing
+/// is changed in that case.
 pub async fn recover(
     path: &Path,
     data: Option<&Path>,
@@ -230,7 +233,8 @@ fn explain(objection: &RecoveryObjection, name: &str) -> String {
     }
 }
 
-/// Converts the error from opening the database. Names `other_database`, if an interrupted renewal has left one.
+/// Converts the error from opening the database. Names `other_database`, if an interrupted renewal
+/// has left one.
 fn open_error(error: &OpenError, other_database: Option<&Path>) -> NodeError {
     match other_database.map(describe_other_database) {
         Some(other) => recovery_error(format_args!("{error}; {other}")),

@@ -36,7 +36,8 @@ pub struct RootKeySettings {
 }
 
 impl RootKeySettings {
-    /// Reads the configuration at `path`. Without one, there are no services and no keys. Must be called on a runtime.
+    /// Reads the configuration at `path`. Without one, there are no services and no keys. Must be
+    /// called on a runtime.
     ///
     /// # Errors
     ///
@@ -110,8 +111,9 @@ impl RootKeySettings {
         Err(NodeError::Cluster(problem))
     }
 
-    /// Wraps a key with the services in `chosen`, or with all if that is empty. The key keeps its shares, unless it gets
-    /// `new_shares`. Also returns warnings about each way to open the node's root key that the result lacks.
+    /// Wraps a key with the services in `chosen`, or with all if that is empty. The key keeps its
+    /// shares, unless it gets `new_shares`. Also returns warnings about each way to open the node's
+    /// root key that the result lacks.
     ///
     /// # Errors
     ///
@@ -131,7 +133,8 @@ impl RootKeySettings {
             Vec::new()
         });
 
-        // The node's file comes first, because a kept copy may name shares that have been replaced since.
+        // The node's file comes first, because a kept copy may name shares that have been replaced
+        // since.
         let same_key = Vec::from_iter(
             installed
                 .iter()

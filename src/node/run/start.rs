@@ -160,12 +160,13 @@ impl StartupWait {
 }
 
 impl Node {
-    /// Binds `address`, creates the predefined keys, starts the actors layer by layer, and begins serving. Must run on
-    /// an actix system. The log settings must already be applied.
+    /// Binds `address`, creates the predefined keys, starts the actors layer by layer, and begins
+    /// serving. Must run on an actix system. The log settings must already be applied.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if an address can't be bound, or the keystore, the cluster or another component can't start.
+    /// [`NodeError`] if an address can't be bound, or the keystore, the cluster or another
+    /// component can't start.
     pub async fn start(
         prepared: PreparedConfig,
         address: SocketAddr,
@@ -398,7 +399,8 @@ fn start_gateway(
     (gateway, actor)
 }
 
-/// Creates the key cache. If the keystore is in memory, also spawns the task that rotates and purges its keys.
+/// Creates the key cache. If the keystore is in memory, also spawns the task that rotates and
+/// purges its keys.
 fn create_cache(
     gateway: KeystoreHandle,
     cluster: Option<&RunningCluster>,
@@ -432,7 +434,8 @@ fn bind_other_addresses(
     Ok(Listeners { main, open })
 }
 
-/// Creates the node's metrics, with separate usage counters for up to `keys` keys. Starts measuring pauses.
+/// Creates the node's metrics, with separate usage counters for up to `keys` keys. Starts measuring
+/// pauses.
 fn create_metrics(telemetry: &Telemetry, keys: usize) -> Arc<Metrics> {
     let metrics = Metrics::new(telemetry.uptime, keswick_api::measured_routes());
     let metrics = metrics.with_span_counters(telemetry.traces.counters().clone());

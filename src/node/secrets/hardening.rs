@@ -27,8 +27,8 @@ impl EnabledProtections {
     }
 }
 
-/// Enables all process protections that the platform allows. Memory is only locked if `lock_memory` is set. Development
-/// servers don't set it.
+/// Enables all process protections that the platform allows. Memory is only locked if `lock_memory`
+/// is set. Development servers don't set it.
 pub fn harden(lock_memory: bool) -> EnabledProtections {
     let no_core = Rlimit {
         current: Some(0),

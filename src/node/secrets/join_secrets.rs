@@ -1,5 +1,5 @@
-//! Secrets that cluster nodes use to authenticate each other. These are the join secrets if configured, and otherwise
-//! the root keys.
+//! Secrets that cluster nodes use to authenticate each other. These are the join secrets if
+//! configured, and otherwise the root keys.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -66,7 +66,8 @@ impl JoinSecrets {
         })
     }
 
-    /// Returns the certificate authority seeds that come from join secrets, and so are available without a root key.
+    /// Returns the certificate authority seeds that come from join secrets, and so are available
+    /// without a root key.
     pub(crate) fn seeds_without_root_key(&self) -> Vec<Key256> {
         let seeds = self.entries.iter().filter_map(|entry| match entry {
             Entry::Secret(secret) => Some(secret.authority_seed()),
@@ -89,7 +90,8 @@ impl JoinSecrets {
         matches!(self.entries.first(), Some(Entry::RootKeys))
     }
 
-    /// Returns the seeds for the cluster's certificate authorities (CAs). The first CA issues this node's certificate.
+    /// Returns the seeds for the cluster's certificate authorities (CAs). The first CA issues this
+    /// node's certificate.
     pub(crate) fn authority_seeds(&self, keyring: &Keyring) -> Vec<Key256> {
         let mut seeds = Vec::new();
         for entry in &self.entries {

@@ -1,8 +1,8 @@
 //! Lets a restarted node fetch its root keys from other members instead of waiting for key shares.
 //!
-//! The first line of the file `node.key` in the data directory is the node's key. Each further line describes a root
-//! key that the node has had: its ID, a proof (*mark*) that ties the node's key to that root key, and the secret that
-//! encrypts its key shares between nodes.
+//! The first line of the file `node.key` in the data directory is the node's key. Each further line
+//! describes a root key that the node has had: its ID, a proof (*mark*) that ties the node's key to
+//! that root key, and the secret that encrypts its key shares between nodes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -60,8 +60,8 @@ fn path(data: &Path) -> PathBuf {
     data.join(FILE)
 }
 
-/// Writes the `node.key` file to the data directory. It lets the node fetch the root keys in `keyring` from other
-/// members after a restart. Performs blocking I/O.
+/// Writes the `node.key` file to the data directory. It lets the node fetch the root keys in
+/// `keyring` from other members after a restart. Performs blocking I/O.
 ///
 /// # Errors
 ///
@@ -76,7 +76,8 @@ pub(crate) fn write_file(
         None => NodeKey::generate()?,
     };
 
-    // Reserve the capacity up front, because reallocating would leave copies of the secrets in memory.
+    // Reserve the capacity up front, because reallocating would leave copies of the secrets in
+    // memory.
     let mut text = Zeroizing::new(String::with_capacity(256 + keyring.keys().len() * 256));
     text.push_str(key.to_text().expose());
     text.push('\n');
@@ -95,7 +96,8 @@ pub(crate) fn write_file(
     Ok(replace_file(&path(data), text.as_bytes())?)
 }
 
-/// Removes the file written by [`write_file`], so that the disk alone can't be used to obtain a root key. Blocks.
+/// Removes the file written by [`write_file`], so that the disk alone can't be used to obtain a
+/// root key. Blocks.
 pub(crate) fn remove_file(data: &Path) {
     let path = path(data);
     if let Err(error) = std::fs::remove_file(&path)
@@ -131,8 +133,8 @@ pub(crate) fn read(data: &Path) -> Option<NodeKeyFile> {
     })
 }
 
-/// Asks the other members for missing root keys or their key shares. Meanwhile, serves the key shares entered on this
-/// node to members that connect to `listener`. Never returns.
+/// Asks the other members for missing root keys or their key shares. Meanwhile, serves the key
+/// shares entered on this node to members that connect to `listener`. Never returns.
 pub(crate) async fn request_root_keys(
     kept: NodeKeyFile,
     node: NodeId,
@@ -155,8 +157,8 @@ pub(crate) async fn request_root_keys(
     }
 }
 
-/// Returns a handler that sends locally entered key shares to sealed members. `relay` looks up the secret that encrypts
-/// a root key's shares in transit.
+/// Returns a handler that sends locally entered key shares to sealed members. `relay` looks up the
+/// secret that encrypts a root key's shares in transit.
 pub(crate) fn key_share_handler(
     holders: KeyShareCollector,
     relay: impl Fn(RootKeyId) -> Option<ShareTransportKey> + Send + Sync + 'static,
@@ -211,7 +213,8 @@ async fn poll_members_for_root_keys(
             }
         }
 
-        // Deliver all root keys together, because startup expects the other keys as soon as it has the first.
+        // Deliver all root keys together, because startup expects the other keys as soon as it has
+        // the first.
         received.iter().for_each(|key| holders.mark_available(key));
 
         tokio::time::sleep(pause).await;
@@ -234,7 +237,8 @@ async fn collect_shares(
     while let Some((name, answer)) = answers.next().await {
         for share in relay.open(&answer) {
             let number = share.number();
-            // Ignore a rejected share: the other member may have a different set of shares configured.
+            // Ignore a rejected share: the other member may have a different set of shares
+            // configured.
             if let Ok(entered) = holders.add_share(share)
                 && !entered.is_repeated
             {
@@ -248,8 +252,8 @@ async fn collect_shares(
     }
 }
 
-/// Handles another member's request for a root key. Returns the key encrypted for that member, or `None` if the key is
-/// unknown or the request is invalid.
+/// Handles another member's request for a root key. Returns the key encrypted for that member, or
+/// `None` if the key is unknown or the request is invalid.
 pub(crate) fn handle_root_key_request(
     keyring: &Keyring,
     node: NodeId,

@@ -1,4 +1,5 @@
-//! Checks periodically that a running node could open its root keys at a restart, with the root key file as it is now.
+//! Checks periodically that a running node could open its root keys at a restart, with the root key
+//! file as it is now.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileTypeExt as _;
@@ -37,7 +38,8 @@ pub(crate) struct RootKeySource {
 }
 
 impl RootKeySource {
-    /// Reads the root key file again. Returns `None` if none is configured, if it is a pipe, or if the runtime shuts down.
+    /// Reads the root key file again. Returns `None` if none is configured, if it is a pipe, or if
+    /// the runtime shuts down.
     async fn read_file(&self) -> Option<(&Path, Result<Vec<KeyProtection>, String>)> {
         let path = self.file.as_deref()?;
         let source = KeySource::root_keys_from_file(path);
@@ -94,7 +96,8 @@ impl RootKeyMonitor {
         }
     }
 
-    /// Makes a practice run of `kes cluster unseal` accept exactly the shares that a restart with `lines` would accept.
+    /// Makes a practice run of `kes cluster unseal` accept exactly the shares that a restart with
+    /// `lines` would accept.
     fn accept_only_shares_of(&self, lines: &[KeyProtection]) {
         for key in self.seals.keyring().keys() {
             let own = lines.iter().filter(|line| line.id() == key.id());

@@ -40,16 +40,17 @@ impl ConfiguredRootKeys {
         })
     }
 
-    /// Sets the file from which corrected unseal services are taken while the node waits for a root key.
+    /// Sets the file from which corrected unseal services are taken while the node waits for a root
+    /// key.
     pub(crate) fn set_config_file(&mut self, file: ConfigFile) {
         self.services.config_file = Some(file);
     }
 
     /// Builds the keyring, unwrapping root keys as needed.
     ///
-    /// Keys that are already in memory (`in_memory`, which is `None` at startup) or were rebuilt from key shares need
-    /// no unwrapping. The first key is required, as are the keys that the cluster uses (`used`). If `used` is empty,
-    /// all keys are required.
+    /// Keys that are already in memory (`in_memory`, which is `None` at startup) or were rebuilt
+    /// from key shares need no unwrapping. The first key is required, as are the keys that the
+    /// cluster uses (`used`). If `used` is empty, all keys are required.
     ///
     /// # Errors
     ///
@@ -81,7 +82,8 @@ impl ConfiguredRootKeys {
                         continue;
                     }
 
-                    // The first key is always needed, because the other nodes may already authenticate with it.
+                    // The first key is always needed, because the other nodes may already
+                    // authenticate with it.
                     let is_needed = place == 0 || used.is_empty() || used.contains(&wrapped.id());
                     let retry_policy = if is_needed {
                         retry_policy
@@ -134,7 +136,8 @@ impl ConfiguredRootKeys {
         })
     }
 
-    /// Unlocks a wrapped root key with an unseal service or with key shares, whichever succeeds first.
+    /// Unlocks a wrapped root key with an unseal service or with key shares, whichever succeeds
+    /// first.
     async fn unlock(
         &self,
         wrapped: &WrappedRootKey,
@@ -211,8 +214,8 @@ impl ConfiguredRootKeys {
             .collect()
     }
 
-    /// Checks that a node could start with these root keys. Returns warnings about unseal services that fail or depend on
-    /// this cluster, and about keys that are not wrapped.
+    /// Checks that a node could start with these root keys. Returns warnings about unseal services
+    /// that fail or depend on this cluster, and about keys that are not wrapped.
     ///
     /// # Errors
     ///
@@ -252,7 +255,8 @@ impl ConfiguredRootKeys {
         Ok(warnings)
     }
 
-    /// Returns the sources of the root keys, for the periodic check that they would be available at a restart.
+    /// Returns the sources of the root keys, for the periodic check that they would be available at
+    /// a restart.
     pub(crate) fn restart_source(&self) -> RootKeySource {
         RootKeySource {
             file: self.file.clone(),

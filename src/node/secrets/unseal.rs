@@ -19,7 +19,8 @@ use crate::error::NodeError;
 use crate::keystore::open::wrapping_key;
 use crate::startup::waiting::{NODE_WAITS, WaitLog};
 
-/// Maximum pause before a node retries unwrapping its root key. The first pause is `UNSEAL_PAUSE_MIN`.
+/// Maximum pause before a node retries unwrapping its root key. The first pause is
+/// `UNSEAL_PAUSE_MIN`.
 const UNSEAL_PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// The configuration file of a starting node.
@@ -44,7 +45,8 @@ impl ConfigFile {
 pub(crate) enum UnwrapRetry {
     /// Retry until it succeeds. Used at startup, when the node can do nothing else.
     UntilSuccess,
-    /// Try once. Used for reloads, which can keep the old configuration, and for interactive commands.
+    /// Try once. Used for reloads, which can keep the old configuration, and for interactive
+    /// commands.
     Once,
 }
 
@@ -68,7 +70,8 @@ fn clients(configs: &[(String, WrappingKeyConfig)]) -> Result<Vec<NamedService>,
 }
 
 impl UnsealServices {
-    /// Creates the clients of the configured services without contacting them. Must be called on a runtime.
+    /// Creates the clients of the configured services without contacting them. Must be called on a
+    /// runtime.
     ///
     /// # Errors
     ///
@@ -104,7 +107,8 @@ impl UnsealServices {
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] if no service is configured, a chosen one is unknown, or a service fails.
+    /// [`NodeError::Cluster`] if no service is configured, a chosen one is unknown, or a service
+    /// fails.
     pub(crate) async fn wrap(
         &self,
         key: &RootKey,
@@ -160,8 +164,8 @@ impl UnsealServices {
         )))
     }
 
-    /// Repeats [`Self::unwrap`] after any error, because an operator may fix the cause at the service or in the configuration
-    /// file. Calls `on_wait` after each failure.
+    /// Repeats [`Self::unwrap`] after any error, because an operator may fix the cause at the
+    /// service or in the configuration file. Calls `on_wait` after each failure.
     ///
     /// # Errors
     ///
@@ -208,7 +212,8 @@ impl UnsealServices {
         }
     }
 
-    /// Replaces the services with those in the configuration file at `path`, unless the file is invalid.
+    /// Replaces the services with those in the configuration file at `path`, unless the file is
+    /// invalid.
     fn reload(&self, path: &Path) {
         let cluster = config::load(path)
             .map_err(NodeError::from)
@@ -226,8 +231,9 @@ impl UnsealServices {
         }
     }
 
-    /// Returns a warning for each service that can't start without one of the root keys `own`. After a power failure, the
-    /// service and this cluster would wait for each other. Only covers services that have unwrapped a key.
+    /// Returns a warning for each service that can't start without one of the root keys `own`.
+    /// After a power failure, the service and this cluster would wait for each other. Only covers
+    /// services that have unwrapped a key.
     pub(crate) fn cycle_warnings(&self, own: &[RootKeyId]) -> Vec<String> {
         let warning = |(name, service): &NamedService| {
             let id = service
@@ -243,8 +249,8 @@ impl UnsealServices {
         self.all().iter().filter_map(warning).collect()
     }
 
-    /// Returns the IDs of the root keys without which no service can unwrap `wrapped`, as far as the services have
-    /// reported them.
+    /// Returns the IDs of the root keys without which no service can unwrap `wrapped`, as far as
+    /// the services have reported them.
     pub(crate) fn required_root_keys(&self, wrapped: &WrappedRootKey) -> Vec<RootKeyId> {
         let services = self.all();
         let usable = services
@@ -263,8 +269,8 @@ impl UnsealServices {
             .unwrap_or_default()
     }
 
-    /// Tries to unwrap a root key with every unseal service. Returns whether a service or key shares can unlock the
-    /// key, along with the errors from any failing services.
+    /// Tries to unwrap a root key with every unseal service. Returns whether a service or key
+    /// shares can unlock the key, along with the errors from any failing services.
     pub(crate) async fn test(&self, wrapped: &WrappedRootKey) -> (bool, Vec<String>) {
         let mut can_open = wrapped.shares().is_some();
         let mut problems = Vec::new();
@@ -274,7 +280,8 @@ impl UnsealServices {
                 Some(Err(problem)) => {
                     problems.push(format!("root key {}: {problem}", wrapped.id()));
                 }
-                // `KeyProtection::unable_services` reports the services that have not wrapped the key.
+                // `KeyProtection::unable_services` reports the services that have not wrapped the
+                // key.
                 None => {}
             }
         }
@@ -325,7 +332,8 @@ fn format_service_error(error: &StoreError) -> String {
     }
 }
 
-/// Unwraps a root key with the named unseal service. Returns `None` if that service didn't wrap the key.
+/// Unwraps a root key with the named unseal service. Returns `None` if that service didn't wrap the
+/// key.
 async fn unwrap(
     name: &str,
     service: &dyn WrappingKey,
@@ -342,7 +350,8 @@ async fn unwrap(
     })
 }
 
-/// Logs out of `service` after each use. Uses are rare, and each new login proves that the credentials still work.
+/// Logs out of `service` after each use. Uses are rare, and each new login proves that the
+/// credentials still work.
 async fn log_out(service: &dyn WrappingKey) {
     // Ignore the error: a token that is not revoked expires eventually.
     let _ = service.close().await;
@@ -355,7 +364,8 @@ mod tests {
 
     use super::*;
 
-    /// A service that unwraps to other bytes than it has wrapped, like an HSM that chooses its own IV.
+    /// A service that unwraps to other bytes than it has wrapped, like an HSM that chooses its own
+    /// IV.
     struct LossyService;
 
     impl WrappingKey for LossyService {

@@ -1,7 +1,7 @@
 //! Finds former data directories and their snapshots, which may have the only copy of some keys.
 //!
-//! The procedures of the manual move a data directory to `<path>.old`, and end with a merge of its keys. If the merge is
-//! forgotten, the cluster is healthy, but reports these keys as not found.
+//! The procedures of the manual move a data directory to `<path>.old`, and end with a merge of its
+//! keys. If the merge is forgotten, the cluster is healthy, but reports these keys as not found.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,8 @@ pub(crate) fn warn_if_present(data_directory: &Path) {
     }
 }
 
-/// Returns a former data directory next to `data_directory`, including those that `kes cluster reset` has moved aside.
+/// Returns a former data directory next to `data_directory`, including those that
+/// `kes cluster reset` has moved aside.
 pub(crate) fn find_any(data_directory: &Path) -> Option<PathBuf> {
     all(data_directory).into_iter().next()
 }
@@ -41,7 +42,8 @@ fn all(data_directory: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Returns the path for a snapshot of the former data directory in which the node `name` had the ID `id`.
+/// Returns the path for a snapshot of the former data directory in which the node `name` had the ID
+/// `id`.
 pub fn snapshot_path(data_directory: &Path, name: &str, id: u64) -> PathBuf {
     absolute(data_directory).with_file_name(format!("{name}-{id:016x}.snapshot"))
 }

@@ -1,4 +1,5 @@
-//! Finds files that the user of the server cannot use, typically because they were created while it ran as root.
+//! Finds files that the user of the server cannot use, typically because they were created while it
+//! ran as root.
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -11,14 +12,16 @@ use rustix::process::{getegid, geteuid};
 
 use crate::error::NodeError;
 
-/// Maximum duration of a search. A large directory on a network file system is checked only in part.
+/// Maximum duration of a search. A large directory on a network file system is checked only in
+/// part.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The files that a server opens for writing when it starts.
 pub(crate) struct WrittenFiles {
     /// The data directory of a cluster node.
     pub(crate) data: Option<PathBuf>,
-    /// The current file of the audit log. The names of its other files begin with the name of this file.
+    /// The current file of the audit log. The names of its other files begin with the name of this
+    /// file.
     pub(crate) audit_log: Option<PathBuf>,
 }
 
@@ -31,7 +34,8 @@ impl WrittenFiles {
         Vec::from_iter(data.into_iter().chain(self.audit_log_warning(needed)))
     }
 
-    /// Adds the [warnings](Self::warnings) to the `error` of a start, because they are its likely cause. Blocks.
+    /// Adds the [warnings](Self::warnings) to the `error` of a start, because they are its likely
+    /// cause. Blocks.
     pub(crate) fn explain(&self, error: NodeError) -> NodeError {
         match self.warnings() {
             warnings if warnings.is_empty() => error,
@@ -66,13 +70,15 @@ pub(crate) fn unreadable_keys_warning(directory: &Path) -> Option<String> {
     )
 }
 
-/// Returns the files in `directory`, and in its subdirectories down to `depth`, that deny the `needed` access.
+/// Returns the files in `directory`, and in its subdirectories down to `depth`, that deny the
+/// `needed` access.
 fn denied_files(directory: &Path, needed: Access, depth: usize) -> Vec<PathBuf> {
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let mut denied = Vec::new();
     let mut directories = vec![(directory.to_owned(), depth)];
     while let Some((next, depth)) = directories.pop() {
-        // Ignore errors: files may be deleted during the search, and the server reports an unreadable directory itself.
+        // Ignore errors: files may be deleted during the search, and the server reports an
+        // unreadable directory itself.
         let entries = std::fs::read_dir(next).into_iter().flatten().flatten();
         for entry in entries.take_while(|_| Instant::now() < deadline) {
             let path = entry.path();

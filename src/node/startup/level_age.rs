@@ -1,5 +1,5 @@
-//! Tracks how long this node has supported its feature level, across restarts. The cluster raises its level only after
-//! a minimum time, see `raft::levels`.
+//! Tracks how long this node has supported its feature level, across restarts. The cluster raises
+//! its level only after a minimum time, see `raft::levels`.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 use keswick_state_machine::level::supported;
 use keswick_storage::{DirError, StorageHandle, replace_file};
 
-/// File that stores the supported feature level. Its modification time shows when this node first ran a release that
-/// supports the level.
+/// File that stores the supported feature level. Its modification time shows when this node first
+/// ran a release that supports the level.
 const FILE: &str = "supports";
 
 /// Second line of [`FILE`] while no release with another feature level has used the data directory.
@@ -27,9 +27,9 @@ struct DirectoryState {
 
 /// Returns how long this node has supported its feature level. Performs blocking I/O.
 ///
-/// Returns zero if the file that tracks this is missing or can't be written, or if the node was downgraded since its
-/// last start. Returns [`Duration::MAX`] if the node bootstrapped the cluster with this feature level, because it then has
-/// no upgrade that could be rolled back.
+/// Returns zero if the file that tracks this is missing or can't be written, or if the node was
+/// downgraded since its last start. Returns [`Duration::MAX`] if the node bootstrapped the cluster
+/// with this feature level, because it then has no upgrade that could be rolled back.
 pub(crate) fn read(storage: &StorageHandle) -> Duration {
     let path = storage.directory().join(FILE);
     let directory = DirectoryState {
@@ -92,8 +92,8 @@ mod tests {
         ..FOUNDER
     };
 
-    /// Starts a node in each of the states in turn, and returns the age in hours that the last start reports a little
-    /// more than an hour later. `None` stands for [`Duration::MAX`].
+    /// Starts a node in each of the states in turn, and returns the age in hours that the last
+    /// start reports a little more than an hour later. `None` stands for [`Duration::MAX`].
     fn hours_after(path: &Path, starts: &[DirectoryState]) -> Option<u64> {
         let later = SystemTime::now() + HOUR * 3 / 2;
         let ages = starts.iter().map(|state| read_at(path, later, *state));

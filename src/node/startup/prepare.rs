@@ -1,5 +1,5 @@
-//! Validates a configuration and loads its resources before anything is changed, so that a mistake in it has no
-//! effect on a running node. A node also starts from such a prepared configuration.
+//! Validates a configuration and loads its resources before anything is changed, so that a mistake
+//! in it has no effect on a running node. A node also starts from such a prepared configuration.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -58,7 +58,8 @@ pub struct PreparedConfig {
     /// Settings of the audit log, if it is enabled.
     pub(crate) audit: Option<AuditLogSettings>,
     pub(crate) tls: TlsState,
-    /// The settings from which `tls` was loaded. `None` for a development server, which has no TLS files.
+    /// The settings from which `tls` was loaded. `None` for a development server, which has no TLS
+    /// files.
     pub(crate) tls_settings: Option<TlsSettings>,
     pub(crate) policies: PolicySet,
     pub(crate) routes: RouteSettingsTable,
@@ -88,7 +89,8 @@ pub struct AppliedSettings {
     pub(crate) other_addresses: Vec<(String, PortApis)>,
 }
 
-/// The parts of a configuration other than the keystore. Building them reads files, but opens no keystore or socket.
+/// The parts of a configuration other than the keystore. Building them reads files, but opens no
+/// keystore or socket.
 pub(crate) struct NonKeystoreConfig {
     pub(crate) tls: TlsState,
     pub(crate) policies: PolicySet,
@@ -99,12 +101,13 @@ pub(crate) struct NonKeystoreConfig {
 }
 
 impl NonKeystoreConfig {
-    /// Builds everything in the configuration except the keystore. Policies get `started_at` as their creation time.
+    /// Builds everything in the configuration except the keystore. Policies get `started_at` as
+    /// their creation time.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if the TLS files, policies, logins, predefined key names or cluster settings are invalid, or
-    /// if this system can't run the configured cluster node.
+    /// [`NodeError`] if the TLS files, policies, logins, predefined key names or cluster settings
+    /// are invalid, or if this system can't run the configured cluster node.
     pub(crate) fn of(
         config: &Config,
         tls: &TlsSettings,
@@ -173,8 +176,8 @@ impl NonKeystoreConfig {
 }
 
 impl PreparedConfig {
-    /// Prepares the configuration at `path` for startup. Unlike [`Self::load`], applies the log settings to `telemetry`
-    /// as soon as the file is parsed.
+    /// Prepares the configuration at `path` for startup. Unlike [`Self::load`], applies the log
+    /// settings to `telemetry` as soon as the file is parsed.
     ///
     /// # Errors
     ///
@@ -191,15 +194,15 @@ impl PreparedConfig {
         })
     }
 
-    /// Reads the configuration file at `path` for a node that runs with `applied`, loads the TLS files and opens the
-    /// keystore.
+    /// Reads the configuration file at `path` for a node that runs with `applied`, loads the TLS
+    /// files and opens the keystore.
     ///
     /// Reads files on the calling thread. A remote keystore runs its tasks on the current runtime.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if the configuration is invalid, or has another keystore that can't be opened. Nothing is changed
-    /// in that case.
+    /// [`NodeError`] if the configuration is invalid, or has another keystore that can't be opened.
+    /// Nothing is changed in that case.
     pub async fn load(path: &Path, applied: &AppliedSettings) -> Result<Self, NodeError> {
         let file = ConfigFile::watch(path);
         Self::of(config::load(path)?, file, applied.started_at, Some(applied)).await

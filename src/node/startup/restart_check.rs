@@ -1,7 +1,7 @@
 //! Checks whether a running server would start again with the files that it has now.
 //!
-//! Only local files are read, and only after one of them has changed. The results name settings but don't quote them,
-//! because they reach support bundles.
+//! Only local files are read, and only after one of them has changed. The results name settings but
+//! don't quote them, because they reach support bundles.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,7 +42,8 @@ struct FileCheck {
     cluster_id: Option<String>,
 }
 
-/// Keeps `health` up to date for the configuration file at `path`. `raft` is `None` for a standalone server.
+/// Keeps `health` up to date for the configuration file at `path`. `raft` is `None` for a
+/// standalone server.
 pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc<ConfigHealth>) {
     let mut last: Option<FileCheck> = None;
     loop {
@@ -91,7 +92,8 @@ impl FileCheck {
         !self.files.iter_mut().any(WatchedFiles::take_change)
     }
 
-    /// Starts watching `paths`, and returns whether they can be read again. Reading a pipe could block forever.
+    /// Starts watching `paths`, and returns whether they can be read again. Reading a pipe could
+    /// block forever.
     fn watch(&mut self, paths: Vec<PathBuf>) -> bool {
         let mut existing = paths.iter().filter_map(|path| path.metadata().ok());
         let can_read_again = existing.all(|file| file.is_file() || file.is_dir());
@@ -148,7 +150,8 @@ impl FileCheck {
         Ok(())
     }
 
-    /// Returns a message if the files lack one of the `used` root keys, or any way to open a key that a start needs.
+    /// Returns a message if the files lack one of the `used` root keys, or any way to open a key
+    /// that a start needs.
     fn unavailable_root_key(&self, used: &[RootKeyId]) -> Option<String> {
         let configured = self.root_keys.as_ref()?;
         if let Some(missing) = used
@@ -171,7 +174,8 @@ impl FileCheck {
         )
     }
 
-    /// Returns the secrets in the files, or `None` if they were not read. The last of the `used` root keys is the active one.
+    /// Returns the secrets in the files, or `None` if they were not read. The last of the `used`
+    /// root keys is the active one.
     fn secrets(&self, used: &[RootKeyId]) -> Option<ConfiguredSecrets> {
         let keys = self.root_keys.as_ref()?;
         let active = keys.iter().find(|key| used.last() == Some(&key.id()));

@@ -1,6 +1,8 @@
-//! Records in the data directory when a cluster node was restarted, and whether it was shut down before.
+//! Records in the data directory when a cluster node was restarted, and whether it was shut down
+//! before.
 //!
-//! The file only serves the diagnosis. It is not synced, and a missing or damaged file counts as a first start.
+//! The file only serves the diagnosis. It is not synced, and a missing or damaged file counts as a
+//! first start.
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +24,8 @@ pub(crate) struct RestartRecord {
 }
 
 impl RestartRecord {
-    /// Records that the node with the data directory `data` has started. Logs if its previous run had no shutdown.
+    /// Records that the node with the data directory `data` has started. Logs if its previous run
+    /// had no shutdown.
     pub(crate) async fn record_start(data: &Path) -> Self {
         let path = data.join(FILE);
         let stored = tokio::fs::read(&path).await.unwrap_or_default();

@@ -1,5 +1,6 @@
-//! The server of a node whose startup is blocked, for example until key shares are entered or the keystore responds. It
-//! accepts key shares, reports its status, and responds to all other requests with 503.
+//! The server of a node whose startup is blocked, for example until key shares are entered or the
+//! keystore responds. It accepts key shares, reports its status, and responds to all other requests
+//! with 503.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -42,15 +43,16 @@ pub(crate) enum BlockedStartup {
     Keystore(Arc<dyn KeyStore>),
 }
 
-/// HTTPS server of a node whose startup is blocked. Stops when dropped, or gracefully with [`Self::stop`].
+/// HTTPS server of a node whose startup is blocked. Stops when dropped, or gracefully with
+/// [`Self::stop`].
 pub(crate) struct StartupServer {
     ingress: Addr<IngressActor>,
     draining: DrainSignal,
 }
 
 impl StartupServer {
-    /// Starts serving on a clone of `listener`, so that the started node can keep using the socket. `context` builds
-    /// the API context from an authorizer, a key cache and the drain signal.
+    /// Starts serving on a clone of `listener`, so that the started node can keep using the socket.
+    /// `context` builds the API context from an authorizer, a key cache and the drain signal.
     ///
     /// # Errors
     ///
@@ -91,7 +93,8 @@ impl StartupServer {
         })
     }
 
-    /// Drains the requests in flight and stops accepting connections. New clients are then served by the started node.
+    /// Drains the requests in flight and stops accepting connections. New clients are then served
+    /// by the started node.
     pub(crate) async fn stop(self) {
         self.draining.begin();
         let (reply, drained) = oneshot::channel();

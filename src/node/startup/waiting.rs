@@ -1,4 +1,5 @@
-//! Lets a starting node wait for what it depends on, so that the order in which machines start doesn't matter.
+//! Lets a starting node wait for what it depends on, so that the order in which machines start
+//! doesn't matter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,8 @@ impl WaitLog {
 /// Text for the log of a node that can't finish its start.
 pub(crate) const NODE_WAITS: &str = "the node waits, and serves nothing until then";
 
-/// Repeats `attempt` for as long as it fails with a transient error, and passes each of these errors to `on_wait`.
+/// Repeats `attempt` for as long as it fails with a transient error, and passes each of these
+/// errors to `on_wait`.
 ///
 /// # Errors
 ///
@@ -62,11 +64,11 @@ pub(crate) async fn retry_while_unavailable<T>(
     }
 }
 
-/// Returns a keystore that rejects all calls until `connect` has succeeded, and then forwards them to `store`. `error` is
-/// the result of the first attempt.
+/// Returns a keystore that rejects all calls until `connect` has succeeded, and then forwards them
+/// to `store`. `error` is the result of the first attempt.
 ///
-/// A task repeats `connect` after any error, until the returned keystore is dropped. The node is running by then, and may
-/// be needed for other work.
+/// A task repeats `connect` after any error, until the returned keystore is dropped. The node is
+/// running by then, and may be needed for other work.
 pub(crate) fn connect_in_background<F>(
     store: Arc<dyn KeyStore>,
     mut error: NodeError,

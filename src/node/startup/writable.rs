@@ -6,7 +6,8 @@ use std::path::Path;
 use keswick_base::os::atomic_file::parent_of;
 use rustix::fs::{Access, access};
 
-/// Checks that files can be created in `directory`. Fails with the error that creating a file would cause.
+/// Checks that files can be created in `directory`. Fails with the error that creating a file would
+/// cause.
 pub(crate) fn check_directory(directory: &Path) -> io::Result<()> {
     match directory.metadata()?.is_dir() {
         true => Ok(access(directory, Access::WRITE_OK | Access::EXEC_OK)?),
@@ -14,7 +15,8 @@ pub(crate) fn check_directory(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Checks that files can be created in `directory`. If it doesn't exist, checks its nearest existing ancestor instead.
+/// Checks that files can be created in `directory`. If it doesn't exist, checks its nearest
+/// existing ancestor instead.
 pub(crate) fn check_created_directory(directory: &Path) -> io::Result<()> {
     let mut place = directory;
     loop {

@@ -117,8 +117,8 @@ pub(super) fn request_token() -> Result<String, StoreError> {
     Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
 }
 
-/// Converts an error response to a `StoreError`. The message names the setting that probably caused the error, if
-/// known.
+/// Converts an error response to a `StoreError`. The message names the setting that probably caused
+/// the error, if known.
 pub(super) fn error_from_response(answer: &RemoteResponse, what: &str) -> StoreError {
     answer
         .refused(what, |answer| {

@@ -1,5 +1,5 @@
-//! Looks up AWS credentials in the usual order: environment, profile files, web identity, container metadata and instance
-//! metadata. Variables and files are read as the SDK for Go reads them.
+//! Looks up AWS credentials in the usual order: environment, profile files, web identity, container
+//! metadata and instance metadata. Variables and files are read as the SDK for Go reads them.
 
 use std::error::Error as _;
 use std::path::PathBuf;
@@ -39,7 +39,8 @@ const ORIGIN: &str = "AWS credentials provider chain";
 /// Receives the result of a lookup. It is closed without one if the lookup could not be started.
 pub(super) type Lookup = oneshot::Receiver<Result<Credentials, RemoteError>>;
 
-/// Starts a lookup on a thread of its own. It ends within [`LOOKUP_TIMEOUT`], even if its result is not awaited.
+/// Starts a lookup on a thread of its own. It ends within [`LOOKUP_TIMEOUT`], even if its result is
+/// not awaited.
 pub(super) fn start(region: &str) -> Lookup {
     let region = Region::new(region.to_owned());
     let (sender, lookup) = oneshot::channel();
@@ -59,8 +60,8 @@ pub(super) fn start(region: &str) -> Lookup {
     lookup
 }
 
-/// Awaits `lookup`. After the time `limit`, kills the processes that the current thread has started, because the SDK would
-/// leave them running.
+/// Awaits `lookup`. After the time `limit`, kills the processes that the current thread has
+/// started, because the SDK would leave them running.
 async fn within<T>(
     limit: Duration,
     lookup: impl Future<Output = Result<T, RemoteError>>,
@@ -89,7 +90,8 @@ async fn within<T>(
     })
 }
 
-/// Builds a new chain, because the providers cache what they have read, and returns its credentials.
+/// Builds a new chain, because the providers cache what they have read, and returns its
+/// credentials.
 async fn look_up(region: Region) -> Result<Credentials, RemoteError> {
     let http = CredentialsHttp::default();
     // The SDK rejects these variants together with an explicit endpoint.
@@ -148,8 +150,8 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Returns the text of the file that the variable `path_variable` names, or else of `~/.aws/NAME`, without a byte-order
-/// mark. A file that can't be read counts as empty, as it does in the SDK.
+/// Returns the text of the file that the variable `path_variable` names, or else of `~/.aws/NAME`,
+/// without a byte-order mark. A file that can't be read counts as empty, as it does in the SDK.
 fn profile_file(path_variable: &str, name: &str) -> String {
     let path = variable(path_variable).unwrap_or_else(|| format!("~/.aws/{name}"));
     let path = match (path.strip_prefix("~/"), variable("HOME")) {
@@ -161,7 +163,8 @@ fn profile_file(path_variable: &str, name: &str) -> String {
     String::from_utf8_lossy(&decoding::utf8(&content)).into_owned()
 }
 
-/// Converts the `error` of a lookup, with its chain of causes. `latest` is the status or error of its last HTTP request.
+/// Converts the `error` of a lookup, with its chain of causes. `latest` is the status or error of
+/// its last HTTP request.
 fn lookup_error(
     error: &CredentialsError,
     latest: Option<&Result<u16, RemoteError>>,
@@ -177,7 +180,8 @@ fn lookup_error(
 
     let origin = ORIGIN.to_owned();
     match (error, latest) {
-        // The instance metadata service is the last source. It may be unreachable while the machine starts.
+        // The instance metadata service is the last source. It may be unreachable while the machine
+        // starts.
         (CredentialsError::CredentialsNotLoaded(_), Some(Err(cause))) if cause.is_transient() => {
             RemoteError::Connect {
                 origin,

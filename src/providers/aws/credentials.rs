@@ -1,4 +1,5 @@
-//! The AWS credentials of a session: those of the configuration, or those that the provider [`chain`] finds.
+//! The AWS credentials of a session: those of the configuration, or those that the provider
+//! [`chain`] finds.
 
 use std::time::SystemTime;
 
@@ -56,7 +57,8 @@ impl Credentials {
 pub(super) struct AwsAuthenticator {
     configured: Option<Credentials>,
     region: String,
-    /// The lookup in progress. It outlives a cancelled login, so that a slow `credential_process` is started only once.
+    /// The lookup in progress. It outlives a cancelled login, so that a slow `credential_process`
+    /// is started only once.
     lookup: Mutex<Option<Lookup>>,
 }
 

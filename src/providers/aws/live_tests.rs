@@ -1,5 +1,5 @@
-//! Tests against moto, an emulator of Secrets Manager. `KES_TEST_MOTO` is the path of its executable.
-//! `cluster-tests/rigs/keystores/run.sh` installs moto and runs these tests.
+//! Tests against moto, an emulator of Secrets Manager. `KES_TEST_MOTO` is the path of its
+//! executable. `cluster-tests/rigs/keystores/run.sh` installs moto and runs these tests.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -55,7 +55,8 @@ impl Moto {
             url,
         };
         moto.wait_until_ready().await;
-        // moto loads a service at its first request. On a busy machine, that takes longer than the keystore waits.
+        // moto loads a service at its first request. On a busy machine, that takes longer than the
+        // keystore waits.
         moto.call_secrets_manager("ListSecrets", &json!({})).await;
         moto
     }

@@ -1,13 +1,14 @@
 //! Keystore backed by AWS Secrets Manager.
 //!
-//! As in MinIO KES, each key is a secret with the same name, and the value is the secret's string. A value that isn't
-//! UTF-8 is stored as binary, which MinIO KES can also read. Reads return the current version.
+//! As in MinIO KES, each key is a secret with the same name, and the value is the secret's string.
+//! A value that isn't UTF-8 is stored as binary, which MinIO KES can also read. Reads return the
+//! current version.
 //!
-//! Deletion is permanent, without a recovery window. AWS deletes in the background, and the name stays taken until it
-//! has finished.
+//! Deletion is permanent, without a recovery window. AWS deletes in the background, and the name
+//! stays taken until it has finished.
 //!
-//! This module calls the service directly. It only uses the AWS SDK for credentials and signatures (see
-//! `src/docs/adr`).
+//! This module calls the service directly. It only uses the AWS SDK for credentials and signatures
+//! (see `src/docs/adr`).
 
 mod api;
 mod chain;
@@ -102,7 +103,8 @@ pub struct AwsStore {
 /// Outcome of one attempt to create a secret.
 enum CreateOutcome {
     Done,
-    /// The name belongs to a secret that is being deleted, now or at the end of its recovery window.
+    /// The name belongs to a secret that is being deleted, now or at the end of its recovery
+    /// window.
     BeingDeleted(RemoteResponse),
 }
 
@@ -158,7 +160,8 @@ impl AwsStore {
             kms_key_id: self.kms_key.as_deref(),
             client_request_token: &token,
         };
-        // Retrying is safe: the service rejects an existing name and recognizes a retry by its token.
+        // Retrying is safe: the service rejects an existing name and recognizes a retry by its
+        // token.
         let request = api::request(&body)?.retry_policy(RetryPolicy::Always);
 
         let answer = match self.api.call(Operation::CreateSecret, request).await {
@@ -190,8 +193,9 @@ impl AwsStore {
         }
     }
 
-    /// Checks whether a failed create request has taken effect anyway, by comparing the stored secret with `value`. If
-    /// `looks` is `false`, skips the check and returns the original error, `outcome`.
+    /// Checks whether a failed create request has taken effect anyway, by comparing the stored
+    /// secret with `value`. If `looks` is `false`, skips the check and returns the original error,
+    /// `outcome`.
     async fn resolve_failed_create(
         &self,
         name: KeyName<'_>,
@@ -208,8 +212,8 @@ impl AwsStore {
     }
 }
 
-/// Returns the error for a secret that is being deleted. AWS doesn't reveal whether the deletion is immediate or has a
-/// recovery window.
+/// Returns the error for a secret that is being deleted. AWS doesn't reveal whether the deletion is
+/// immediate or has a recovery window.
 fn being_deleted_error(name: KeyName<'_>, answer: &RemoteResponse) -> StoreError {
     StoreError::Deleted {
         store: STORE,
@@ -261,7 +265,8 @@ impl RemoteStore for AwsStore {
 
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         match self.read_secret(name).await {
-            // Read again, because a key that another node has just created or recreated may not be visible yet.
+            // Read again, because a key that another node has just created or recreated may not be
+            // visible yet.
             Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
                 sleep(self.reread_delay).await;
                 self.read_secret(name).await
@@ -271,8 +276,8 @@ impl RemoteStore for AwsStore {
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        // Read first, because a forced deletion also succeeds for a secret that doesn't exist. Delete in any case, because
-        // the read may be denied, or miss a new secret.
+        // Read first, because a forced deletion also succeeds for a secret that doesn't exist.
+        // Delete in any case, because the read may be denied, or miss a new secret.
         let is_absent = match self.value(name).await {
             Err(error) if error.is_transient() => return Err(error),
             read => matches!(read, Err(StoreError::NotFound)),

@@ -1,4 +1,5 @@
-//! Opens the keystore, so that configuration errors show up at startup instead of at the first request.
+//! Opens the keystore, so that configuration errors show up at startup instead of at the first
+//! request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +15,8 @@ use super::{AwsSettings, AwsStore};
 
 /// How long key creation waits for AWS to finish deleting an earlier key with the same name.
 ///
-/// The deletion can take two minutes. The wait must still be shorter than `CLAIM_LEASE`, or the lock on the key name
-/// would expire and another node would take over.
+/// The deletion can take two minutes. The wait must still be shorter than `CLAIM_LEASE`, or the
+/// lock on the key name would expire and another node would take over.
 const AWS_DELETION_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Pause before a missing key is requested again, because another node may have just created it.
@@ -28,8 +29,8 @@ pub(super) fn invalid_setting(setting: &str, problem: impl ToString) -> RestOpen
 }
 
 impl AwsStore {
-    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
-    /// connections and background tasks.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime,
+    /// which then runs the connections and background tasks.
     ///
     /// # Errors
     ///
@@ -45,11 +46,13 @@ impl AwsStore {
         })
     }
 
-    /// Looks up the credentials and checks that the service accepts them. Must succeed before the keystore is used.
+    /// Looks up the credentials and checks that the service accepts them. Must succeed before the
+    /// keystore is used.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the
+    /// setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         let reached = rest::check_reachable(STORE, &self.api.client).await;
         reached.map_err(|error| {
@@ -71,8 +74,8 @@ impl AwsStore {
         store.connect().await.map(|()| store)
     }
 
-    /// Sends a `ListSecrets` request to check that the credentials are valid. A missing permission is not an error,
-    /// because not every setup needs to list keys.
+    /// Sends a `ListSecrets` request to check that the credentials are valid. A missing permission
+    /// is not an error, because not every setup needs to list keys.
     async fn check_credentials(&self) -> Result<(), RestOpenError> {
         let body = ListSecrets {
             next_token: None,
@@ -99,8 +102,8 @@ impl AwsStore {
 }
 
 impl Api {
-    /// Creates a client for `service`. Credentials are looked up when they are first needed. Must be called on a Tokio
-    /// runtime.
+    /// Creates a client for `service`. Credentials are looked up when they are first needed. Must
+    /// be called on a Tokio runtime.
     pub(super) fn new(service: Service, settings: &AwsSettings) -> Result<Self, RestOpenError> {
         let url = url(&settings.endpoint)?;
         check_static_credentials(settings)?;

@@ -29,11 +29,12 @@ use super::{AwsSettings, xml};
 /// Short name of the service in logs.
 const STORE: &str = "snapshot bucket";
 
-/// Timeout for a request that transfers a part of an object, including retries. It suffices for 0.6 Mbit/s.
+/// Timeout for a request that transfers a part of an object, including retries. It suffices for 0.6
+/// Mbit/s.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Time after which a request to a busy store is no longer repeated. A node waits 30 s for `kes cluster snapshot save` to
-/// continue its download.
+/// Time after which a request to a busy store is no longer repeated. A node waits 30 s for
+/// `kes cluster snapshot save` to continue its download.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Pause after the client's own quick retries have failed. Each further pause is twice as long.
@@ -63,8 +64,8 @@ pub struct S3Bucket {
 }
 
 impl S3Bucket {
-    /// Creates a client for `folder` in `bucket`. Uses the region's public endpoint if none is set. Sends no request, and
-    /// reads no file yet.
+    /// Creates a client for `folder` in `bucket`. Uses the region's public endpoint if none is set.
+    /// Sends no request, and reads no file yet.
     ///
     /// # Errors
     ///
@@ -124,8 +125,8 @@ impl S3Bucket {
         )
     }
 
-    /// Signs and sends a request, which `complete` may extend, and repeats it while the store is busy. Returns the
-    /// response with any status.
+    /// Signs and sends a request, which `complete` may extend, and repeats it while the store is
+    /// busy. Returns the response with any status.
     async fn send(
         &self,
         method: Method,
@@ -145,7 +146,8 @@ impl S3Bucket {
                 let credentials = token.secret().checked()?;
                 let scope = (S3, self.settings.region.as_str());
                 let body = request.body_bytes();
-                // AWS rejects an unsigned `Content-MD5`. The length is left out, because a proxy may change the framing.
+                // AWS rejects an unsigned `Content-MD5`. The length is left out, because a proxy
+                // may change the framing.
                 let headers = Vec::from_iter(
                     request
                         .text_headers()
@@ -195,7 +197,8 @@ impl S3Bucket {
             _ if self.is_aws || !response.headers.contains_key(ENCRYPTION) => {
                 ObjectEncryption::Independent
             }
-            // MinIO sends `arn:aws:kms:NAME`, and other stores the name alone or an ARN that ends with `key/NAME`.
+            // MinIO sends `arn:aws:kms:NAME`, and other stores the name alone or an ARN that ends
+            // with `key/NAME`.
             Some(id) => ObjectEncryption::Key(id.rsplit([':', '/']).take(1).collect()),
             None => ObjectEncryption::UnknownKey,
         }
@@ -344,7 +347,8 @@ fn header<'a>(response: &'a RemoteResponse, name: &HeaderName) -> Option<&'a str
     response.headers.get(name)?.to_str().ok()
 }
 
-/// Returns `response` unless it reports an error. S3 may send an error with status 200 if it has begun to respond.
+/// Returns `response` unless it reports an error. S3 may send an error with status 200 if it has
+/// begun to respond.
 fn successful(response: RemoteResponse, what: &str) -> Result<RemoteResponse, RemoteError> {
     match (200..300).contains(&response.status) && explain(&response).is_none() {
         true => Ok(response),
@@ -362,7 +366,8 @@ fn is_temporary_error(response: &RemoteResponse) -> bool {
         )
 }
 
-/// Returns the code and the message of an error response, or `None` if the response is not an S3 error.
+/// Returns the code and the message of an error response, or `None` if the response is not an S3
+/// error.
 fn explain(response: &RemoteResponse) -> Option<String> {
     let code = xml::field(&response.body, "Error", "Code")?;
     let message = xml::field(&response.body, "Error", "Message");

@@ -1,5 +1,5 @@
-//! Lets the AWS SDK's credentials provider chain use the keystores' HTTP client, so that the program doesn't need a
-//! second HTTP stack.
+//! Lets the AWS SDK's credentials provider chain use the keystores' HTTP client, so that the
+//! program doesn't need a second HTTP stack.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ use zeroize::Zeroizing;
 /// HTTP client for the AWS credentials provider chain.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CredentialsHttp {
-    /// Status or error of the latest request, or `None` before the first one. The errors of the chain don't reveal either.
+    /// Status or error of the latest request, or `None` before the first one. The errors of the
+    /// chain don't reveal either.
     pub(super) latest: Arc<ArcSwapOption<Result<u16, RemoteError>>>,
 }
 
@@ -41,7 +42,8 @@ impl SdkHttpClient for CredentialsHttp {
     }
 }
 
-/// Sends each request over a new connection. That is enough because credentials are only looked up a few times a day.
+/// Sends each request over a new connection. That is enough because credentials are only looked up
+/// a few times a day.
 #[derive(Clone, Debug)]
 struct Connector {
     client: CredentialsHttp,
@@ -124,7 +126,8 @@ fn origin(url: &Url) -> Result<Url, RemoteError> {
     url.join("/").map_err(unusable)
 }
 
-/// Returns whether `url` points to an instance or container metadata service, which can't be reached through a proxy.
+/// Returns whether `url` points to an instance or container metadata service, which can't be
+/// reached through a proxy.
 fn is_metadata_service(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default();
     match host.trim_matches(['[', ']']).parse() {

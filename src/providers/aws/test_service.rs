@@ -1,5 +1,5 @@
-//! A fake Secrets Manager for tests. Implements the four operations that the keystore uses and verifies every
-//! signature.
+//! A fake Secrets Manager for tests. Implements the four operations that the keystore uses and
+//! verifies every signature.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,11 +27,13 @@ pub(super) struct State {
     pub(super) scheduled: Vec<String>,
     /// Secret names to omit from listings. Real listings can lag by up to five minutes.
     pub(super) unlisted: Vec<&'static str>,
-    /// Number of upcoming reads that miss an existing secret, as if another node had just created it.
+    /// Number of upcoming reads that miss an existing secret, as if another node had just created
+    /// it.
     pub(super) unread: usize,
     /// Size in bytes of the metadata that listings include for each secret.
     pub(super) listed_bytes: usize,
-    /// Number of upcoming requests for a deleted secret that fail because its deletion is still in progress.
+    /// Number of upcoming requests for a deleted secret that fail because its deletion is still in
+    /// progress.
     pub(super) slow_deletions: usize,
     /// Operations that are denied for lack of a permission.
     pub(super) forbidden: Vec<&'static str>,
@@ -82,7 +84,8 @@ impl FakeAws {
         }
     }
 
-    /// Opens a keystore on this fake service, with the delay before rereading a missing key disabled.
+    /// Opens a keystore on this fake service, with the delay before rereading a missing key
+    /// disabled.
     pub(super) async fn open(&self) -> AwsStore {
         let store = AwsStore::open(self.settings()).await;
         let mut store = store.unwrap_or_else(|error| panic!("{error}"));
@@ -109,8 +112,9 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 }
 
 impl State {
-    /// Applies the quotas per second of <https://docs.aws.amazon.com/secretsmanager/latest/userguide/reference_limits.html>
-    /// for creating and reading secrets, and delays the listing of new secrets by `listing_lag`.
+    /// Applies the quotas per second of
+    /// <https://docs.aws.amazon.com/secretsmanager/latest/userguide/reference_limits.html> for
+    /// creating and reading secrets, and delays the listing of new secrets by `listing_lag`.
     pub(super) fn apply_limits(&mut self, listing_lag: Duration) {
         self.create_quota = Quota::new(50, 1);
         self.read_quota = Quota::new(10_000, 1);
@@ -189,8 +193,8 @@ impl State {
         FakeResponse::json(200, &json!({ "Name": name, "VersionId": token }))
     }
 
-    /// Returns an error response if the named secret is being deleted. AWS uses two messages for this, so the fake
-    /// alternates between `said` and the other one.
+    /// Returns an error response if the named secret is being deleted. AWS uses two messages for
+    /// this, so the fake alternates between `said` and the other one.
     fn being_deleted_response(&mut self, name: &str, said: &str) -> Option<FakeResponse> {
         let has = |names: &[String]| names.iter().any(|other| other == name);
         let is_slow = has(&self.deleted) && self.slow_deletions > 0;
@@ -230,7 +234,8 @@ impl State {
         answer
     }
 
-    /// Lists secrets. The first page is always empty, because AWS may return empty pages before the last one.
+    /// Lists secrets. The first page is always empty, because AWS may return empty pages before the
+    /// last one.
     fn list(&self, body: &Value) -> FakeResponse {
         let Some(mark) = body["NextToken"].as_str() else {
             return FakeResponse::json(200, &json!({ "SecretList": [], "NextToken": "0" }));

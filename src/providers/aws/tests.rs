@@ -1,4 +1,5 @@
-//! Tests of the AWS keystore against a fake service: contract, faults, credentials and unusual secrets.
+//! Tests of the AWS keystore against a fake service: contract, faults, credentials and unusual
+//! secrets.
 
 mod bucket;
 mod faults;

@@ -68,8 +68,8 @@ pub(super) struct SecretValue {
 }
 
 impl SecretValue {
-    /// Returns the secret's string or binary content. Returns `None` if it has neither, or if the binary content is not
-    /// base64.
+    /// Returns the secret's string or binary content. Returns `None` if it has neither, or if the
+    /// binary content is not base64.
     pub(super) fn into_bytes(self) -> Option<SecretBytes> {
         if let Some(text) = self.secret_string {
             return Some(SecretBytes::new(text.0.expose().as_bytes().to_vec()));
@@ -150,8 +150,8 @@ fn parse_error_body(answer: &RemoteResponse) -> Option<AwsErrorBody> {
     })
 }
 
-/// Classifies an error response by its error type, because the HTTP status is unreliable. Returns `None` for other
-/// error types and for responses that are not AWS errors.
+/// Classifies an error response by its error type, because the HTTP status is unreliable. Returns
+/// `None` for other error types and for responses that are not AWS errors.
 pub(super) fn code(answer: &RemoteResponse) -> Option<AwsErrorCode> {
     if answer.status < 400 {
         return None;
@@ -193,7 +193,8 @@ pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
     }
 }
 
-/// Returns whether the error says that the secret is being deleted, now or at the end of its recovery window.
+/// Returns whether the error says that the secret is being deleted, now or at the end of its
+/// recovery window.
 pub(super) fn is_being_deleted(answer: &RemoteResponse) -> bool {
     let message = parse_error_body(answer).and_then(|failure| failure.message);
     message.is_some_and(|message| {

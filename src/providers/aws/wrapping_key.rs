@@ -51,8 +51,8 @@ struct DecryptResponse {
 }
 
 impl AwsWrappingKey {
-    /// Creates a client for the key `settings.kms_key`, using the region's public endpoint if none is set. Sends no
-    /// request yet. Must be called on a Tokio runtime.
+    /// Creates a client for the key `settings.kms_key`, using the region's public endpoint if none
+    /// is set. Sends no request yet. Must be called on a Tokio runtime.
     ///
     /// # Errors
     ///
@@ -111,7 +111,8 @@ impl WrappingKey for AwsWrappingKey {
         })
     }
 
-    /// Decrypts `wrapped` with AWS KMS. No key ID is sent, because the ciphertext identifies its key.
+    /// Decrypts `wrapped` with AWS KMS. No key ID is sent, because the ciphertext identifies its
+    /// key.
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
             let body = Decrypt {

@@ -11,7 +11,8 @@ pub(super) struct ObjectPage {
     pub(super) next: Option<String>,
 }
 
-/// Returns the text of the element `field`, or `None` if `body` is not a document `root` with such a child.
+/// Returns the text of the element `field`, or `None` if `body` is not a document `root` with such
+/// a child.
 pub(super) fn field(body: &[u8], root: &str, field: &str) -> Option<String> {
     let mut document = Document::try_from(body).ok()?;
     let mut element = document.root_element().ok()?;
@@ -27,7 +28,8 @@ pub(super) fn field(body: &[u8], root: &str, field: &str) -> Option<String> {
     None
 }
 
-/// Parses a page of a listing. Returns `None` if `body` is something else, or lacks a part of the page.
+/// Parses a page of a listing. Returns `None` if `body` is something else, or lacks a part of the
+/// page.
 pub(super) fn object_page(body: &[u8]) -> Option<ObjectPage> {
     const ROOT: &str = "ListBucketResult";
     let next = match field(body, ROOT, "IsTruncated")?.as_str() {

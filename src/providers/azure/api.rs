@@ -58,8 +58,8 @@ impl Api {
         self.session.call(send).await
     }
 
-    /// Fetches all pages of the listing that starts at `path`. Stops early once it has `enough` secrets that are keys.
-    /// Returns `None` if the service reports that the secret doesn't exist.
+    /// Fetches all pages of the listing that starts at `path`. Stops early once it has `enough`
+    /// secrets that are keys. Returns `None` if the service reports that the secret doesn't exist.
     pub(super) async fn listing(
         &self,
         path: String,
@@ -98,8 +98,8 @@ impl Api {
         Err(failed("the listing does not end"))
     }
 
-    /// Extracts the path and query from a next-page link. The link must point to the same server, because the request
-    /// carries the bearer token.
+    /// Extracts the path and query from a next-page link. The link must point to the same server,
+    /// because the request carries the bearer token.
     fn path_of_link(&self, link: &str) -> Result<String, StoreError> {
         let url = Url::parse(link).ok();
         let url = url.filter(|url| url.origin() == self.vault.origin());
@@ -125,8 +125,8 @@ pub(super) fn versions_path(name: KeyName<'_>) -> String {
     path(["secrets", name.as_str(), "versions"])
 }
 
-/// Returns whether Key Vault itself reports that the secret doesn't exist. A 404 from an intermediary such as a proxy
-/// doesn't count.
+/// Returns whether Key Vault itself reports that the secret doesn't exist. A 404 from an
+/// intermediary such as a proxy doesn't count.
 pub(super) fn is_secret_not_found(answer: &RemoteResponse) -> bool {
     answer.status == 404
         && KeyVaultError::of(answer).is_some_and(|problem| problem.code == "SecretNotFound")

@@ -1,5 +1,5 @@
-//! Parses the vault's authentication challenge, which says where to get a token and for which resource. Performs no
-//! I/O.
+//! Parses the vault's authentication challenge, which says where to get a token and for which
+//! resource. Performs no I/O.
 
 use reqwest::Url;
 
@@ -12,7 +12,8 @@ pub(super) struct Challenge {
     pub(super) resource: String,
 }
 
-/// Login hosts of the Azure clouds. Any other host in an authentication challenge is not trusted with credentials.
+/// Login hosts of the Azure clouds. Any other host in an authentication challenge is not trusted
+/// with credentials.
 const AUTHORITIES: &[&str] = &[
     "login.microsoftonline.com",
     "login.windows.net",
@@ -23,8 +24,8 @@ const AUTHORITIES: &[&str] = &[
 ];
 
 impl Challenge {
-    /// Parses the `WWW-Authenticate` header from `vault`. Returns `None` if it is not a bearer challenge, or if it
-    /// requests a token for a service other than the vault's.
+    /// Parses the `WWW-Authenticate` header from `vault`. Returns `None` if it is not a bearer
+    /// challenge, or if it requests a token for a service other than the vault's.
     pub(super) fn parse(header: &str, vault: &Url) -> Option<Self> {
         let (scheme, rest) = header.trim().split_once(' ')?;
         if !scheme.eq_ignore_ascii_case("bearer") {
@@ -49,7 +50,8 @@ impl Challenge {
         })
     }
 
-    /// Returns the base URL of the login service, or `None` if it is not one of Azure's known hosts.
+    /// Returns the base URL of the login service, or `None` if it is not one of Azure's known
+    /// hosts.
     pub(super) fn known_authority(&self) -> Option<Url> {
         let authority = self.authority.as_ref()?;
         let host = authority.host_str()?;

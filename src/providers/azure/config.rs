@@ -8,15 +8,15 @@ use keswick_http_client::TlsOptions;
 
 use crate::limits::AZURE_CREATE_SETTLE_TIME;
 
-/// How long to wait for Azure to finish a deletion when the name of the key is reused. The whole operation
-/// must fit into `STORE_CALL_TIMEOUT`.
+/// How long to wait for Azure to finish a deletion when the name of the key is reused. The whole
+/// operation must fit into `STORE_CALL_TIMEOUT`.
 const AZURE_DELETION_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Interval between background attempts to purge an Azure key whose deletion is slow.
 const AZURE_PURGE_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long startup waits for a managed identity token. During an update, Azure's metadata service responds with HTTP
-/// 410 for up to 70 seconds.
+/// How long startup waits for a managed identity token. During an update, Azure's metadata service
+/// responds with HTTP 410 for up to 70 seconds.
 const AZURE_METADATA_STARTUP_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Settings of `keystore.azure.keyvault`.
@@ -60,11 +60,14 @@ pub struct AzureEnvironment {
     pub client_id: Option<String>,
     /// `AZURE_CLIENT_SECRET`.
     pub client_secret: Option<SecretString>,
-    /// `AZURE_FEDERATED_TOKEN_FILE`: file with a Kubernetes service account token, which is rotated often.
+    /// `AZURE_FEDERATED_TOKEN_FILE`: file with a Kubernetes service account token, which is rotated
+    /// often.
     pub federated_token_file: Option<PathBuf>,
-    /// `IDENTITY_ENDPOINT` and `IDENTITY_HEADER`: the managed identity endpoint of App Service and similar platforms.
+    /// `IDENTITY_ENDPOINT` and `IDENTITY_HEADER`: the managed identity endpoint of App Service and
+    /// similar platforms.
     pub identity_service: Option<(String, SecretString)>,
-    /// Name of the hosting platform, such as Service Fabric, if its managed identity mechanism is not supported.
+    /// Name of the hosting platform, such as Service Fabric, if its managed identity mechanism is
+    /// not supported.
     pub identity_host: Option<&'static str>,
     /// Whether `AZURE_CLIENT_CERTIFICATE_PATH` is set. Login with a certificate is not supported.
     pub has_client_certificate: bool,

@@ -1,4 +1,5 @@
-//! Selects the Azure credential and builds its token request. The only I/O is reading the federated token file.
+//! Selects the Azure credential and builds its token request. The only I/O is reading the federated
+//! token file.
 
 use std::path::{Path, PathBuf};
 
@@ -57,7 +58,8 @@ pub(super) enum ApplicationAuth {
 pub(super) enum ManagedTokenSource {
     /// The metadata service at this base URL.
     Metadata(String),
-    /// The token endpoint on App Service and similar platforms. Requests must include the secret header value.
+    /// The token endpoint on App Service and similar platforms. Requests must include the secret
+    /// header value.
     Service { url: String, header: SecretString },
 }
 
@@ -65,8 +67,8 @@ pub(super) enum ManagedTokenSource {
 type UnsupportedLogin = (&'static str, String);
 
 impl Credential {
-    /// Selects the credential for `login`. If none is configured, searches the environment in the same order as the
-    /// Azure SDKs: application, federated identity, managed identity.
+    /// Selects the credential for `login`. If none is configured, searches the environment in the
+    /// same order as the Azure SDKs: application, federated identity, managed identity.
     pub(super) fn resolve(
         login: AzureAuthMethod,
         environment: &AzureEnvironment,

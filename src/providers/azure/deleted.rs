@@ -1,7 +1,9 @@
-//! Distinguishes the secrets that were deleted through this program from those that were deleted in Azure, perhaps by mistake.
+//! Distinguishes the secrets that were deleted through this program from those that were deleted in
+//! Azure, perhaps by mistake.
 //!
-//! Before it deletes a secret, a server tags it with the current time. Any server may purge a secret that was deleted right
-//! after that time. If the secret is recovered and later deleted by another program, the old tag has no effect.
+//! Before it deletes a secret, a server tags it with the current time. Any server may purge a
+//! secret that was deleted right after that time. If the secret is recovered and later deleted by
+//! another program, the old tag has no effect.
 
 use std::ops::RangeInclusive;
 
@@ -18,8 +20,8 @@ use super::wire::{DeletedSecret, SecretUpdate};
 /// Name of the tag with the Unix time, on the vault's clock, at which a deletion was requested.
 const DELETION_TAG: &str = "kes-deletion-requested";
 
-/// Seconds from the time in the tag to the deletion that it announces. The range allows for retries, and for differences
-/// between the vault's clocks.
+/// Seconds from the time in the tag to the deletion that it announces. The range allows for
+/// retries, and for differences between the vault's clocks.
 const DELETION_DELAY: RangeInclusive<i64> = -5..=30;
 
 /// Which program has deleted a secret.
@@ -56,8 +58,8 @@ impl Api {
         }
     }
 
-    /// Returns which program has deleted the secret `name`. Returns `None` if the vault has no such deleted secret, or is
-    /// still deleting it.
+    /// Returns which program has deleted the secret `name`. Returns `None` if the vault has no such
+    /// deleted secret, or is still deleting it.
     pub(super) async fn deletion_origin(
         &self,
         name: KeyName<'_>,

@@ -149,8 +149,8 @@ impl AzureAuthenticator {
     }
 }
 
-/// Returns the effective HTTP status of a metadata service response. The service sends 404 and 410 while it is being
-/// updated, so both are treated as 503.
+/// Returns the effective HTTP status of a metadata service response. The service sends 404 and 410
+/// while it is being updated, so both are treated as 503.
 fn status_of_metadata(answer: &RemoteResponse) -> u16 {
     match answer.status {
         404 | 410 => 503,
@@ -170,7 +170,8 @@ impl Authenticator for AzureAuthenticator {
         Box::pin(self.request_token())
     }
 
-    /// Only 401 means that the token was rejected. With 403, the token is valid but lacks the permission.
+    /// Only 401 means that the token was rejected. With 403, the token is valid but lacks the
+    /// permission.
     fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
         answer.status == 401
     }

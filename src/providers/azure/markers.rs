@@ -1,7 +1,9 @@
-//! Stores the markers of migrations, which must be written and removed repeatedly even if the vault has purge protection.
+//! Stores the markers of migrations, which must be written and removed repeatedly even if the vault
+//! has purge protection.
 //!
-//! A marker is normally a secret like a key. If a deleted marker can't be purged, its name stays reserved. The marker is then
-//! stored in a *spare* secret, which is never deleted: its newest version is the marker's text, or [`REMOVED`].
+//! A marker is normally a secret like a key. If a deleted marker can't be purged, its name stays
+//! reserved. The marker is then stored in a *spare* secret, which is never deleted: its newest
+//! version is the marker's text, or [`REMOVED`].
 
 use http::Method;
 use keswick_base::name::KeyName;
@@ -69,8 +71,9 @@ impl AzureStore {
         }
     }
 
-    /// Returns the creation time and the ID of the newest version of the spare secret of `name`, and the vault's current
-    /// time. Times are in seconds since 1970. Returns `None` if there is no spare secret.
+    /// Returns the creation time and the ID of the newest version of the spare secret of `name`,
+    /// and the vault's current time. Times are in seconds since 1970. Returns `None` if there is no
+    /// spare secret.
     async fn newest_spare_version(
         &self,
         name: KeyName<'_>,
@@ -104,7 +107,8 @@ impl AzureStore {
 
     /// Adds a version to the spare secret of `name`.
     async fn write_spare(&self, name: KeyName<'_>, text: &str) -> Result<(), StoreError> {
-        // Wait until the new version gets a later creation time than the last one, because the times decide their order.
+        // Wait until the new version gets a later creation time than the last one, because the
+        // times decide their order.
         if let Some((created, _, now)) = self.newest_spare_version(name).await? {
             let age = now.map_or(0, |now| now.saturating_sub(created));
             if u64::try_from(age).unwrap_or(0) < self.settles.as_secs() {

@@ -1,15 +1,16 @@
 //! Keystore backed by Azure Key Vault secrets.
 //!
-//! As in MinIO KES, each key is the first version of a secret with the same name. Later versions are ignored.
+//! As in MinIO KES, each key is the first version of a secret with the same name. Later versions
+//! are ignored.
 //!
-//! Key Vault has no atomic create: writing to an existing secret adds a version. A create therefore checks that the
-//! secret doesn't exist, and writes it. It then waits until no other write can get the same creation time, which has a
-//! resolution of one second. The create succeeds only if its version is the oldest. Readers of a new key wait in the
-//! same way, so they never get a version that later loses the race. Within this process, creates of the same name are
-//! serialized.
+//! Key Vault has no atomic create: writing to an existing secret adds a version. A create therefore
+//! checks that the secret doesn't exist, and writes it. It then waits until no other write can get
+//! the same creation time, which has a resolution of one second. The create succeeds only if its
+//! version is the oldest. Readers of a new key wait in the same way, so they never get a version
+//! that later loses the race. Within this process, creates of the same name are serialized.
 //!
-//! Two risks remain. Key Vault's internal clocks may differ by more than a second, and a MinIO KES server that shares
-//! the vault doesn't check its writes.
+//! Two risks remain. Key Vault's internal clocks may differ by more than a second, and a MinIO KES
+//! server that shares the vault doesn't check its writes.
 
 mod api;
 mod challenge;
@@ -55,8 +56,8 @@ pub use wrapping_key::AzureWrappingKey;
 /// Prefix of the error for an invalid key name. Explains which characters Key Vault allows.
 const INVALID_NAME_PREFIX: &str =
     "azure: Key Vault allows letters, digits and '-' in names, and no '_'";
-/// Maximum number of attempts to read the first version of a secret. A read retries if the key is only seconds old, or
-/// is deleted and recreated during the read.
+/// Maximum number of attempts to read the first version of a secret. A read retries if the key is
+/// only seconds old, or is deleted and recreated during the read.
 const READ_ATTEMPTS_MAX: usize = 6;
 
 /// Keystore backed by an Azure Key Vault.
@@ -70,8 +71,9 @@ pub struct AzureStore {
 }
 
 impl AzureStore {
-    /// Looks up the oldest version of the secret `name`, or returns `None` if it has no versions. The flag is true if
-    /// the version is so recent that a concurrent write could still take its place.
+    /// Looks up the oldest version of the secret `name`, or returns `None` if it has no versions.
+    /// The flag is true if the version is so recent that a concurrent write could still take its
+    /// place.
     async fn find_first_version(
         &self,
         name: KeyName<'_>,
@@ -91,7 +93,8 @@ impl AzureStore {
                 return Err(self.absence(name).await);
             };
             if is_young {
-                // Wait at most a second per attempt, because the service's clocks may differ permanently.
+                // Wait at most a second per attempt, because the service's clocks may differ
+                // permanently.
                 sleep(Duration::from_secs(1).min(self.settles)).await;
                 continue;
             }
@@ -121,7 +124,8 @@ impl AzureStore {
         }
     }
 
-    /// Reads the value of a version, by default the latest. Returns `None` if the version no longer exists.
+    /// Reads the value of a version, by default the latest. Returns `None` if the version no longer
+    /// exists.
     async fn read(
         &self,
         name: &str,

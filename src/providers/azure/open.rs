@@ -1,4 +1,5 @@
-//! Opens the keystore, so that configuration errors show up at startup instead of at the first request.
+//! Opens the keystore, so that configuration errors show up at startup instead of at the first
+//! request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +18,9 @@ use super::purges::Purges;
 const SECTION: &str = "keystore.azure.keyvault";
 
 impl AzureStore {
-    /// Opens the keystore and logs in. As in MinIO KES, an unreachable or temporarily unavailable vault is not an
-    /// error. The session's background task and the connections run on the caller's Tokio runtime.
+    /// Opens the keystore and logs in. As in MinIO KES, an unreachable or temporarily unavailable
+    /// vault is not an error. The session's background task and the connections run on the caller's
+    /// Tokio runtime.
     ///
     /// # Errors
     ///
@@ -76,8 +78,8 @@ pub(super) fn credential(
 }
 
 impl Api {
-    /// Creates a client for the vault at `endpoint`, which logs in when it first needs a token. Must be called on a
-    /// Tokio runtime.
+    /// Creates a client for the vault at `endpoint`, which logs in when it first needs a token.
+    /// Must be called on a Tokio runtime.
     pub(super) fn new(
         endpoint: &str,
         credential: Credential,

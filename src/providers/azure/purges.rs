@@ -1,7 +1,7 @@
 //! Purges secrets in the background if their deletion takes longer than a request can wait.
 //!
-//! Until a key is purged, anyone with the Azure permission can recover it. Only deleted secrets are purged, so a key
-//! that is recreated in the meantime is safe.
+//! Until a key is purged, anyone with the Azure permission can recover it. Only deleted secrets are
+//! purged, so a key that is recreated in the meantime is safe.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,7 +14,8 @@ use tokio::time::{Instant, sleep};
 use super::api::{Api, STORE};
 use super::remove::PurgeOutcome;
 
-/// How long to keep trying to purge an Azure key in the background. Attempts are `AZURE_PURGE_PAUSE` apart.
+/// How long to keep trying to purge an Azure key in the background. Attempts are
+/// `AZURE_PURGE_PAUSE` apart.
 const AZURE_PURGE_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Maximum number of concurrent background purges.
@@ -26,7 +27,8 @@ pub(super) struct Purges {
     tasks: Mutex<JoinSet<()>>,
 }
 
-/// Guard that starts a background purge when it is dropped, so that a cancelled deletion is completed too.
+/// Guard that starts a background purge when it is dropped, so that a cancelled deletion is
+/// completed too.
 pub(super) struct PendingPurge<'a> {
     purges: &'a Purges,
     api: &'a Arc<Api>,

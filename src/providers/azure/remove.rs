@@ -17,7 +17,8 @@ use super::api::{Api, STORE, error_from_response, path};
 use super::wire::KeyVaultError;
 use super::write::is_deletion_conflict;
 
-/// How long a deletion waits until it can purge the secret. In a cluster, the whole deletion must fit into `CLAIM_LEASE`.
+/// How long a deletion waits until it can purge the secret. In a cluster, the whole deletion must
+/// fit into `CLAIM_LEASE`.
 const AZURE_PURGE_WAIT_MAX: Duration = Duration::from_millis(1500);
 
 /// Outcome of one attempt to purge a secret.
@@ -32,17 +33,20 @@ pub(super) enum PurgeOutcome {
 }
 
 impl AzureStore {
-    /// Deletes the secret `name`. It is purged in the background if that takes long, or if this call is cancelled.
+    /// Deletes the secret `name`. It is purged in the background if that takes long, or if this
+    /// call is cancelled.
     pub(super) async fn delete_and_purge(
         &self,
         name: KeyName<'_>,
     ) -> Result<ChangeOutcome, StoreError> {
-        // A metadata entry has no secret content, so any create may purge it, and it may also stay recoverable.
+        // A metadata entry has no secret content, so any create may purge it, and it may also stay
+        // recoverable.
         let is_key = !is_metadata_entry(name.as_str());
         if is_key {
             match self.api.announce_deletion(name).await {
                 Err(error) if error.is_transient() => return Err(error),
-                // Ignore other errors, such as too many tags: this server purges the secret even without the tag.
+                // Ignore other errors, such as too many tags: this server purges the secret even
+                // without the tag.
                 _ => {}
             }
         }
@@ -82,7 +86,8 @@ impl AzureStore {
                     ..ChangeOutcome::default()
                 })
             }
-            // The key is inaccessible even before it is purged. Creating the key again also purges it.
+            // The key is inaccessible even before it is purged. Creating the key again also purges
+            // it.
             _ => Ok(ChangeOutcome::default()),
         }
     }

@@ -37,7 +37,8 @@ impl FakeVault {
         }
     }
 
-    /// Returns settings that point the login and metadata services at this fake, and keep all delays short.
+    /// Returns settings that point the login and metadata services at this fake, and keep all
+    /// delays short.
     pub(super) fn internal_settings(&self) -> AzureInternalSettings {
         AzureInternalSettings {
             settles: Duration::ZERO,

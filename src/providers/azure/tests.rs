@@ -1,4 +1,5 @@
-//! Tests of the Azure keystore against a fake vault: contract, races, deletion, faults, logins and unusual secrets.
+//! Tests of the Azure keystore against a fake vault: contract, races, deletion, faults, logins and
+//! unusual secrets.
 
 mod deletion;
 mod faults;

@@ -1,8 +1,8 @@
 //! Selects the oldest version of a secret, which holds the key. Does no I/O.
 //!
-//! Writing to an existing Key Vault secret doesn't fail, but adds a version. If several writers race, the first version
-//! wins. Creation times have a resolution of one second, and ties go to the version that is listed first. Both rules
-//! match MinIO KES.
+//! Writing to an existing Key Vault secret doesn't fail, but adds a version. If several writers
+//! race, the first version wins. Creation times have a resolution of one second, and ties go to the
+//! version that is listed first. Both rules match MinIO KES.
 
 use keswick_base::clock::Timestamp;
 
@@ -12,7 +12,8 @@ use super::wire::Attributes;
 /// The first version of a secret, which holds the key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct FirstVersion {
-    /// Version ID. `None` selects the latest version, and is used if the service reports no creation times.
+    /// Version ID. `None` selects the latest version, and is used if the service reports no
+    /// creation times.
     pub(super) version: Option<String>,
     /// Creation time in seconds since 1970.
     pub(super) created: Option<i64>,
@@ -39,8 +40,9 @@ pub(super) fn oldest_version(listing: &Listing) -> Option<FirstVersion> {
     }
 }
 
-/// Returns whether a concurrent write could still get the same creation time as the version `first`. This is the case
-/// while the version is less than `settles` seconds old. `at` is Key Vault's current time.
+/// Returns whether a concurrent write could still get the same creation time as the version
+/// `first`. This is the case while the version is less than `settles` seconds old. `at` is Key
+/// Vault's current time.
 pub(super) fn is_within_race_window(
     first: &FirstVersion,
     at: Option<Timestamp>,

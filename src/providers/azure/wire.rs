@@ -82,8 +82,8 @@ pub(super) struct TokenReply {
     pub(super) expires_on: Option<u64>,
 }
 
-/// Deserializes a number that may be sent as a string, as the metadata service does. A non-numeric string yields
-/// `None`.
+/// Deserializes a number that may be sent as a string, as the metadata service does. A non-numeric
+/// string yields `None`.
 fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -123,7 +123,8 @@ impl KeyVaultError {
         answer.json::<Body>().ok().map(|body| body.error)
     }
 
-    /// Returns the more specific code of the inner error, or an empty string if there is no inner error.
+    /// Returns the more specific code of the inner error, or an empty string if there is no inner
+    /// error.
     pub(super) fn inner_code(&self) -> &str {
         self.inner.as_ref().map_or("", |inner| &inner.code)
     }

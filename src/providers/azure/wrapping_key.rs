@@ -51,7 +51,8 @@ struct KeyId {
 }
 
 impl AzureWrappingKey {
-    /// Creates a client for `key` in the vault of `config`. Sends no request yet. Must be called on a Tokio runtime.
+    /// Creates a client for `key` in the vault of `config`. Sends no request yet. Must be called on
+    /// a Tokio runtime.
     ///
     /// # Errors
     ///

@@ -71,8 +71,8 @@ impl AzureStore {
 
     /// Checks that this create won any race with concurrent creates.
     ///
-    /// It won if `version` is the secret's first version. It also won if the first version has the same value, because
-    /// an earlier attempt of this request must have written it.
+    /// It won if `version` is the secret's first version. It also won if the first version has the
+    /// same value, because an earlier attempt of this request must have written it.
     async fn ensure_first(
         &self,
         name: KeyName<'_>,
@@ -109,8 +109,8 @@ impl AzureStore {
         })
     }
 
-    /// Writes a version, retrying while a deleted secret occupies the name. Sets `earlier` if a retried attempt may
-    /// have taken effect.
+    /// Writes a version, retrying while a deleted secret occupies the name. Sets `earlier` if a
+    /// retried attempt may have taken effect.
     async fn write_with_retries(
         &self,
         name: KeyName<'_>,
@@ -134,13 +134,15 @@ impl AzureStore {
                 return Err(being_deleted(name).into());
             }
 
-            // Pause even after a successful purge, because the name only becomes free a moment later.
+            // Pause even after a successful purge, because the name only becomes free a moment
+            // later.
             self.purge_if_requested(name).await?;
             sleep(deletion_pause()).await;
         }
     }
 
-    /// Tries to purge the deleted secret `name`. Fails instead if an operator may want to recover that secret.
+    /// Tries to purge the deleted secret `name`. Fails instead if an operator may want to recover
+    /// that secret.
     async fn purge_if_requested(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         if is_metadata_entry(name.as_str()) {
             return self.api.purge(name.as_str()).await.map(drop);

@@ -67,7 +67,8 @@ impl EntrustAuthenticator {
     }
 }
 
-/// Returns the remaining lifetime of a token. Zero if `expires_at` is missing, invalid or before `now`.
+/// Returns the remaining lifetime of a token. Zero if `expires_at` is missing, invalid or before
+/// `now`.
 fn lifetime(expires_at: Option<&str>, now: Timestamp) -> Duration {
     let expires_at = expires_at.and_then(Timestamp::parse_rfc3339);
     let seconds = expires_at.and_then(|at| u64::try_from(at.seconds - now.seconds).ok());

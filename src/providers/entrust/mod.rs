@@ -1,7 +1,8 @@
-//! Keystore backed by Entrust KeyControl. Keys are stored as secrets in a single box (secret container).
+//! Keystore backed by Entrust KeyControl. Keys are stored as secrets in a single box (secret
+//! container).
 //!
-//! The layout matches MinIO KES: each secret is named after its key, and holds the encoded key in base64. KeyControl
-//! refuses to create a name that already exists.
+//! The layout matches MinIO KES: each secret is named after its key, and holds the encoded key in
+//! base64. KeyControl refuses to create a name that already exists.
 
 mod login;
 mod open;
@@ -68,8 +69,8 @@ pub struct EntrustStore {
 }
 
 impl EntrustStore {
-    /// Calls `operation` with the session token. Retries are safe, because every operation is either read-only or
-    /// rejected by KeyControl when repeated.
+    /// Calls `operation` with the session token. Retries are safe, because every operation is
+    /// either read-only or rejected by KeyControl when repeated.
     async fn call(
         &self,
         operation: &str,
@@ -127,8 +128,8 @@ impl EntrustStore {
         }
     }
 
-    /// Deletes a newly created key that KeyControl would expire at `end`, and returns the error for the client. This is
-    /// safe because the create has not been acknowledged yet.
+    /// Deletes a newly created key that KeyControl would expire at `end`, and returns the error for
+    /// the client. This is safe because the create has not been acknowledged yet.
     async fn roll_back_create(&self, name: KeyName<'_>, end: &str) -> StoreError {
         let problem = format!(
             "the new key '{name}' would expire at {end}; set the expiration of secrets in the box \
@@ -170,8 +171,8 @@ impl EntrustStore {
         let is_silent = |answer: &RemoteResponse| answer.status == 404 && answer.body.is_empty();
         let mut answer = self.call_or_store_error("ListSecretIds", &body).await?;
         if is_silent(&answer) && mark.is_none() {
-            // KeyControl sends a bodyless 404 for an empty box, but a proxy may send one too. Check that the box
-            // exists, then request the listing again.
+            // KeyControl sends a bodyless 404 for an empty box, but a proxy may send one too. Check
+            // that the box exists, then request the listing again.
             let checked = self.check_box().await;
             checked.map_err(|error| error.into_store(STORE))?;
             answer = self.call_or_store_error("ListSecretIds", &body).await?;

@@ -1,4 +1,5 @@
-//! Opens the Entrust keystore and validates its settings, so that configuration errors surface at startup.
+//! Opens the Entrust keystore and validates its settings, so that configuration errors surface at
+//! startup.
 
 use std::sync::Arc;
 
@@ -11,8 +12,8 @@ use super::{EntrustConfig, EntrustStore, STORE};
 const SECTION: &str = "keystore.entrust.keycontrol";
 
 impl EntrustStore {
-    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
-    /// connections and background tasks.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime,
+    /// which then runs the connections and background tasks.
     ///
     /// # Errors
     ///
@@ -39,7 +40,8 @@ impl EntrustStore {
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the
+    /// setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         if let Err(error) = self.session.token().await {
             let settings = "credentials or vault_id";

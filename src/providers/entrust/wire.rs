@@ -31,8 +31,8 @@ pub(super) struct NewSecret<'a> {
     pub(super) box_id: &'a str,
     pub(super) name: &'a str,
     pub(super) secret_data: &'a str,
-    /// Always null, which means that the secret never expires. If the field were omitted, the box's default would
-    /// apply.
+    /// Always null, which means that the secret never expires. If the field were omitted, the box's
+    /// default would apply.
     pub(super) expires_at: (),
 }
 
@@ -83,7 +83,8 @@ pub(super) struct ListBody<'a> {
     pub(super) next_token: Option<&'a str>,
 }
 
-/// One page of a listing. The aliases exist because MinIO KES matches field names case-insensitively.
+/// One page of a listing. The aliases exist because MinIO KES matches field names
+/// case-insensitively.
 #[derive(Deserialize)]
 pub(super) struct Secrets {
     #[serde(alias = "Secrets")]

@@ -1,8 +1,8 @@
 //! Keystore that stores keys as opaque objects in Fortanix SDKMS.
 //!
-//! The layout matches MinIO KES: each key is an `OPAQUE` object with the key's name, whose value is the encoded key
-//! (base64 in the API). SDKMS refuses to create a name that already exists. There is no session: every request carries
-//! the API key.
+//! The layout matches MinIO KES: each key is an `OPAQUE` object with the key's name, whose value is
+//! the encoded key (base64 in the API). SDKMS refuses to create a name that already exists. There
+//! is no session: every request carries the API key.
 
 mod open;
 #[cfg(test)]
@@ -82,8 +82,8 @@ impl FortanixStore {
         }
     }
 
-    /// Lists one page of names, beginning at `start`. Also returns the start of the next page, or `None` after the last
-    /// page.
+    /// Lists one page of names, beginning at `start`. Also returns the start of the next page, or
+    /// `None` after the last page.
     async fn names_from(
         &self,
         start: Option<String>,
@@ -106,8 +106,8 @@ impl FortanixStore {
 
         let objects: Vec<Object> = answer.json().map_err(|error| error.into_store(STORE))?;
         let is_full = objects.len() >= PAGE;
-        // Objects may have no name. Each page repeats the last name of the previous page, and `all_pages` stops a
-        // listing that makes no progress.
+        // Objects may have no name. Each page repeats the last name of the previous page, and
+        // `all_pages` stops a listing that makes no progress.
         let names: Vec<String> = objects
             .into_iter()
             .filter_map(|object| object.name)

@@ -1,4 +1,5 @@
-//! Opens the Fortanix keystore and validates its settings, so that configuration errors surface at startup.
+//! Opens the Fortanix keystore and validates its settings, so that configuration errors surface at
+//! startup.
 
 use http::Method;
 use http::header::AUTHORIZATION;
@@ -13,8 +14,8 @@ use super::{FortanixConfig, FortanixStore, STORE};
 const SECTION: &str = "keystore.fortanix.sdkms";
 
 impl FortanixStore {
-    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
-    /// connections and background tasks.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime,
+    /// which then runs the connections and background tasks.
     ///
     /// # Errors
     ///
@@ -32,11 +33,13 @@ impl FortanixStore {
         })
     }
 
-    /// Checks that the server is reachable and accepts the API key. Must succeed before the keystore is used.
+    /// Checks that the server is reachable and accepts the API key. Must succeed before the
+    /// keystore is used.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the
+    /// setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         let failed =
             |error: RemoteError| RestOpenError::login_failed(SECTION, "credentials.key", &error);
@@ -66,7 +69,8 @@ impl FortanixStore {
         }
     }
 
-    /// Verifies the API key by creating and terminating a session. SDKMS offers no other way to check it.
+    /// Verifies the API key by creating and terminating a session. SDKMS offers no other way to
+    /// check it.
     async fn check_key(&self) -> Result<(), RemoteError> {
         let request =
             Request::new(Method::POST, "/sys/v1/session/auth").retry_policy(RetryPolicy::Always);

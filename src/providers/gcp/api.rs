@@ -50,8 +50,8 @@ pub(super) fn with_token(request: Request, token: &str) -> Result<Request, Remot
     request.secret_header(AUTHORIZATION, &bearer)
 }
 
-/// Converts an error response into a `StoreError`. For authentication and permission errors, the message names the
-/// setting to check.
+/// Converts an error response into a `StoreError`. For authentication and permission errors, the
+/// message names the setting to check.
 pub(super) fn refused(answer: &RemoteResponse, what: &str) -> StoreError {
     answer
         .refused(what, |answer| {

@@ -1,11 +1,11 @@
 //! Keystore that stores keys in GCP Secret Manager, using the REST API (see `src/docs/adr`).
 //!
-//! The layout matches MinIO KES: each key is a secret with the key's name, and its value is the payload of version 1.
-//! Other versions are never read.
+//! The layout matches MinIO KES: each key is a secret with the key's name, and its value is the
+//! payload of version 1. Other versions are never read.
 //!
-//! A create has two steps: it creates the secret, which only one client can do, and then adds the version. A failure
-//! between the steps leaves a secret without a version. Such a key counts as not found, and a later create completes
-//! it. Only the create that adds version 1 succeeds.
+//! A create has two steps: it creates the secret, which only one client can do, and then adds the
+//! version. A failure between the steps leaves a secret without a version. Such a key counts as not
+//! found, and a later create completes it. Only the create that adds version 1 succeeds.
 
 mod api;
 mod login;
@@ -40,7 +40,8 @@ use wire::{
 };
 pub use wrapping_key::GcpWrappingKey;
 
-/// Assumed maximum delay until a change appears in listings. GCP usually takes minutes and guarantees no limit.
+/// Assumed maximum delay until a change appears in listings. GCP usually takes minutes and
+/// guarantees no limit.
 const GCP_LISTING_LAG: Duration = Duration::from_secs(10 * 60);
 
 /// Settings of the GCP keystore.
@@ -101,19 +102,20 @@ pub struct GcpStore {
     /// Regions that store new secrets. Empty selects automatic replication.
     locations: Vec<String>,
     api: Api,
-    /// Names of secrets to which this process failed to add the version. A create completes them without waiting for
-    /// [`ABANDONED_AFTER`].
+    /// Names of secrets to which this process failed to add the version. A create completes them
+    /// without waiting for [`ABANDONED_AFTER`].
     unfinished: Mutex<HashSet<String>>,
 }
 
-/// Age after which a secret with no version is assumed to be left over from a failed create. A create that is still
-/// running would have timed out by then.
+/// Age after which a secret with no version is assumed to be left over from a failed create. A
+/// create that is still running would have timed out by then.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
 /// Maximum number of names in `GcpStore::unfinished`.
 const UNFINISHED_NAMES_MAX: usize = 10_000;
 
-/// Number of times that a create looks for the version of a secret that another client has just created.
+/// Number of times that a create looks for the version of a secret that another client has just
+/// created.
 const VERSION_READS_MAX: usize = 5;
 
 /// Pause between two of those reads.
@@ -139,8 +141,8 @@ impl GcpStore {
         Request::path_of(["v1", "projects", &self.project, "secrets", name.as_str()])
     }
 
-    /// Returns whether a secret with no version is old enough to be left over from a failed create. The age is measured
-    /// by GCP's clock.
+    /// Returns whether a secret with no version is old enough to be left over from a failed create.
+    /// The age is measured by GCP's clock.
     async fn is_abandoned(&self, name: KeyName<'_>) -> bool {
         let request = Request::new(Method::GET, self.secret(name));
         let Ok(answer) = self.call(request).await else {
@@ -159,8 +161,8 @@ impl GcpStore {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Continues a create whose secret already exists. Reports an existing key only if the secret has a version. `is_own` is
-    /// true if this process may have created the secret.
+    /// Continues a create whose secret already exists. Reports an existing key only if the secret
+    /// has a version. `is_own` is true if this process may have created the secret.
     async fn create_in_existing_secret(
         &self,
         name: KeyName<'_>,
@@ -216,7 +218,8 @@ impl GcpStore {
         added
     }
 
-    /// Adds version 1 to an empty secret. `is_new` is true if the current request created the secret.
+    /// Adds version 1 to an empty secret. `is_new` is true if the current request created the
+    /// secret.
     async fn add_first_version(
         &self,
         name: KeyName<'_>,
@@ -224,7 +227,8 @@ impl GcpStore {
         is_new: bool,
     ) -> Result<(), StoreError> {
         let path = format!("{}:addVersion", self.secret(name));
-        // The request is safe to retry: a duplicate adds a second version, and only the first is read.
+        // The request is safe to retry: a duplicate adds a second version, and only the first is
+        // read.
         let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
         let request = request.json(&NewPayload::of(value.expose()));
         let request = request.map_err(|error| error.into_store(STORE))?;
@@ -245,7 +249,8 @@ impl GcpStore {
                 self.resolve_add_version(name, value, error).await
             }
             _ => {
-                // A deletion counts against the same quota, so keep the secret for a retry after status 429.
+                // A deletion counts against the same quota, so keep the secret for a retry after
+                // status 429.
                 if is_new && answer.status != 429 {
                     self.roll_back_create(name).await;
                 }
@@ -265,8 +270,8 @@ impl GcpStore {
         resolve_uncertain_create(value.expose(), outcome, self.value(name)).await
     }
 
-    /// Deletes the newly created secret if it still has no version. If the deletion fails, a later create adds the
-    /// missing version.
+    /// Deletes the newly created secret if it still has no version. If the deletion fails, a later
+    /// create adds the missing version.
     async fn roll_back_create(&self, name: KeyName<'_>) {
         if matches!(self.value(name).await, Err(StoreError::NotFound)) {
             let removed = self.remove(name).await;
@@ -314,7 +319,8 @@ impl RemoteStore for GcpStore {
         match (answer.status, status(&answer)) {
             (200, _) => self.complete(name, &value, true).await,
             (_, Some(Status::AlreadyExists)) => {
-                // An earlier attempt of this request may have created the secret and lost the response.
+                // An earlier attempt of this request may have created the secret and lost the
+                // response.
                 let is_own = answer.may_have_been_done || self.unfinished().contains(name.as_str());
                 self.create_in_existing_secret(name, &value, is_own).await
             }

@@ -1,4 +1,5 @@
-//! Opens the GCP keystore and validates its settings, so that configuration errors surface at startup.
+//! Opens the GCP keystore and validates its settings, so that configuration errors surface at
+//! startup.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -23,8 +24,8 @@ pub(super) fn setting_error(setting: &str, problem: impl ToString) -> RestOpenEr
 }
 
 impl GcpStore {
-    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
-    /// connections and background tasks.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime,
+    /// which then runs the connections and background tasks.
     ///
     /// # Errors
     ///
@@ -40,11 +41,13 @@ impl GcpStore {
         })
     }
 
-    /// Logs in and checks that GCP accepts the credentials. Must succeed before the keystore is used.
+    /// Logs in and checks that GCP accepts the credentials. Must succeed before the keystore is
+    /// used.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the
+    /// setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         let reached = rest::check_reachable(STORE, &self.api.client).await;
         reached.map_err(|error| {
@@ -66,8 +69,8 @@ impl GcpStore {
         store.connect().await.map(|()| store)
     }
 
-    /// Lists one secret to verify the credentials and the project. A missing list permission is only logged, because
-    /// not every deployment needs it.
+    /// Lists one secret to verify the credentials and the project. A missing list permission is
+    /// only logged, because not every deployment needs it.
     async fn check_credentials(&self) -> Result<(), RestOpenError> {
         let path = format!("{}?pageSize=1", self.secrets());
         let answer = self.api.call(Request::new(Method::GET, path)).await;
@@ -99,8 +102,8 @@ impl GcpStore {
 }
 
 impl Api {
-    /// Creates a client for the configured endpoint, which defaults to `public`. Also returns how long startup should
-    /// wait for the first login. Must be called on a Tokio runtime.
+    /// Creates a client for the configured endpoint, which defaults to `public`. Also returns how
+    /// long startup should wait for the first login. Must be called on a Tokio runtime.
     pub(super) fn new(
         public: &str,
         settings: &GcpSettings,
@@ -125,7 +128,8 @@ impl Api {
     }
 }
 
-/// Parses `endpoint` as a URL. A bare host name implies HTTPS, and an empty string selects the default URL `public`.
+/// Parses `endpoint` as a URL. A bare host name implies HTTPS, and an empty string selects the
+/// default URL `public`.
 fn url(public: &str, endpoint: &str) -> Result<Url, RestOpenError> {
     let endpoint = endpoint.trim();
     let text = match endpoint {

@@ -9,7 +9,8 @@ use keswick_http_client::{RemoteResponse, SecretText, as_base64};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Returns the request body that creates a secret in `locations`, or with automatic replication if there are none.
+/// Returns the request body that creates a secret in `locations`, or with automatic replication if
+/// there are none.
 pub(super) fn new_secret(locations: &[String]) -> Value {
     let replicas = Vec::from_iter(locations.iter().map(|name| json!({ "location": name })));
     match replicas.is_empty() {
@@ -79,8 +80,8 @@ pub(super) struct SecretCreationTime {
 }
 
 impl SecretCreationTime {
-    /// Returns the secret's age, using the response's `Date` header as the current time. Returns `None` if either
-    /// timestamp is missing or invalid.
+    /// Returns the secret's age, using the response's `Date` header as the current time. Returns
+    /// `None` if either timestamp is missing or invalid.
     pub(super) fn age_at(&self, answer: &RemoteResponse) -> Option<Duration> {
         let created = Timestamp::parse_rfc3339(&self.create_time)?;
         let date = answer.headers.get(http::header::DATE)?.to_str().ok()?;
@@ -105,7 +106,8 @@ struct SecretEntry {
 }
 
 impl SecretList {
-    /// Returns the secret names and the token of the next page, or `None` if a resource name is malformed.
+    /// Returns the secret names and the token of the next page, or `None` if a resource name is
+    /// malformed.
     pub(super) fn into_names(self) -> Option<(Vec<String>, Option<String>)> {
         let last = |entry: SecretEntry| {
             let (_, name) = entry.name.rsplit_once('/')?;
@@ -141,8 +143,8 @@ fn failure(answer: &RemoteResponse) -> Option<FailureDetails> {
     answer.json::<Failure>().ok().map(|failure| failure.error)
 }
 
-/// Returns the status of a GCP error response. Returns `None` for statuses that need no special handling, and for all
-/// other responses.
+/// Returns the status of a GCP error response. Returns `None` for statuses that need no special
+/// handling, and for all other responses.
 pub(super) fn status(answer: &RemoteResponse) -> Option<Status> {
     if answer.status < 400 {
         return None;

@@ -51,8 +51,8 @@ struct DecryptResponse {
 }
 
 impl GcpWrappingKey {
-    /// Creates a client for the Cloud KMS key `key`, with the credentials in `settings`. Sends no request. Must be
-    /// called on a Tokio runtime.
+    /// Creates a client for the Cloud KMS key `key`, with the credentials in `settings`. Sends no
+    /// request. Must be called on a Tokio runtime.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! Keystore that stores keys as secrets in Thales CipherTrust Manager, formerly Gemalto KeySecure.
 //!
-//! The layout matches MinIO KES: each key is a secret of type `seed` with the key's name, whose material is the encoded
-//! key. CipherTrust Manager refuses to create a name that already exists.
+//! The layout matches MinIO KES: each key is a secret of type `seed` with the key's name, whose
+//! material is the encoded key. CipherTrust Manager refuses to create a name that already exists.
 
 mod login;
 #[cfg(test)]
@@ -57,8 +57,8 @@ pub struct KeySecureStore {
 }
 
 impl KeySecureStore {
-    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
-    /// connections and background tasks.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime,
+    /// which then runs the connections and background tasks.
     ///
     /// # Errors
     ///
@@ -81,7 +81,8 @@ impl KeySecureStore {
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the
+    /// setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         let token = self.session.token().await;
         token
@@ -130,8 +131,8 @@ impl KeySecureStore {
         }
     }
 
-    /// Lists all names, or `enough` of them. Returns `None` if secrets were deleted during the listing: that shifts the
-    /// offsets of later secrets, so some names may have been skipped.
+    /// Lists all names, or `enough` of them. Returns `None` if secrets were deleted during the
+    /// listing: that shifts the offsets of later secrets, so some names may have been skipped.
     async fn all_names(&self, enough: usize) -> Result<Option<Vec<String>>, StoreError> {
         let mut names = Vec::new();
         let mut total = None;
@@ -231,7 +232,8 @@ impl RemoteStore for KeySecureStore {
 
         match answer.status {
             204 => Ok(()),
-            // The service also returns 404 if the deletion is not permitted, so check whether the key still exists.
+            // The service also returns 404 if the deletion is not permitted, so check whether the
+            // key still exists.
             404 if is_service_error(&answer) => match self.value(name).await {
                 Err(StoreError::NotFound) if answer.may_have_been_done => Ok(()),
                 Err(error) => Err(error),

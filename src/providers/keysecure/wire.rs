@@ -69,7 +69,8 @@ struct ErrorBody {
     description: String,
 }
 
-/// Returns whether the response is an error from CipherTrust Manager itself, rather than from a proxy.
+/// Returns whether the response is an error from CipherTrust Manager itself, rather than from a
+/// proxy.
 pub(super) fn is_service_error(answer: &RemoteResponse) -> bool {
     answer.json::<ErrorBody>().is_ok()
 }

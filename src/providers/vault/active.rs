@@ -1,7 +1,7 @@
 //! Sends a read to the active Vault node, even if the configured address leads to a standby.
 //!
-//! Only needed for servers that don't report their [replication progress](super::progress). Servers that do can forward
-//! the request themselves.
+//! Only needed for servers that don't report their [replication progress](super::progress). Servers
+//! that do can forward the request themselves.
 
 use std::sync::Arc;
 
@@ -12,8 +12,9 @@ use reqwest::Url;
 use super::api::{Api, health_request, in_namespace, with_token};
 use super::wire::{Health, Leader, extract_error_message};
 
-/// Number of health checks used to detect a standby behind the configured address. They run if the active node can't be
-/// reached directly. One is not enough, because a load balancer may pick a different node each time.
+/// Number of health checks used to detect a standby behind the configured address. They run if the
+/// active node can't be reached directly. One is not enough, because a load balancer may pick a
+/// different node each time.
 const STANDBY_PROBES: usize = 5;
 
 impl Api {
@@ -81,8 +82,8 @@ impl Api {
             .json()
     }
 
-    /// Validates the address that the active node advertises, because the token will be sent there. It must lead to the
-    /// same Vault cluster, and must use TLS if the configured address does.
+    /// Validates the address that the active node advertises, because the token will be sent there.
+    /// It must lead to the same Vault cluster, and must use TLS if the configured address does.
     async fn active_address(&self, text: &str) -> Result<Url, RemoteError> {
         let unusable = |problem: &str| {
             RemoteError::Unusable(format!("the active node's api_addr, {text}, {problem}"))
@@ -102,8 +103,8 @@ impl Api {
         }
     }
 
-    /// Checks that the configured address doesn't lead to a standby that may serve stale data. `error` explains why the
-    /// active node can't be reached directly.
+    /// Checks that the configured address doesn't lead to a standby that may serve stale data.
+    /// `error` explains why the active node can't be reached directly.
     async fn ensure_no_stale_standby(&self, error: &RemoteError) -> Result<(), RemoteError> {
         for _ in 0..STANDBY_PROBES {
             let address = self.client.preferred_address();
@@ -127,8 +128,8 @@ impl Api {
     }
 }
 
-/// Builds the error for an unreachable active node. It is a retryable 503, because only that node can confirm whether a
-/// key exists.
+/// Builds the error for an unreachable active node. It is a retryable 503, because only that node
+/// can confirm whether a key exists.
 fn no_active_node(reason: &str) -> RemoteError {
     RemoteError::Refused {
         what: "query the active node".to_owned(),

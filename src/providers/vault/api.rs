@@ -30,8 +30,8 @@ pub(super) struct Api {
 }
 
 impl Api {
-    /// Sends `request` with the session token and namespace. If Vault reports a replication index, the response is
-    /// never staler than an earlier one.
+    /// Sends `request` with the session token and namespace. If Vault reports a replication index,
+    /// the response is never staler than an earlier one.
     pub(super) async fn call(&self, request: Request) -> Result<RemoteResponse, RemoteError> {
         self.send(request, Freshness::AsBefore).await
     }
@@ -44,7 +44,8 @@ impl Api {
         let is_read = request.is_read();
         match self.progress.cluster() {
             None if is_read => self.send_to_active_node(request).await,
-            // A standby forwards all writes to the active node, as well as reads that require newer data than it has.
+            // A standby forwards all writes to the active node, as well as reads that require newer
+            // data than it has.
             _ => self.send(request, Freshness::Newest).await,
         }
     }
@@ -59,7 +60,8 @@ impl Api {
             let request = request.clone();
             async move {
                 let request = with_token(request, token.expose())?;
-                // Set the minimum replication index after logging in, so that the serving node knows the new token.
+                // Set the minimum replication index after logging in, so that the serving node
+                // knows the new token.
                 let request = self.progress.require_freshness(freshness, request)?;
                 self.client.send(&request).await
             }
@@ -71,7 +73,8 @@ impl Api {
     }
 }
 
-/// Adds the `X-Vault-Request` header, as Vault's own clients do, and the namespace header unless `namespace` is empty.
+/// Adds the `X-Vault-Request` header, as Vault's own clients do, and the namespace header unless
+/// `namespace` is empty.
 pub(super) fn in_namespace(request: Request, namespace: &str) -> Result<Request, RemoteError> {
     let request = request.header(REQUEST, "true")?;
     match namespace {
@@ -95,8 +98,8 @@ pub(super) fn refused(answer: &RemoteResponse, what: &str) -> StoreError {
     refusal(answer, what).into_store(STORE)
 }
 
-/// Converts an error response into a `RemoteError`. For a 403, the message names the request that the policies must
-/// allow.
+/// Converts an error response into a `RemoteError`. For a 403, the message names the request that
+/// the policies must allow.
 pub(super) fn refusal(answer: &RemoteResponse, what: &str) -> RemoteError {
     let asked = &answer.asked;
     match answer.status {

@@ -34,7 +34,8 @@ pub enum VaultAuthMethod {
     AppRole {
         /// Mount path of the auth method.
         engine: String,
-        /// Namespace to log in to. Defaults to the keystore's namespace if empty. `/` selects the root namespace.
+        /// Namespace to log in to. Defaults to the keystore's namespace if empty. `/` selects the
+        /// root namespace.
         namespace: String,
         /// Role ID.
         id: SecretString,
@@ -45,7 +46,8 @@ pub enum VaultAuthMethod {
     Kubernetes {
         /// Mount path of the auth method.
         engine: String,
-        /// Namespace to log in to. Defaults to the keystore's namespace if empty. `/` selects the root namespace.
+        /// Namespace to log in to. Defaults to the keystore's namespace if empty. `/` selects the
+        /// root namespace.
         namespace: String,
         /// Vault role to log in as.
         role: String,

@@ -1,5 +1,5 @@
-//! Verifies that the K/V engine exists, has the right type and version, and has not been replaced since the keystore
-//! was opened.
+//! Verifies that the K/V engine exists, has the right type and version, and has not been replaced
+//! since the keystore was opened.
 
 use std::sync::OnceLock;
 
@@ -21,8 +21,8 @@ pub(super) struct Engine {
     name: String,
     path: String,
     version: KvVersion,
-    /// Unique ID that the engine had when the keystore was opened. Recreating the engine at the same path changes its
-    /// ID. Empty or unset if Vault doesn't report one.
+    /// Unique ID that the engine had when the keystore was opened. Recreating the engine at the
+    /// same path changes its ID. Empty or unset if Vault doesn't report one.
     opened: OnceLock<String>,
 }
 
@@ -32,7 +32,8 @@ enum MountLookup {
     Right {
         id: String,
     },
-    /// Vault returned no information about the engine. Any misconfiguration will surface in later requests.
+    /// Vault returned no information about the engine. Any misconfiguration will surface in later
+    /// requests.
     Unknown,
     Wrong {
         setting: &'static str,
@@ -90,8 +91,8 @@ impl Engine {
         }
     }
 
-    /// Fails if the engine is missing or was replaced since it was opened, because a new engine would report the
-    /// original keys as not found.
+    /// Fails if the engine is missing or was replaced since it was opened, because a new engine
+    /// would report the original keys as not found.
     pub(super) async fn check(&self, api: &Api) -> Result<(), StoreError> {
         let answer = api.call(self.mount_request()).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
@@ -118,7 +119,8 @@ impl Engine {
                 )))
             }
             MountLookup::Right { id } => {
-                // Ignore the error: the ID is already set, unless the lookup failed when the keystore was opened.
+                // Ignore the error: the ID is already set, unless the lookup failed when the
+                // keystore was opened.
                 let _ = self.opened.set(id);
                 Ok(())
             }
@@ -126,7 +128,8 @@ impl Engine {
         }
     }
 
-    /// Builds the mount lookup request. Vault allows it for any token with some permission in the engine.
+    /// Builds the mount lookup request. Vault allows it for any token with some permission in the
+    /// engine.
     fn mount_request(&self) -> Request {
         Request::new(Method::GET, self.path.clone())
     }

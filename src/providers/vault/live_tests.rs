@@ -344,8 +344,8 @@ async fn namespaces_are_isolated() {
         .status()
         .await
         .expect("a status without the namespace");
-    // Run past the token's lifetime, to check that a token of the root namespace is renewed while requests use another
-    // namespace.
+    // Run past the token's lifetime, to check that a token of the root namespace is renewed while
+    // requests use another namespace.
     while began.elapsed() < Duration::from_secs(4) {
         assert_eq!(get(&store, "key").await.expect("a value"), "value");
     }

@@ -21,12 +21,13 @@ use super::progress::{Freshness, ReplicationProgress};
 use super::wire::{Auth, ExposedSecret, Health, Reply, extract_error_message};
 use crate::rejected_credentials::CredentialRecord;
 
-/// Delay before retrying a login that a standby rejected, so that the standby can catch up. There is only one retry,
-/// because rejections count toward the role's lockout.
+/// Delay before retrying a login that a standby rejected, so that the standby can catch up. There
+/// is only one retry, because rejections count toward the role's lockout.
 const VAULT_STANDBY_PAUSE: Duration = Duration::from_secs(2);
 
-/// How long to suspend logins after Vault rejects an AppRole login. After 5 rejections, Vault locks the role for all
-/// servers. It resets the count only after 15 minutes without a rejection from any server.
+/// How long to suspend logins after Vault rejects an AppRole login. After 5 rejections, Vault locks
+/// the role for all servers. It resets the count only after 15 minutes without a rejection from any
+/// server.
 const VAULT_LOCK_OUT_PAUSE: Duration = Duration::from_secs(60 * 60);
 
 /// Value of the login's `namespace` setting that selects the root namespace.
@@ -112,8 +113,8 @@ impl VaultAuthenticator {
         in_namespace(request?, &self.namespace)
     }
 
-    /// Sends a login or renewal request. Retries once if a standby rejects it, because a lagging standby doesn't know
-    /// new credentials yet.
+    /// Sends a login or renewal request. Retries once if a standby rejects it, because a lagging
+    /// standby doesn't know new credentials yet.
     async fn request_token(
         &self,
         what: &str,
@@ -170,7 +171,8 @@ impl VaultAuthenticator {
         }
     }
 
-    /// Returns whether the responding node is a standby that serves reads from its own, possibly stale, data.
+    /// Returns whether the responding node is a standby that serves reads from its own, possibly
+    /// stale, data.
     async fn may_be_behind(&self) -> bool {
         let health = async { self.client.send(&health_request()?).await?.json::<Health>() };
         let health = health.await;
@@ -203,7 +205,8 @@ impl VaultAuthenticator {
             return Err(answer.refused(what, extract_error_message));
         }
 
-        // Record the replication index, so that later requests are only served by nodes that know the new token.
+        // Record the replication index, so that later requests are only served by nodes that know
+        // the new token.
         self.progress.record_index(&answer.headers);
 
         let reply: Reply<IgnoredAny> = answer.json()?;
@@ -240,9 +243,9 @@ impl Authenticator for VaultAuthenticator {
         })
     }
 
-    /// Suspends logins after a 400, the only status that counts toward Vault's role lockout. A 403 for an already
-    /// locked role doesn't extend the lockout. A rejection that is recorded on disk needs no suspension, which the operator
-    /// couldn't end by deleting the record.
+    /// Suspends logins after a 400, the only status that counts toward Vault's role lockout. A 403
+    /// for an already locked role doesn't extend the lockout. A rejection that is recorded on disk
+    /// needs no suspension, which the operator couldn't end by deleting the record.
     fn pause_after(&self, error: &RemoteError) -> Option<Duration> {
         let counts = matches!(error, RemoteError::Refused { status: 400, .. });
         let record = self.lockable_credentials().filter(|_| counts)?;
@@ -262,8 +265,8 @@ impl Authenticator for VaultAuthenticator {
         })
     }
 
-    /// Revokes the token. This is safe because the token always comes from this server's own login, never from the
-    /// operator.
+    /// Revokes the token. This is safe because the token always comes from this server's own login,
+    /// never from the operator.
     fn log_out<'a>(&'a self, token: &'a SecretString) -> LogOutFuture<'a> {
         Box::pin(async {
             let request = Request::new(Method::POST, "/v1/auth/token/revoke-self");
@@ -278,8 +281,8 @@ impl Authenticator for VaultAuthenticator {
         })
     }
 
-    /// Checks the token with a lookup request. Vault responds with 403 both to an invalid token and to a missing
-    /// permission, so the status alone is ambiguous.
+    /// Checks the token with a lookup request. Vault responds with 403 both to an invalid token and
+    /// to a missing permission, so the status alone is ambiguous.
     fn is_token_valid<'a>(&'a self, token: &'a SecretString) -> TokenCheckFuture<'a> {
         Box::pin(async { self.look_up_token(token).await.is_ok_and(|known| known) })
     }
@@ -299,7 +302,8 @@ fn to_issued_token(auth: Auth) -> IssuedToken {
     }
 }
 
-/// Returns the service account token. A token file is read at every login, because Kubernetes rotates it.
+/// Returns the service account token. A token file is read at every login, because Kubernetes
+/// rotates it.
 async fn service_account_token(
     token: &KubernetesTokenSource,
 ) -> Result<Zeroizing<String>, RemoteError> {

@@ -1,14 +1,15 @@
 //! Keystore that stores keys in a K/V engine (version 1 or 2) of HashiCorp Vault or OpenBao.
 //!
-//! The layout matches MinIO KES: each key is an entry with the key's name under the configured prefix. The entry has
-//! one field, also named after the key, that holds the value or its transit ciphertext. In K/V version 2, only the
-//! entry's first version is used, and a delete removes its whole history.
+//! The layout matches MinIO KES: each key is an entry with the key's name under the configured
+//! prefix. The entry has one field, also named after the key, that holds the value or its transit
+//! ciphertext. In K/V version 2, only the entry's first version is used, and a delete removes its
+//! whole history.
 //!
-//! K/V version 1 always overwrites, so `create` is not atomic there: it reads the entry before and after the write.
-//! Creates of the same name within this process are serialized.
+//! K/V version 1 always overwrites, so `create` is not atomic there: it reads the entry before and
+//! after the write. Creates of the same name within this process are serialized.
 //!
-//! Standbys may serve stale data, so only the active node can confirm that a key doesn't exist. Creates, deletes and
-//! listings also verify that the engine is still the one that was opened.
+//! Standbys may serve stale data, so only the active node can confirm that a key doesn't exist.
+//! Creates, deletes and listings also verify that the engine is still the one that was opened.
 
 mod active;
 mod api;
@@ -55,8 +56,8 @@ pub use transit_source::{TransitKeyInfo, TransitSource};
 use wire::{Health, Names, Reply};
 pub use wrapping_key::VaultWrappingKey;
 
-/// Health check path. The query makes a standby, sealed or otherwise inactive Vault respond with 299 instead of an
-/// error status. The response body has the details.
+/// Health check path. The query makes a standby, sealed or otherwise inactive Vault respond with
+/// 299 instead of an error status. The response body has the details.
 const HEALTH: &str = "/v1/sys/health?standbycode=299&drsecondarycode=299&\
                       performancestandbycode=299&sealedcode=299&uninitcode=299&removedcode=299&\
                       haunhealthycode=299";
@@ -114,8 +115,8 @@ impl VaultStore {
     }
 }
 
-/// Checks a health response. Fails with `Some(reason)` if the server is sealed or not initialized, and with `None` for
-/// other problems.
+/// Checks a health response. Fails with `Some(reason)` if the server is sealed or not initialized,
+/// and with `None` for other problems.
 fn check_health_response(answer: &RemoteResponse) -> Result<(), Option<&'static str>> {
     match answer.json::<Health>() {
         Ok(Health {
@@ -127,8 +128,8 @@ fn check_health_response(answer: &RemoteResponse) -> Result<(), Option<&'static 
     }
 }
 
-/// Returns whether `reply` has neither errors nor warnings. Vault sends one of them if the engine is missing or has the
-/// wrong version.
+/// Returns whether `reply` has neither errors nor warnings. Vault sends one of them if the engine
+/// is missing or has the wrong version.
 fn has_no_errors_or_warnings<D>(reply: &Reply<D>) -> bool {
     let is_empty = |said: &Option<Vec<String>>| said.as_ref().is_none_or(Vec::is_empty);
     is_empty(&reply.errors) && is_empty(&reply.warnings)

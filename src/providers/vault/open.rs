@@ -1,4 +1,5 @@
-//! Opens the Vault keystore and validates its settings, so that configuration errors surface at startup.
+//! Opens the Vault keystore and validates its settings, so that configuration errors surface at
+//! startup.
 
 use std::sync::Arc;
 
@@ -29,8 +30,8 @@ pub(super) fn parent_segment_error(setting: &str) -> RestOpenError {
 }
 
 impl VaultStore {
-    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
-    /// connections and background tasks.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime,
+    /// which then runs the connections and background tasks.
     ///
     /// # Errors
     ///
@@ -72,7 +73,8 @@ impl VaultStore {
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the
+    /// setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         let token = self.api.session.token().await;
         let token = token
@@ -89,7 +91,8 @@ impl VaultStore {
 }
 
 impl Api {
-    /// Creates the HTTP client and a session that logs in on first use. Must be called on a Tokio runtime.
+    /// Creates the HTTP client and a session that logs in on first use. Must be called on a Tokio
+    /// runtime.
     pub(super) fn new(config: VaultConfig) -> Result<Self, RestOpenError> {
         let client = Arc::new(client(&config)?);
         let method = method(&config.login);

@@ -108,8 +108,8 @@ impl Layout {
         Request::path_of(fixed.into_iter().chain(engine))
     }
 
-    /// Builds a path in Vault policy syntax: unescaped and without `/v1`. If `name` is `None`, the path ends in a
-    /// slash.
+    /// Builds a path in Vault policy syntax: unescaped and without `/v1`. If `name` is `None`, the
+    /// path ends in a slash.
     fn policy_path(&self, kind: Option<&str>, name: Option<KeyName<'_>>) -> String {
         let parts = self.engine.iter().map(String::as_str).chain(kind);
         let parts = parts.chain(self.prefix.iter().map(String::as_str));

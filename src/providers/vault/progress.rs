@@ -1,7 +1,8 @@
 //! Tracks Vault's replication index, so that reads never go back in time.
 //!
-//! Standbys may serve reads from stale data. Since OpenBao 2.7, each response carries the node's replication index, and
-//! a request can demand a minimum index. A node that is behind that index forwards the request to the active node.
+//! Standbys may serve reads from stale data. Since OpenBao 2.7, each response carries the node's
+//! replication index, and a request can demand a minimum index. A node that is behind that index
+//! forwards the request to the active node.
 
 use std::sync::Arc;
 
@@ -61,13 +62,15 @@ impl ReplicationProgress {
         });
     }
 
-    /// Returns the ID of the Vault cluster that reported the index, or `None` if the servers report no index.
+    /// Returns the ID of the Vault cluster that reported the index, or `None` if the servers report
+    /// no index.
     pub(super) fn cluster(&self) -> Option<String> {
         let newest = self.newest.load();
         newest.as_ref().map(|newest| newest.cluster.clone())
     }
 
-    /// Adds the request headers that enforce `freshness`. Does nothing if Vault reports no replication index.
+    /// Adds the request headers that enforce `freshness`. Does nothing if Vault reports no
+    /// replication index.
     pub(super) fn require_freshness(
         &self,
         freshness: Freshness,
@@ -80,8 +83,8 @@ impl ReplicationProgress {
 
         let value = match freshness {
             Freshness::AsBefore => newest.value,
-            // No node ever reaches this index, so a standby always forwards. The active node serves the request
-            // regardless.
+            // No node ever reaches this index, so a standby always forwards. The active node serves
+            // the request regardless.
             Freshness::Newest => u64::MAX,
         };
 
@@ -91,8 +94,8 @@ impl ReplicationProgress {
     }
 }
 
-/// Parses the `X-Vault-Index` header. Returns `None` for unknown formats, which other products and some OpenBao storage
-/// backends use.
+/// Parses the `X-Vault-Index` header. Returns `None` for unknown formats, which other products and
+/// some OpenBao storage backends use.
 fn parse(text: &[u8]) -> Option<Index> {
     let json = base64::decode(text).ok()?;
     let written: IndexHeader<'_> = serde_json::from_slice(&json).ok()?;

@@ -1,7 +1,8 @@
 //! Reads keys from Vault.
 //!
-//! Any node can confirm that a key exists, but only the active node can confirm that it doesn't. Before a key is
-//! reported as missing, the engine is also verified, because a recreated engine has none of the original keys.
+//! Any node can confirm that a key exists, but only the active node can confirm that it doesn't.
+//! Before a key is reported as missing, the engine is also verified, because a recreated engine has
+//! none of the original keys.
 
 use http::Method;
 use keswick_base::name::KeyName;
@@ -44,7 +45,8 @@ enum VersionLookup {
 }
 
 impl VaultStore {
-    /// Reads the key with one request. With [`Freshness::AsBefore`], the response may come from a stale standby.
+    /// Reads the key with one request. With [`Freshness::AsBefore`], the response may come from a
+    /// stale standby.
     pub(super) async fn read_once(
         &self,
         name: KeyName<'_>,
@@ -75,8 +77,8 @@ impl VaultStore {
         }
     }
 
-    /// Checks that responses still come from the expected Vault cluster. A different cluster would ignore the request's
-    /// freshness requirement.
+    /// Checks that responses still come from the expected Vault cluster. A different cluster would
+    /// ignore the request's freshness requirement.
     fn check_cluster(&self, cluster: Option<String>) -> Result<(), StoreError> {
         match cluster.is_none() || self.api.progress.cluster() == cluster {
             true => Ok(()),
@@ -87,7 +89,8 @@ impl VaultStore {
         }
     }
 
-    /// Reads the authoritative state of the key: queries the active node, and verifies that the engine is unchanged.
+    /// Reads the authoritative state of the key: queries the active node, and verifies that the
+    /// engine is unchanged.
     pub(super) async fn read_authoritative(
         &self,
         name: KeyName<'_>,
@@ -115,8 +118,8 @@ impl VaultStore {
         )
     }
 
-    /// Reads a key from K/V version 2, where it is stored as the entry's first version. If only later versions exist,
-    /// reports the key as pruned rather than absent.
+    /// Reads a key from K/V version 2, where it is stored as the entry's first version. If only
+    /// later versions exist, reports the key as pruned rather than absent.
     async fn read_v2_entry(&self, name: KeyName<'_>) -> Result<EntryState, StoreError> {
         let Some(latest) = self.latest_version(name).await? else {
             return Ok(EntryState::Absent);
@@ -136,8 +139,8 @@ impl VaultStore {
         )
     }
 
-    /// Returns the number of the entry's latest version, even if that version is soft-deleted. Returns `None` if the
-    /// entry doesn't exist.
+    /// Returns the number of the entry's latest version, even if that version is soft-deleted.
+    /// Returns `None` if the entry doesn't exist.
     async fn latest_version(&self, name: KeyName<'_>) -> Result<Option<u64>, StoreError> {
         let request = Request::new(Method::GET, self.layout.item(name));
         let answer = self.api.call_newest(request).await;
@@ -166,8 +169,8 @@ impl VaultStore {
         self.parse_read_response(&answer, name)
     }
 
-    /// Interprets the response to a read. Only a 404 without data, errors or warnings means that the entry doesn't
-    /// exist.
+    /// Interprets the response to a read. Only a 404 without data, errors or warnings means that
+    /// the entry doesn't exist.
     fn parse_read_response(
         &self,
         answer: &RemoteResponse,
@@ -228,8 +231,8 @@ pub(super) fn soft_deleted_error(name: KeyName<'_>) -> StoreError {
     }
 }
 
-/// Builds the error for an entry whose first version was pruned. A later version may still hold the key, but servers
-/// never read it.
+/// Builds the error for an entry whose first version was pruned. A later version may still hold the
+/// key, but servers never read it.
 pub(super) fn pruned_error(name: KeyName<'_>, latest: u64) -> StoreError {
     failed(format!(
         "version 1 of the entry of the key '{name}', which is the key, is no longer in Vault's \

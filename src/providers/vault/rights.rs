@@ -28,8 +28,8 @@ impl PermissionCheck for VaultStore {
 }
 
 impl VaultStore {
-    /// Checks that the token's policies grant all capabilities needed for the key `name`. Returns one message per path
-    /// with a missing capability.
+    /// Checks that the token's policies grant all capabilities needed for the key `name`. Returns
+    /// one message per path with a missing capability.
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! Fake Vault for tests: AppRole and Kubernetes login, both K/V versions, transit, sealing and standbys.
+//! Fake Vault for tests: AppRole and Kubernetes login, both K/V versions, transit, sealing and
+//! standbys.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,10 +42,11 @@ pub(super) struct State {
     pub(super) jwts: Vec<String>,
     /// K/V version of each mount path.
     pub(super) mounts: BTreeMap<String, u8>,
-    /// Entry fields, keyed by full path. K/V version 2 entries hold their first version here. `None` marks a
-    /// soft-deleted entry.
+    /// Entry fields, keyed by full path. K/V version 2 entries hold their first version here.
+    /// `None` marks a soft-deleted entry.
     pub(super) entries: BTreeMap<String, Option<Value>>,
-    /// For entries with several versions: the latest version number, and whether version 1 still exists.
+    /// For entries with several versions: the latest version number, and whether version 1 still
+    /// exists.
     pub(super) later: BTreeMap<String, (u64, bool)>,
     /// `deletion_time` that new versions get, as with `delete_version_after`.
     pub(super) deletion_time: String,
@@ -101,8 +103,8 @@ impl FakeVault {
         Self { server, state }
     }
 
-    /// Starts a standby of this Vault, which serves requests itself whenever it can. It imitates OpenBao 2.7 if
-    /// `tells_index` is true, otherwise OpenBao 2.5.
+    /// Starts a standby of this Vault, which serves requests itself whenever it can. It imitates
+    /// OpenBao 2.7 if `tells_index` is true, otherwise OpenBao 2.5.
     pub(super) fn standby(&self, tells_index: bool) -> FakeServer {
         self.state().tells_index = tells_index;
         self.state().leader = Some(self.server.url());

@@ -40,8 +40,8 @@ impl TransitKeyPaths {
         })
     }
 
-    /// Encrypts `value` with the newest version of the transit key, and returns the text to store. MinIO KES can only
-    /// read ciphertexts of key version 1.
+    /// Encrypts `value` with the newest version of the transit key, and returns the text to store.
+    /// MinIO KES can only read ciphertexts of key version 1.
     pub(super) async fn wrap(&self, api: &Api, value: &[u8]) -> Result<SecretString, StoreError> {
         let plaintext = Zeroizing::new(base64::encode(value));
         let body = EncryptBody {
@@ -64,8 +64,8 @@ impl TransitKeyPaths {
         }
     }
 
-    /// Decrypts a ciphertext from [`Self::wrap`]. Works for any version of the transit key. With `required`, also records
-    /// which root keys the server needs in order to start.
+    /// Decrypts a ciphertext from [`Self::wrap`]. Works for any version of the transit key. With
+    /// `required`, also records which root keys the server needs in order to start.
     pub(super) async fn unwrap(
         &self,
         api: &Api,

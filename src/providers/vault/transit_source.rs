@@ -76,7 +76,8 @@ impl TransitKeyInfo {
         self.keys[version.to_string()]["public_key"].as_str()
     }
 
-    /// Returns the operations with which a copy of the key is tested. A signing key is compared by its public keys instead.
+    /// Returns the operations with which a copy of the key is tested. A signing key is compared by
+    /// its public keys instead.
     fn test_operations(&self) -> &'static [&'static str] {
         match self.min_encryption_version > self.min_decryption_version {
             _ if self.supports_signing => &[],
@@ -146,7 +147,8 @@ impl TransitSource {
         )
     }
 
-    /// Checks that the token may make the key `name` exportable, read its backup, and prove the copy. Changes nothing.
+    /// Checks that the token may make the key `name` exportable, read its backup, and prove the
+    /// copy. Changes nothing.
     pub async fn check_rights(&self, name: &str, info: &TransitKeyInfo) -> Result<(), RemoteError> {
         let mount = self.engine.trim_start_matches("/v1/");
         let mut needed = BTreeMap::from([
@@ -180,7 +182,8 @@ impl TransitSource {
         })
     }
 
-    /// Sends the requests of a copy in a form that the source rejects as invalid only if the token has the right.
+    /// Sends the requests of a copy in a form that the source rejects as invalid only if the token
+    /// has the right.
     async fn try_rights(&self, name: &str, info: &TransitKeyInfo) -> Result<(), RemoteError> {
         let is_allowed = |result| match result {
             Err(RemoteError::Refused {
@@ -229,7 +232,8 @@ impl TransitSource {
         Ok(data::<Backup>(&response)?.backup.0)
     }
 
-    /// Encrypts a public `message` with a version of a key. Returns the ciphertext without its prefix.
+    /// Encrypts a public `message` with a version of a key. Returns the ciphertext without its
+    /// prefix.
     pub async fn encrypt(
         &self,
         name: &str,

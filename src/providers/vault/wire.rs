@@ -1,4 +1,5 @@
-//! JSON request and response bodies of the Vault API, limited to the fields in use. Secret values are wiped on drop.
+//! JSON request and response bodies of the Vault API, limited to the fields in use. Secret values
+//! are wiped on drop.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -113,8 +114,8 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// Returns whether this standby serves reads from its own, possibly stale, data. Returns `None` for the active
-    /// node.
+    /// Returns whether this standby serves reads from its own, possibly stale, data. Returns `None`
+    /// for the active node.
     pub(super) fn may_be_behind(&self) -> Option<bool> {
         match self.performance_standby {
             Some(true) => Some(true),
@@ -125,7 +126,8 @@ impl Health {
     }
 }
 
-/// Returns whether `version` is older than OpenBao 2.5, the first release whose standbys serve reads themselves.
+/// Returns whether `version` is older than OpenBao 2.5, the first release whose standbys serve
+/// reads themselves.
 fn is_before_2_5(version: &str) -> bool {
     let mut numbers = version.split(['.', '-', '+']).map(str::parse::<u32>);
     match (numbers.next(), numbers.next()) {
@@ -185,8 +187,8 @@ impl<'a> FirstVersion<'a> {
     }
 }
 
-/// Returns the effective HTTP status of a Vault response. Errors caused by a lagging node or a missing active node map
-/// to statuses that trigger a retry or failover.
+/// Returns the effective HTTP status of a Vault response. Errors caused by a lagging node or a
+/// missing active node map to statuses that trigger a retry or failover.
 pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
     let has_no_leader = || {
         let said = extract_error_message(answer).unwrap_or_default();

@@ -19,8 +19,8 @@ pub struct VaultWrappingKey {
 }
 
 impl VaultWrappingKey {
-    /// Creates a client for the transit key in `config`, ignoring the K/V settings. Sends no request. Must be called on
-    /// a Tokio runtime.
+    /// Creates a client for the transit key in `config`, ignoring the K/V settings. Sends no
+    /// request. Must be called on a Tokio runtime.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! Creates and deletes keys in Vault.
 //!
-//! A created key must be permanent. If Vault would delete the new entry automatically, the create removes it and fails.
+//! A created key must be permanent. If Vault would delete the new entry automatically, the create
+//! removes it and fails.
 
 use http::Method;
 use keswick_base::name::KeyName;
@@ -34,8 +35,8 @@ impl VaultStore {
 
     /// Creates a key in K/V version 2, using check-and-set to avoid overwriting an existing entry.
     ///
-    /// Still reads the entry first, because writing to an existing path needs the `update` capability. Policies written
-    /// for MinIO KES don't grant it.
+    /// Still reads the entry first, because writing to an existing path needs the `update`
+    /// capability. Policies written for MinIO KES don't grant it.
     async fn store_first_version(&self, name: KeyName<'_>, text: &str) -> Result<(), StoreError> {
         self.check_absent(name).await?;
 
@@ -73,7 +74,8 @@ impl VaultStore {
         }
     }
 
-    /// Returns when Vault will automatically delete the new key, or `None` if no deletion is scheduled.
+    /// Returns when Vault will automatically delete the new key, or `None` if no deletion is
+    /// scheduled.
     async fn scheduled_deletion_of(&self, name: KeyName<'_>) -> Result<Option<String>, StoreError> {
         match self.read_authoritative(name).await? {
             EntryState::Key(StoredText { end, .. }) => Ok(end),
@@ -81,8 +83,8 @@ impl VaultStore {
         }
     }
 
-    /// Deletes a newly created key that Vault would expire at `end`, and returns the error for the client. This is safe
-    /// because the create has not been acknowledged yet.
+    /// Deletes a newly created key that Vault would expire at `end`, and returns the error for the
+    /// client. This is safe because the create has not been acknowledged yet.
     async fn roll_back_create(&self, name: KeyName<'_>, end: &str) -> StoreError {
         let problem = format!(
             "Vault would delete the new key '{name}' at {end}; set delete_version_after of the \
@@ -98,8 +100,8 @@ impl VaultStore {
         }
     }
 
-    /// Resolves a write conflict: the entry was created either by another client or by an earlier attempt of this
-    /// request.
+    /// Resolves a write conflict: the entry was created either by another client or by an earlier
+    /// attempt of this request.
     async fn resolve_conflict(
         &self,
         answer: &RemoteResponse,
@@ -122,7 +124,8 @@ impl VaultStore {
                 store: STORE,
                 source: format!("the key '{name}' was deleted while being created").into(),
             }),
-            // If Vault is unavailable, for example without an active node, report that instead of the conflict.
+            // If Vault is unavailable, for example without an active node, report that instead of
+            // the conflict.
             Err(error @ StoreError::Unavailable { .. }) => Err(error),
             Ok(EntryState::Absent) | Err(_) => Err(refused(answer, "create a key")),
         }
@@ -137,8 +140,8 @@ impl VaultStore {
         }
     }
 
-    /// Determines whether a failed create took effect anyway. Reads the key back if this attempt or an earlier one may
-    /// have been applied.
+    /// Determines whether a failed create took effect anyway. Reads the key back if this attempt or
+    /// an earlier one may have been applied.
     async fn resolve_failed_create(
         &self,
         error: RemoteError,
@@ -170,7 +173,8 @@ impl VaultStore {
 
         match self.api.call_newest(request).await {
             Ok(answer) if matches!(answer.status, 200 | 204) => {
-                // Read the entry back: another process may have written concurrently, and the last write wins.
+                // Read the entry back: another process may have written concurrently, and the last
+                // write wins.
                 match self.read_authoritative(name).await {
                     Ok(EntryState::Key(stored)) if stored.text.expose() != text => {
                         Err(StoreError::Exists)
@@ -178,8 +182,8 @@ impl VaultStore {
                     _ => Ok(()),
                 }
             }
-            // Without the `update` capability, Vault responds with 403 if another process has created the entry in the
-            // meantime.
+            // Without the `update` capability, Vault responds with 403 if another process has
+            // created the entry in the meantime.
             Ok(answer) if answer.status == 403 => self.resolve_conflict(&answer, name, text).await,
             Ok(answer) => {
                 let error = refusal(&answer, "create a key");
@@ -201,8 +205,8 @@ impl VaultStore {
         }
     }
 
-    /// Deletes the entry with its whole history. Refuses if the first version was pruned, because a later version may
-    /// be the only way to recover the key.
+    /// Deletes the entry with its whole history. Refuses if the first version was pruned, because a
+    /// later version may be the only way to recover the key.
     pub(super) async fn delete_entry(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         match self.read_authoritative(name).await? {
             EntryState::Pruned { latest } => Err(pruned_error(name, latest)),
@@ -227,8 +231,8 @@ impl VaultStore {
     }
 }
 
-/// Returns the metadata from a write response, and checks that the write created version 1. Only K/V version 2 engines
-/// return this metadata.
+/// Returns the metadata from a write response, and checks that the write created version 1. Only
+/// K/V version 2 engines return this metadata.
 fn first_version(answer: &RemoteResponse) -> Result<Version, StoreError> {
     let reply = answer.json::<Reply<Version>>().ok();
     let written = reply.and_then(|reply| reply.data);
@@ -242,8 +246,8 @@ fn first_version(answer: &RemoteResponse) -> Result<Version, StoreError> {
         })
 }
 
-/// Returns whether `answer` may mean that the entry already exists: the check-and-set failed, or the token may not
-/// update existing entries.
+/// Returns whether `answer` may mean that the entry already exists: the check-and-set failed, or
+/// the token may not update existing entries.
 fn is_conflict(answer: &RemoteResponse) -> bool {
     match answer.status {
         400 => {

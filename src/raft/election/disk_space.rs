@@ -1,4 +1,5 @@
-//! Monitors the free space on this node's disk. A leader without space for changes transfers leadership.
+//! Monitors the free space on this node's disk. A leader without space for changes transfers
+//! leadership.
 
 use std::sync::Arc;
 use std::time::Duration;

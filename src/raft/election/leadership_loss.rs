@@ -1,12 +1,12 @@
-//! Detects when this node stops being the leader. openraft doesn't always notify callers that wait for an operation of
-//! the former leader.
+//! Detects when this node stops being the leader. openraft doesn't always notify callers that wait
+//! for an operation of the former leader.
 
 use keswick_storage::{Member, NodeId};
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::watch;
 
-/// Waits until this node is no longer the leader. If it is a candidate, waits until it loses the election or the
-/// resulting leadership ends. Also returns when Raft stops.
+/// Waits until this node is no longer the leader. If it is a candidate, waits until it loses the
+/// election or the resulting leadership ends. Also returns when Raft stops.
 pub(crate) async fn until_leadership_lost(
     mut metrics: watch::Receiver<RaftMetrics<NodeId, Member>>,
 ) {
@@ -38,8 +38,8 @@ mod tests {
 
     use super::*;
 
-    /// Runs Raft through the state `begin` and the states in `then`, and returns whether `until_leadership_lost`
-    /// finishes.
+    /// Runs Raft through the state `begin` and the states in `then`, and returns whether
+    /// `until_leadership_lost` finishes.
     async fn detects_leadership_loss(
         begin: (ServerState, u64),
         then: &[(ServerState, u64)],

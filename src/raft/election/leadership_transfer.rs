@@ -1,4 +1,5 @@
-//! Transfers leadership to another node, for example because the leader is stopping or its disk is full.
+//! Transfers leadership to another node, for example because the leader is stopping or its disk is
+//! full.
 
 use std::time::Duration;
 
@@ -33,7 +34,8 @@ pub(crate) async fn transfer_leadership(elections: &Elections) {
     }
 }
 
-/// Transfers leadership to one of `voters`, if necessary to one that isn't ready. Returns false if none of them responds.
+/// Transfers leadership to one of `voters`, if necessary to one that isn't ready. Returns false if
+/// none of them responds.
 pub(crate) async fn give_up_leadership(elections: &Elections, voters: &[MemberView]) -> bool {
     let supports_level = |status: &NodeDescription, level| status.support.level >= level;
     let transferee = match choose_transferee(elections, voters.iter()).await {
@@ -51,8 +53,8 @@ pub(crate) async fn give_up_leadership(elections: &Elections, voters: &[MemberVi
     true
 }
 
-/// Picks the next leader: the voter with the longest log, among the other `voters` that respond and can lead. Returns
-/// `None` if there is none.
+/// Picks the next leader: the voter with the longest log, among the other `voters` that respond and
+/// can lead. Returns `None` if there is none.
 pub(crate) async fn choose_transferee(
     elections: &Elections,
     voters: impl Iterator<Item = &MemberView>,
@@ -66,7 +68,8 @@ pub(crate) async fn choose_transferee(
     .await
 }
 
-/// Picks the voter with the longest log, among the other `voters` that respond within `timeout` and are suitable.
+/// Picks the voter with the longest log, among the other `voters` that respond within `timeout` and
+/// are suitable.
 async fn choose_voter(
     elections: &Elections,
     voters: impl Iterator<Item = &MemberView>,
@@ -104,8 +107,8 @@ fn matched_index(voter: Option<&MemberView>) -> Option<u64> {
 
 /// Transfers leadership to `transferee`, and leaves this node's heartbeats disabled.
 pub(crate) async fn transfer_leadership_to(elections: &Elections, transferee: &MemberView) {
-    // Write no further entries, or a transferee behind a slow link would always lack the last one. Limit the wait, because the
-    // entry in flight may never be committed.
+    // Write no further entries, or a transferee behind a slow link would always lack the last one.
+    // Limit the wait, because the entry in flight may never be committed.
     let _paused = tokio::time::timeout(TRANSFER_STEP_TIMEOUT, elections.proposer.pause()).await;
     until_caught_up(elections, transferee).await;
 
@@ -124,7 +127,8 @@ pub(crate) async fn transfer_leadership_to(elections: &Elections, transferee: &M
     }
 }
 
-/// Waits briefly until `transferee` has the whole log, because voters reject a candidate with a shorter log.
+/// Waits briefly until `transferee` has the whole log, because voters reject a candidate with a
+/// shorter log.
 async fn until_caught_up(elections: &Elections, transferee: &MemberView) {
     let deadline = Instant::now() + TRANSFER_STEP_TIMEOUT;
     loop {
@@ -138,8 +142,8 @@ async fn until_caught_up(elections: &Elections, transferee: &MemberView) {
     }
 }
 
-/// Asks all voters to forget their leader, and then steps down. Returns whether `transferee` and a majority did so. Older
-/// releases don't support the request.
+/// Asks all voters to forget their leader, and then steps down. Returns whether `transferee` and a
+/// majority did so. Older releases don't support the request.
 async fn release_voters(elections: &Elections, transferee: &MemberView) -> bool {
     let view = elections.local.view();
     let others = view.voters().filter(|member| member.id != view.node_id);

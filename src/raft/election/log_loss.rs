@@ -1,8 +1,10 @@
-//! Handles members that have lost acknowledged log entries, because their disk was replaced with an older copy.
+//! Handles members that have lost acknowledged log entries, because their disk was replaced with an
+//! older copy.
 //!
-//! openraft considers this impossible, so the current leader stops replicating to such a member. A new leader doesn't
-//! know what the member had, and brings it up to date. This node therefore transfers leadership. It first waits until
-//! other members have its entries, because some may exist only on its own disk.
+//! openraft considers this impossible, so the current leader stops replicating to such a member. A
+//! new leader doesn't know what the member had, and brings it up to date. This node therefore
+//! transfers leadership. It first waits until other members have its entries, because some may
+//! exist only on its own disk.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,7 +30,8 @@ pub(crate) struct LogLossTracker {
 }
 
 impl LogLossTracker {
-    /// Records that `node` has lost entries in `term`. Returns whether this is the first report in that term.
+    /// Records that `node` has lost entries in `term`. Returns whether this is the first report in
+    /// that term.
     pub(crate) fn record(&self, node: NodeId, term: u64) -> bool {
         let is_new = self.terms().insert(node, term) != Some(term);
         if is_new {
@@ -42,10 +45,12 @@ impl LogLossTracker {
         self.terms.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the voters that can safely take over leadership. A candidate must have lost no entries, and must have
-    /// the log up to index `last`, where it ended when the loss was detected.
+    /// Returns the voters that can safely take over leadership. A candidate must have lost no
+    /// entries, and must have the log up to index `last`, where it ended when the loss was
+    /// detected.
     ///
-    /// Returns an empty list if no member has lost entries, or if the candidates and this node are not yet a majority.
+    /// Returns an empty list if no member has lost entries, or if the candidates and this node are
+    /// not yet a majority.
     fn transfer_candidates(&self, view: &ClusterView, last: u64) -> Vec<MemberView> {
         let terms = self.terms();
         let forgets = |member: &MemberView| terms.get(&member.id) == Some(&view.term);
@@ -105,7 +110,8 @@ mod tests {
     use super::*;
     use crate::view::Role;
 
-    /// Returns the view of node 1, the leader in term 5. `matched` has the last log index of each follower.
+    /// Returns the view of node 1, the leader in term 5. `matched` has the last log index of each
+    /// follower.
     fn view(matched: &[u64]) -> ClusterView {
         let member = |(id, matched): (u64, u64)| MemberView {
             id,

@@ -1,5 +1,5 @@
-//! Pre-vote: before a node campaigns, it asks the voters whether they would vote for it and can reach it. The voters
-//! promise nothing, and no new term begins (Ongaro's thesis on Raft, 9.6).
+//! Pre-vote: before a node campaigns, it asks the voters whether they would vote for it and can
+//! reach it. The voters promise nothing, and no new term begins (Ongaro's thesis on Raft, 9.6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,15 +13,16 @@ use tokio::time::Instant;
 use crate::error::{ClusterError, RespondingVoterCount};
 use crate::peers::PeerClient;
 
-/// Number of failed pre-votes after which a node campaigns even if the voters can't connect to it. By then, a better
-/// candidate is unlikely to appear.
+/// Number of failed pre-votes after which a node campaigns even if the voters can't connect to it.
+/// By then, a better candidate is unlikely to appear.
 const REFUSALS_MAX: u32 = 6;
 
-/// How long a voter tries to call the candidate before it responds to a pre-vote. Opening a connection and making the
-/// call takes three round trips.
+/// How long a voter tries to call the candidate before it responds to a pre-vote. Opening a
+/// connection and making the call takes three round trips.
 pub(crate) const REACH_CANDIDATE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the timeout for one voter's response to a pre-vote. It allows for opening a connection in each direction.
+/// Returns the timeout for one voter's response to a pre-vote. It allows for opening a connection
+/// in each direction.
 pub(crate) fn pre_vote_timeout(lease: Duration) -> Duration {
     lease.max(2 * REACH_CANDIDATE_TIMEOUT)
 }
@@ -29,10 +30,11 @@ pub(crate) fn pre_vote_timeout(lease: Duration) -> Duration {
 /// A voter's response to a pre-vote (trial election).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PreVoteReply {
-    /// Whether the voter would vote for the candidate. It does if it has no active leader and the candidate's log is at
-    /// least as recent as its own.
+    /// Whether the voter would vote for the candidate. It does if it has no active leader and the
+    /// candidate's log is at least as recent as its own.
     pub(crate) is_granted: bool,
-    /// Whether the voter can connect to the candidate. Followers must call the leader for every change.
+    /// Whether the voter can connect to the candidate. Followers must call the leader for every
+    /// change.
     pub(crate) can_reach: bool,
 }
 
@@ -70,8 +72,8 @@ impl Electorate {
         })
     }
 
-    /// Returns how many voters campaign before this node after `leader` has exited. The highest ID comes first, because
-    /// it also wins if two nodes campaign in the same term.
+    /// Returns how many voters campaign before this node after `leader` has exited. The highest ID
+    /// comes first, because it also wins if two nodes campaign in the same term.
     pub(crate) fn earlier_candidates(&self, leader: NodeId) -> u32 {
         let others = self.others.iter();
         others
@@ -79,8 +81,8 @@ impl Electorate {
             .sum()
     }
 
-    /// Asks the voters whether they would elect this node, whose log ends with `last_log_id`. `lease` is the leader's
-    /// lease, and `refusals` is the number of consecutive failed pre-votes.
+    /// Asks the voters whether they would elect this node, whose log ends with `last_log_id`.
+    /// `lease` is the leader's lease, and `refusals` is the number of consecutive failed pre-votes.
     pub(crate) async fn run_pre_vote(
         &self,
         peers: &dyn PeerClient,
@@ -107,7 +109,8 @@ impl Electorate {
                 return PreVoteOutcome::Won;
             }
 
-            // Once a majority has responded, don't wait the whole timeout for voters that may be down.
+            // Once a majority has responded, don't wait the whole timeout for voters that may be
+            // down.
             if deadline.is_none() && self.is_majority(&answering) {
                 deadline = Some(began + lease.max(began.elapsed() * 4));
             }
@@ -124,7 +127,8 @@ impl Electorate {
             };
             let answer = match answer {
                 Ok(answer) => answer,
-                // Count the voter as slow, not as unreachable. If it were down, the connection would have closed.
+                // Count the voter as slow, not as unreachable. If it were down, the connection
+                // would have closed.
                 Err(ClusterError::TimedOut) => {
                     answering.insert(id);
                     continue;

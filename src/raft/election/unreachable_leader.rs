@@ -1,7 +1,8 @@
-//! Transfers leadership if the other voters can't connect to this node, for example because of a firewall rule.
+//! Transfers leadership if the other voters can't connect to this node, for example because of a
+//! firewall rule.
 //!
-//! Such a leader still sends heartbeats, so no election begins. But its followers can neither forward a change nor prove that a
-//! key is absent.
+//! Such a leader still sends heartbeats, so no election begins. But its followers can neither
+//! forward a change nor prove that a key is absent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,8 @@ pub(crate) async fn transfer_leadership_if_unreachable(elections: Arc<Elections>
     }
 }
 
-/// Returns the voters that report that they can't connect to this leader. Empty if a majority can, or this node doesn't lead.
+/// Returns the voters that report that they can't connect to this leader. Empty if a majority can,
+/// or this node doesn't lead.
 async fn blocked_voters(elections: &Elections) -> Vec<MemberView> {
     let view = elections.local.view();
     let others = view

@@ -12,12 +12,13 @@ use crate::peers::NodeRef;
 /// A challenge that a node can only pass if it uses the same external keystore as the sender.
 #[derive(Clone, Default)]
 pub struct SharedKeystoreChallenge {
-    /// Name of a marker file that the sender has just written to the keystore. Empty if the keystore doesn't support
-    /// marker files.
+    /// Name of a marker file that the sender has just written to the keystore. Empty if the
+    /// keystore doesn't support marker files.
     pub mark: String,
     /// Random value that makes each probe unique.
     pub nonce: Vec<u8>,
-    /// A sample of key names from the keystore, each with proof that the sender knows the key material.
+    /// A sample of key names from the keystore, each with proof that the sender knows the key
+    /// material.
     pub keys: Vec<(String, Vec<u8>)>,
     /// Whether the sender's keystore is known to have no keys.
     pub is_empty: bool,
@@ -54,8 +55,8 @@ impl Members {
         let _ = self.keystore_probe.set(prober);
     }
 
-    /// Sends `probe` to all other members concurrently, and returns their names and responses. Returns `None` if this
-    /// node is not a member.
+    /// Sends `probe` to all other members concurrently, and returns their names and responses.
+    /// Returns `None` if this node is not a member.
     pub async fn probe_members(
         &self,
         probe: &SharedKeystoreChallenge,

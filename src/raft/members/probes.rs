@@ -1,4 +1,5 @@
-//! Periodically measures the round-trip time to each other member, notes its pauses, and logs if its clock differs.
+//! Periodically measures the round-trip time to each other member, notes its pauses, and logs if
+//! its clock differs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use crate::view::MemberView;
 /// How often the other members are probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Number of consecutive probes whose shortest time counts as the round-trip time. A busy processor delays single probes.
+/// Number of consecutive probes whose shortest time counts as the round-trip time. A busy processor
+/// delays single probes.
 const SAMPLES: usize = 4;
 
 /// How long the report about a member's pauses is used after the member has stopped responding.
@@ -30,8 +32,8 @@ const PAUSE_REPORT_LIFETIME: Duration = Duration::from_secs(2 * 60);
 #[derive(Default)]
 pub(crate) struct RoundTrips(BTreeMap<String, Vec<Duration>>);
 
-/// For how long each member was paused by its own latest report, in seconds, and when that report arrived. A diagnosis
-/// needs this for a member that is paused again at that moment.
+/// For how long each member was paused by its own latest report, in seconds, and when that report
+/// arrived. A diagnosis needs this for a member that is paused again at that moment.
 #[derive(Default)]
 pub(crate) struct ReportedPauses(BTreeMap<String, (Instant, u64)>);
 
@@ -88,7 +90,8 @@ impl RoundTrips {
 }
 
 impl Probe {
-    /// Logs when the member's clock begins or ceases to differ. `differing` has the members that were logged as differing.
+    /// Logs when the member's clock begins or ceases to differ. `differing` has the members that
+    /// were logged as differing.
     fn log_clock_change(&self, differing: &mut BTreeSet<String>) {
         let name = &self.member;
         let limit = CLOCK_DIFFERENCE_MAX.as_secs();
@@ -136,7 +139,8 @@ impl MembersTime {
 }
 
 impl Members {
-    /// Queries the clocks of the other members until a majority agrees. `wall_clock` returns this node's time.
+    /// Queries the clocks of the other members until a majority agrees. `wall_clock` returns this
+    /// node's time.
     pub async fn time(&self, wall_clock: fn() -> Timestamp) -> MembersTime {
         let view = self.local.view();
         let mut probes = FuturesUnordered::from_iter(
@@ -154,7 +158,8 @@ impl Members {
         MembersTime::of(&times, view.members.len())
     }
 
-    /// Probes the other members again and again. `wall_clock` returns this node's time. Never returns.
+    /// Probes the other members again and again. `wall_clock` returns this node's time. Never
+    /// returns.
     pub async fn watch_clocks_and_round_trips(self: Arc<Self>, wall_clock: fn() -> Timestamp) {
         let mut differing = BTreeSet::new();
         loop {

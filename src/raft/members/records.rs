@@ -1,7 +1,8 @@
 //! Keeps the replicated records of the members up to date, from feature level 4 on.
 //!
-//! The leader writes each member's `cluster.stale_reads` to the log, and no member serves keys without a quorum for longer than
-//! its record says. A removal leaves the record in place until the former member has certainly stopped serving.
+//! The leader writes each member's `cluster.stale_reads` to the log, and no member serves keys
+//! without a quorum for longer than its record says. A removal leaves the record in place until the
+//! former member has certainly stopped serving.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,12 +37,14 @@ impl LocalNode {
             .collect()
     }
 
-    /// Returns the `cluster.stale_reads` in the record of `node`, or `None` if there is no such record.
+    /// Returns the `cluster.stale_reads` in the record of `node`, or `None` if there is no such
+    /// record.
     pub(crate) fn recorded_stale_reads(&self, node: NodeId) -> Option<Duration> {
         self.with_state(|state| state.member_record(node)?.stale_reads)
     }
 
-    /// Returns the operations that update the records of this node and of the members that have reported `statuses`.
+    /// Returns the operations that update the records of this node and of the members that have
+    /// reported `statuses`.
     pub(crate) fn record_updates(&self, statuses: &[NodeDescription]) -> Vec<Op> {
         let view = self.view();
         let state = self.state();
@@ -65,7 +68,8 @@ impl LocalNode {
         updates.chain(self.site_update(sites)).collect()
     }
 
-    /// Returns the operation that stores the site of this node and the `reported` sites, or `None` if nothing has changed.
+    /// Returns the operation that stores the site of this node and the `reported` sites, or `None`
+    /// if nothing has changed.
     fn site_update<'a>(&'a self, reported: impl Iterator<Item = (NodeId, &'a str)>) -> Option<Op> {
         let view = self.view();
         let state = self.state();
@@ -100,8 +104,8 @@ impl MemberRecorder {
         })
     }
 
-    /// Updates all records. `statuses` are current responses of members. `former_since` keeps, between the calls, when this
-    /// node first saw each removal.
+    /// Updates all records. `statuses` are current responses of members. `former_since` keeps,
+    /// between the calls, when this node first saw each removal.
     pub(super) async fn update(
         &self,
         statuses: &[NodeDescription],
@@ -141,7 +145,8 @@ impl MemberRecorder {
         }
     }
 
-    /// Writes the first record of a member that has just joined. An older release reports no `settings`.
+    /// Writes the first record of a member that has just joined. An older release reports no
+    /// `settings`.
     pub(crate) async fn record_new_member(
         &self,
         node: NodeId,
@@ -182,7 +187,8 @@ impl MemberRecorder {
             return;
         };
 
-        // Call the address, not the member: a former member that was recovered alone must not exclude this node.
+        // Call the address, not the member: a former member that was recovered alone must not
+        // exclude this node.
         let status = self
             .members
             .dialer
@@ -193,8 +199,8 @@ impl MemberRecorder {
         }
     }
 
-    /// Returns whether the last reports show that a majority can store an entry. An entry that waits for space would block
-    /// reads after a restart, and membership changes.
+    /// Returns whether the last reports show that a majority can store an entry. An entry that
+    /// waits for space would block reads after a restart, and membership changes.
     fn has_quorum_with_space(&self) -> bool {
         let view = self.local.view();
         let is_full = |id| {
@@ -206,7 +212,8 @@ impl MemberRecorder {
         2 * view.voters().filter(|voter| is_full(voter.id)).count() < view.voters().count()
     }
 
-    /// Appends `ops` to this leader's log. They are never forwarded or retried, because they may be outdated by then.
+    /// Appends `ops` to this leader's log. They are never forwarded or retried, because they may be
+    /// outdated by then.
     async fn write(&self, ops: Vec<Op>) {
         if !ops.is_empty()
             && self.local.with_state(State::level) >= MEMBER_RECORDS_LEVEL

@@ -1,4 +1,5 @@
-//! Collects facts about this node and the other members for a diagnosis. Needs no leader and no quorum.
+//! Collects facts about this node and the other members for a diagnosis. Needs no leader and no
+//! quorum.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -42,7 +43,8 @@ impl Members {
         timeout: Duration,
     ) -> SurveyedMember {
         let peers = &self.dialer;
-        // Also query the status. Older releases provide it, and its new connection yields the exact cause of a failure.
+        // Also query the status. Older releases provide it, and its new connection yields the exact
+        // cause of a failure.
         let status = pin!(MemberResponse::query(peers, member, 1, timeout));
         let report = peers.report(member.id, &member.member, scope, timeout);
         let report = match select(report, status).await {

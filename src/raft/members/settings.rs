@@ -1,4 +1,5 @@
-//! Keeps track of the settings of the other members that concern the whole cluster, and reports differences.
+//! Keeps track of the settings of the other members that concern the whole cluster, and reports
+//! differences.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -84,8 +85,8 @@ impl Members {
         recorded.chain(reported).max().unwrap_or_default()
     }
 
-    /// Returns the longest time for which a current or former member serves keys without a quorum. Returns [`Duration::MAX`] if
-    /// the time of a member is unknown.
+    /// Returns the longest time for which a current or former member serves keys without a quorum.
+    /// Returns [`Duration::MAX`] if the time of a member is unknown.
     pub fn longest_stale_reads(&self) -> Duration {
         let view = self.local.view();
         let former = self
@@ -115,7 +116,8 @@ impl Members {
         named.collect()
     }
 
-    /// Describes in which settings the members differ from this node. Returns `None` if they are not known to differ.
+    /// Describes in which settings the members differ from this node. Returns `None` if they are
+    /// not known to differ.
     pub fn settings_difference(&self) -> Option<String> {
         let own = (
             self.local.settings().name.clone(),
@@ -172,7 +174,8 @@ impl Members {
     }
 }
 
-/// Queries the other members again and again, updates their records, and logs when their settings begin to differ. Never returns.
+/// Queries the other members again and again, updates their records, and logs when their settings
+/// begin to differ. Never returns.
 pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberRecorder>) {
     let mut logged = None;
     let mut former_since = BTreeMap::new();

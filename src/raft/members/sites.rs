@@ -1,6 +1,7 @@
 //! Tracks how far the other sites are behind this node.
 //!
-//! A takeover starts from the newest log of a site, so a site has an entry as soon as one of its members has applied it.
+//! A takeover starts from the newest log of a site, so a site has an entry as soon as one of its
+//! members has applied it.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +14,8 @@ use crate::members::Members;
 pub(super) type MissingEntries = BTreeMap<String, (u64, Instant)>;
 
 impl Members {
-    /// Returns how far each other site was behind this node when its members last responded. Empty without a quorum, because
-    /// this node may then be behind itself.
+    /// Returns how far each other site was behind this node when its members last responded. Empty
+    /// without a quorum, because this node may then be behind itself.
     pub fn site_lags(&self) -> BTreeMap<String, SiteLag> {
         let silence_max = self.local.settings.election_timeout_max();
         if self.local.contact_age().is_none_or(|age| age > silence_max) {
@@ -36,7 +37,8 @@ impl Members {
         lags.collect()
     }
 
-    /// Records which sites lack the entry `own`, which this node had applied before it last queried the members.
+    /// Records which sites lack the entry `own`, which this node had applied before it last queried
+    /// the members.
     pub(super) fn record_site_progress(&self, own: u64) {
         let earlier = self.missing_entries.load_full();
         let missing = self
@@ -50,7 +52,8 @@ impl Members {
         self.missing_entries.publish(missing.collect());
     }
 
-    /// Returns the highest applied index that each other site has reported, or `None` if it has not responded since the start.
+    /// Returns the highest applied index that each other site has reported, or `None` if it has not
+    /// responded since the start.
     fn site_progress(&self) -> BTreeMap<String, Option<u64>> {
         let view = self.local.view();
         let state = self.local.state();

@@ -27,7 +27,8 @@ impl SnapshotStatus {
 }
 
 impl Members {
-    /// Sets what this node reports to the other members. `None` means that it writes no scheduled snapshots.
+    /// Sets what this node reports to the other members. `None` means that it writes no scheduled
+    /// snapshots.
     pub fn set_snapshot_status(&self, status: Option<SnapshotStatus>) {
         self.snapshot_status.publish(status);
     }

@@ -1,9 +1,10 @@
 //! Queries the status of all members, and finds their objections to a step that can't be undone.
 //!
-//! The node that receives a command knows only its own history of the cluster. Another member may know a different
-//! one, and the step could then destroy the last copy of a key. These steps therefore ask every member first: a removal,
-//! a root key rotation, a restore, a purge, raising the feature level, and a disaster recovery. Each step decides by
-//! itself what a member's silence means.
+//! The node that receives a command knows only its own history of the cluster. Another member may
+//! know a different one, and the step could then destroy the last copy of a key. These steps
+//! therefore ask every member first: a removal, a root key rotation, a restore, a purge, raising
+//! the feature level, and a disaster recovery. Each step decides by itself what a member's silence
+//! means.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use crate::members::Members;
 use crate::peers::{NodeDescription, PeerClient};
 use crate::view::{MemberView, ReportedMemberStatus};
 
-/// A member's reason against any step that can't be undone. The messages tell the operator what to do.
+/// A member's reason against any step that can't be undone. The messages tell the operator what to
+/// do.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MemberObjection {
     /// The named member has committed log entries that the leader lacks.
@@ -26,7 +28,8 @@ pub enum MemberObjection {
          and follow 'An old disk' in repair/recovery.md"
     )]
     RejectsLeader(String),
-    /// The named member belongs to a cluster that a disaster recovery has continued without this node.
+    /// The named member belongs to a cluster that a disaster recovery has continued without this
+    /// node.
     #[error(
         "the cluster was recovered without this node, and continues on '{0}'; see 'An excluded \
          node' in repair/recovery.md"
@@ -48,7 +51,8 @@ pub(crate) enum MemberResponse {
 }
 
 impl MemberResponse {
-    /// Queries `member`, and repeats failed calls until there have been `attempts` calls. Each call may take `timeout`.
+    /// Queries `member`, and repeats failed calls until there have been `attempts` calls. Each call
+    /// may take `timeout`.
     pub(crate) async fn query(
         peers: &dyn PeerClient,
         member: &MemberView,
@@ -60,7 +64,8 @@ impl MemberResponse {
         for _ in 0..attempts {
             reason = match peers.describe(address, timeout).await {
                 Ok(status) if status.id == member.id => return Self::Present(Box::new(status)),
-                // Members may have exchanged their addresses. A call by ID also tries the address in `cluster.members`.
+                // Members may have exchanged their addresses. A call by ID also tries the address
+                // in `cluster.members`.
                 Ok(_) => {
                     return match peers
                         .describe_member(member.id, &member.member, timeout)
@@ -92,7 +97,8 @@ impl MemberResponse {
         }
     }
 
-    /// Returns the objection of the member called `name`, or `None` if it has none or doesn't respond.
+    /// Returns the objection of the member called `name`, or `None` if it has none or doesn't
+    /// respond.
     fn objection(&self, name: &str) -> Option<MemberObjection> {
         match self {
             Self::Excludes => Some(MemberObjection::Excludes(name.to_owned())),
@@ -145,8 +151,8 @@ impl MemberSurvey {
 }
 
 impl Members {
-    /// Queries the status of all other members concurrently. A member's status is `None` if it doesn't respond, or if a
-    /// different node responds at its address.
+    /// Queries the status of all other members concurrently. A member's status is `None` if it
+    /// doesn't respond, or if a different node responds at its address.
     pub(crate) async fn query_members(&self) -> Vec<(MemberView, Option<NodeDescription>)> {
         let responses = self.survey_members().await.responses.into_iter();
         responses
@@ -167,8 +173,8 @@ impl Members {
         self.member_reports().await.0
     }
 
-    /// Queries the other members. Returns the status of those that respond, and for each other one the reason why it
-    /// doesn't.
+    /// Queries the other members. Returns the status of those that respond, and for each other one
+    /// the reason why it doesn't.
     pub async fn member_reports(&self) -> (Vec<ReportedMemberStatus>, Vec<(NodeId, String)>) {
         let mut reachable = Vec::new();
         let mut unreachable = Vec::new();
@@ -192,8 +198,8 @@ impl Members {
         (reachable, unreachable)
     }
 
-    /// Returns the names of the members that can't take part in a key migration. Members that don't respond are included
-    /// if `counts_unreachable` is set.
+    /// Returns the names of the members that can't take part in a key migration. Members that don't
+    /// respond are included if `counts_unreachable` is set.
     pub async fn members_that_cannot_migrate(&self, counts_unreachable: bool) -> Vec<String> {
         let asked = self.query_members().await.into_iter();
         let others = asked.filter(|(_, answer)| {

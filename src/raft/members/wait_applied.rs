@@ -11,8 +11,9 @@ use crate::view::MemberView;
 const APPLIED_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Members {
-    /// Waits up to [`PROPAGATION_TIMEOUT`] for all members to catch up with this node. Skips members that don't
-    /// respond. Returns whether every node that may still serve keys has caught up.
+    /// Waits up to [`PROPAGATION_TIMEOUT`] for all members to catch up with this node. Skips
+    /// members that don't respond. Returns whether every node that may still serve keys has caught
+    /// up.
     pub async fn until_applied_by_all(&self) -> bool {
         let view = self.local.view();
         let index = self.local.applied_index();
@@ -28,8 +29,9 @@ impl Members {
             && self.local.serving_former_members().is_empty()
     }
 
-    /// Returns the names of current and former members that lag behind this node, and so may still serve removed keys. Each member,
-    /// including learners, has [`PROPAGATION_TIMEOUT`] to confirm that it has caught up.
+    /// Returns the names of current and former members that lag behind this node, and so may still
+    /// serve removed keys. Each member, including learners, has [`PROPAGATION_TIMEOUT`] to confirm
+    /// that it has caught up.
     pub async fn members_behind(&self) -> Vec<String> {
         let behind = self.unconfirmed_members().await.into_iter();
         let former = self
@@ -43,8 +45,8 @@ impl Members {
             .collect()
     }
 
-    /// Returns the members that don't confirm within [`PROPAGATION_TIMEOUT`] that they have caught up with this node,
-    /// each with whether it has responded at all.
+    /// Returns the members that don't confirm within [`PROPAGATION_TIMEOUT`] that they have caught
+    /// up with this node, each with whether it has responded at all.
     pub(crate) async fn unconfirmed_members(&self) -> Vec<(MemberView, bool)> {
         let view = self.local.view();
         let index = self.local.applied_index();
@@ -64,7 +66,8 @@ impl Members {
         behind.into_iter().flatten().collect()
     }
 
-    /// Waits until `member` has applied `index`. Returns false as soon as the member doesn't respond.
+    /// Waits until `member` has applied `index`. Returns false as soon as the member doesn't
+    /// respond.
     async fn until_applied_by(&self, member: &MemberView, index: u64) -> bool {
         while let Some(applied) = self.applied_by(member).await {
             if applied >= index {
@@ -75,8 +78,9 @@ impl Members {
         false
     }
 
-    /// Waits until `member` reports that it has applied `index`. Unlike [`Self::until_applied_by`], keeps querying a
-    /// member that doesn't respond or reports no index. Sets `responds` if the member reports any index.
+    /// Waits until `member` reports that it has applied `index`. Unlike [`Self::until_applied_by`],
+    /// keeps querying a member that doesn't respond or reports no index. Sets `responds` if the
+    /// member reports any index.
     async fn until_confirmed_by(&self, member: &MemberView, index: u64, responds: &mut bool) {
         loop {
             let applied = self.applied_by(member).await;
@@ -88,8 +92,8 @@ impl Members {
         }
     }
 
-    /// Queries `member` for the index of the last log entry that it has applied. Returns `None` if it does not respond or
-    /// does not report the index.
+    /// Queries `member` for the index of the last log entry that it has applied. Returns `None` if
+    /// it does not respond or does not report the index.
     async fn applied_by(&self, member: &MemberView) -> Option<u64> {
         let answer = MemberResponse::query(&self.dialer, member, 1, DESCRIBE_TIMEOUT)
             .await

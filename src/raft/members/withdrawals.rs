@@ -1,8 +1,9 @@
-//! Finds the members that may still use a key, a key version or a root key that the cluster has withdrawn.
+//! Finds the members that may still use a key, a key version or a root key that the cluster has
+//! withdrawn.
 //!
-//! A member no longer uses it if it has applied the change, or if it has been out of contact for longer than its own
-//! `cluster.stale_reads`. The state has no reliable time of a change, so this node notes how far its own state was at
-//! regular checkpoints.
+//! A member no longer uses it if it has applied the change, or if it has been out of contact for
+//! longer than its own `cluster.stale_reads`. The state has no reliable time of a change, so this
+//! node notes how far its own state was at regular checkpoints.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,7 +16,8 @@ use tokio::time::Instant;
 
 use crate::members::Members;
 
-/// Time that is added to a member's `cluster.stale_reads`, for messages in flight and clocks that run at different speeds.
+/// Time that is added to a member's `cluster.stale_reads`, for messages in flight and clocks that
+/// run at different speeds.
 const STALE_READS_MARGIN: Duration = Duration::from_secs(10);
 
 /// Maximum number of checkpoints. A new one is only added after a change.
@@ -44,7 +46,8 @@ struct Progress {
 pub(crate) struct Checkpoints(Mutex<VecDeque<(Instant, Progress)>>);
 
 impl Checkpoints {
-    /// Returns a progress that this node had reached at least `age` ago, or `None` if there is no checkpoint that old.
+    /// Returns a progress that this node had reached at least `age` ago, or `None` if there is no
+    /// checkpoint that old.
     fn before(&self, age: Duration) -> Option<Progress> {
         let checkpoints = self.lock();
         let found = checkpoints.iter().rfind(|(at, _)| at.elapsed() >= age);
@@ -76,8 +79,8 @@ impl Members {
         }
     }
 
-    /// Returns the names of the members that may not know of `withdrawal` and may still serve clients. Call this after a
-    /// read barrier.
+    /// Returns the names of the members that may not know of `withdrawal` and may still serve
+    /// clients. Call this after a read barrier.
     pub async fn members_unaware_of(&self, withdrawal: Withdrawal<'_>) -> Vec<String> {
         let mut unaware = Vec::new();
         for (member, responds) in self.unconfirmed_members().await {
@@ -96,8 +99,8 @@ impl Members {
         unaware
     }
 
-    /// Returns whether a member that has not caught up had applied `withdrawal` at its last report, or has stopped
-    /// serving since.
+    /// Returns whether a member that has not caught up had applied `withdrawal` at its last report,
+    /// or has stopped serving since.
     fn is_harmless(&self, withdrawal: Withdrawal<'_>, node: NodeId, responds: bool) -> bool {
         let report = self.last_reports.of(node);
         // A member that responds may be in contact with the leader without applying its log.
@@ -123,7 +126,8 @@ impl Members {
     }
 }
 
-/// Returns the time after which a member with this `cluster.stale_reads` has certainly stopped serving.
+/// Returns the time after which a member with this `cluster.stale_reads` has certainly stopped
+/// serving.
 pub(super) fn with_margin(stale_reads: Duration) -> Duration {
     stale_reads
         .saturating_add(stale_reads / 100)
@@ -134,7 +138,8 @@ fn oldest_epoch(state: &State) -> Option<Epoch> {
     state.roots().first().map(|root| root.epoch)
 }
 
-/// Returns whether the versions and removed keys of `name` are known not to have changed after `revision`.
+/// Returns whether the versions and removed keys of `name` are known not to have changed after
+/// `revision`.
 fn is_unchanged_since(changes: &VersionChanges, revision: u64, name: &str) -> bool {
     let changed = changes.keys_changed_since(revision.min(changes.revision()));
     changed.is_some_and(|names| !names.contains(name))

@@ -1,15 +1,17 @@
 //! Bootstraps a cluster automatically, and ensures that this happens only once.
 //!
-//! Each data directory gets a random node ID, so a node that lost its disk is unknown to its cluster. A fresh node (one
-//! without data) queries all founders, the initial members in the configuration. If *all* of them respond and are
-//! fresh, the founder with the smallest name bootstraps the cluster with their node IDs. A single founder that has data
-//! or doesn't respond prevents this, because it may hold an existing cluster. A second cluster can thus only arise
-//! after all founders have lost their disks, when nothing is left to conflict with. Volumes that are not mounted look
-//! the same, so a founder whose configuration has `cluster.id` prevents a new cluster too, and so does one with a
-//! former data directory. Only `kes cluster bootstrap` bootstraps one then.
+//! Each data directory gets a random node ID, so a node that lost its disk is unknown to its
+//! cluster. A fresh node (one without data) queries all founders, the initial members in the
+//! configuration. If *all* of them respond and are fresh, the founder with the smallest name
+//! bootstraps the cluster with their node IDs. A single founder that has data or doesn't respond
+//! prevents this, because it may hold an existing cluster. A second cluster can thus only arise
+//! after all founders have lost their disks, when nothing is left to conflict with. Volumes that
+//! are not mounted look the same, so a founder whose configuration has `cluster.id` prevents a new
+//! cluster too, and so does one with a former data directory. Only `kes cluster bootstrap`
+//! bootstraps one then.
 //!
-//! If a founder crashes during the bootstrap, it either has not written the membership and starts over, or has written
-//! it and continues like any member.
+//! If a founder crashes during the bootstrap, it either has not written the membership and starts
+//! over, or has written it and continues like any member.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,14 +38,16 @@ use crate::settings::Settings;
 /// Pause between two attempts to query the initial members.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(500);
 
-/// Number of consecutive query rounds that must be blocked for the same reason before that reason is reported.
+/// Number of consecutive query rounds that must be blocked for the same reason before that reason
+/// is reported.
 const ROUNDS_UNTIL_REPORT: u32 = 4;
 
-/// Number of query rounds before reporting that a cluster has appeared without this node. The value is generous, because
-/// the bootstrapping node learns of a new cluster before the other nodes do.
+/// Number of query rounds before reporting that a cluster has appeared without this node. The value
+/// is generous, because the bootstrapping node learns of a new cluster before the other nodes do.
 const ROUNDS_UNTIL_NOT_MEMBER_REPORT: u32 = 20;
 
-/// How long all members of an existing cluster must be unreachable before that becomes the reason to wait.
+/// How long all members of an existing cluster must be unreachable before that becomes the reason
+/// to wait.
 const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Reason why a node without data is not a member yet. The messages tell the operator what to do.
@@ -81,7 +85,8 @@ pub(crate) enum BootstrapWaitReason {
         /// This node's cluster address.
         address: String,
     },
-    /// All data directories seem to be empty, but the named member's configuration shows that there was a cluster.
+    /// All data directories seem to be empty, but the named member's configuration shows that there
+    /// was a cluster.
     #[error(
         "the data directory of this node is empty, but `cluster.id` of {0} shows that there is a \
          cluster already (or a former data directory there does); mount the volumes, and restart \
@@ -136,12 +141,13 @@ pub(crate) enum BootstrapWaitReason {
 }
 
 impl BootstrapWaitReason {
-    /// Returns the number of consecutive rounds after which this reason is reported. `is_first_reason` is whether the node
-    /// has had no other reason to wait since its start.
+    /// Returns the number of consecutive rounds after which this reason is reported.
+    /// `is_first_reason` is whether the node has had no other reason to wait since its start.
     fn rounds_until_report(&self, is_first_reason: bool) -> u32 {
         match self {
             Self::NotAFounder { .. } => 1,
-            // The cluster is older than this process. The second round covers a bootstrap during the first one.
+            // The cluster is older than this process. The second round covers a bootstrap during
+            // the first one.
             Self::ClusterExists { .. } if is_first_reason => 2,
             Self::ClusterExists { .. } => ROUNDS_UNTIL_NOT_MEMBER_REPORT,
             _ => ROUNDS_UNTIL_REPORT,
@@ -149,7 +155,8 @@ impl BootstrapWaitReason {
     }
 }
 
-/// Counts the rounds for which a node has waited, so that the short wait of every normal start is not reported.
+/// Counts the rounds for which a node has waited, so that the short wait of every normal start is
+/// not reported.
 #[derive(Default)]
 struct WaitRounds {
     /// The current reason to wait, and when its last round was counted.
@@ -164,7 +171,8 @@ impl WaitRounds {
         use BootstrapWaitReason::{ClusterExists, ForFounders};
 
         let is_repeated = match (&self.last, reason) {
-            // A cluster still exists when its members respond late, and it doesn't matter which of them responds.
+            // A cluster still exists when its members respond late, and it doesn't matter which of
+            // them responds.
             (Some((ClusterExists { .. }, at)), ForFounders(_))
                 if now - *at < MEMBER_SILENCE_MAX =>
             {
@@ -175,7 +183,8 @@ impl WaitRounds {
         };
 
         match self.last {
-            // Messages of the bootstrapping node end the pause early, so several rounds can pass within milliseconds.
+            // Messages of the bootstrapping node end the pause early, so several rounds can pass
+            // within milliseconds.
             Some((_, at)) if is_repeated && now - at < BOOTSTRAP_PAUSE => return false,
             _ if is_repeated => self.for_this_reason += 1,
             _ => self.for_this_reason = 1,
@@ -226,15 +235,16 @@ enum Step {
 /// What starts an attempt to bootstrap the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BootstrapTrigger {
-    /// The start of a node without data. Only the founder with the smallest name bootstraps the cluster.
+    /// The start of a node without data. Only the founder with the smallest name bootstraps the
+    /// cluster.
     Start,
     /// An operator's command to any founder. It overrides `cluster.id`.
     Command,
 }
 
 impl Bootstrapper {
-    /// Founds an empty cluster, even if `cluster.id` shows that there was a cluster before. Returns when the new
-    /// cluster has an ID.
+    /// Founds an empty cluster, even if `cluster.id` shows that there was a cluster before. Returns
+    /// when the new cluster has an ID.
     ///
     /// # Errors
     ///
@@ -277,15 +287,16 @@ impl Bootstrapper {
         let bootstrapped = tokio::time::timeout(PROPOSE_TIMEOUT, bootstrapped).await;
         bootstrapped.map_err(|_| ClusterError::TimedOut)?;
 
-        // Raise the level now, because the snapshot file that the operator restores next may need it.
+        // Raise the level now, because the snapshot file that the operator restores next may need
+        // it.
         self.levels.tracker.record_bootstrap();
         self.levels.raise_level_if_due().await;
         Ok(())
     }
 }
 
-/// Bootstraps the cluster, or waits until this node has become a member. If the wait lasts several rounds, each reason
-/// for it is reported once through `tell`.
+/// Bootstraps the cluster, or waits until this node has become a member. If the wait lasts several
+/// rounds, each reason for it is reported once through `tell`.
 ///
 /// # Errors
 ///
@@ -328,7 +339,8 @@ async fn is_initialized(raft: &Raft) -> Result<bool, ClusterError> {
         .map_err(ClusterError::raft_stopped)
 }
 
-/// Sleeps for `at_most`, but wakes up when the Raft state changes, because another node may have added this one.
+/// Sleeps for `at_most`, but wakes up when the Raft state changes, because another node may have
+/// added this one.
 async fn until_changed(raft: &Raft, at_most: Duration) {
     let mut metrics = raft.metrics();
     metrics.mark_unchanged();
@@ -486,8 +498,8 @@ fn decide(
     }
 }
 
-/// Looks for an initial member that lacks the root key that this node would bootstrap the cluster with. Members that
-/// list no root keys are skipped, because older releases don't report them.
+/// Looks for an initial member that lacks the root key that this node would bootstrap the cluster
+/// with. Members that list no root keys are skipped, because older releases don't report them.
 fn find_root_key_mismatch(
     own_id: NodeId,
     answers: &[FounderResponse],
@@ -638,7 +650,8 @@ mod tests {
             Step::Wait(expected)
         );
 
-        // The command overrides the setting on any founder, but not a founder that has data or doesn't respond.
+        // The command overrides the setting on any founder, but not a founder that has data or
+        // doesn't respond.
         let is_bootstrapped_by_command = |all: &[FounderResponse]| {
             let step = decide(&settings("b"), 8, all, BootstrapTrigger::Command);
             matches!(step, Step::Bootstrap(_))

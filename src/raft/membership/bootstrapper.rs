@@ -17,8 +17,8 @@ use crate::requests::propose::Writes;
 use crate::requests::retry::until_view_changes;
 use crate::root_keys::RootKeys;
 
-/// Waits until this node is a member, and bootstraps the cluster if it has no ID yet. `was_empty` is whether this node had
-/// applied no log entry when it started.
+/// Waits until this node is a member, and bootstraps the cluster if it has no ID yet. `was_empty`
+/// is whether this node had applied no log entry when it started.
 pub(crate) async fn join_or_bootstrap_cluster(
     bootstrapper: Arc<Bootstrapper>,
     bootstrap_op: BootstrapOpFn,
@@ -62,7 +62,8 @@ pub(crate) async fn join_or_bootstrap_cluster(
 
             bootstrapper.levels.tracker.record_cluster_known();
             if let Some(configured) = settings.cluster_id.filter(|configured| *configured != id) {
-                // Only warn: restoring a snapshot file changes the ID, and must not prevent the next start.
+                // Only warn: restoring a snapshot file changes the ID, and must not prevent the
+                // next start.
                 tracing::warn!(
                     "this node belongs to the cluster {id}, but `cluster.id` is {configured}; \
                      check that the right volume is mounted. If this cluster replaces a lost one, \
@@ -97,7 +98,8 @@ async fn propose_bootstrap(bootstrapper: &Bootstrapper, bootstrap_op: &Bootstrap
     }
 }
 
-/// Builds the operation that bootstraps a cluster, with a random cluster ID and a description of the root key.
+/// Builds the operation that bootstraps a cluster, with a random cluster ID and a description of
+/// the root key.
 pub(crate) type BootstrapOpFn = Arc<dyn Fn() -> Result<Op, RandomError> + Send + Sync>;
 
 /// Founds a cluster, or waits until this node is added to one.
@@ -132,7 +134,8 @@ impl Bootstrapper {
         })
     }
 
-    /// Returns why this node is not a member yet. Returns `None` if it is one, or has only just started to wait.
+    /// Returns why this node is not a member yet. Returns `None` if it is one, or has only just
+    /// started to wait.
     pub fn bootstrap_wait_reason(&self) -> Option<String> {
         self.bootstrap_wait.load().as_deref().map(str::to_owned)
     }

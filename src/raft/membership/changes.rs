@@ -1,7 +1,8 @@
 //! Admits, promotes and removes cluster members. The leader makes all of these changes.
 //!
-//! A change also needs a majority of the new voters. Without one, it can be neither completed nor undone. The leader
-//! therefore queries the new voters before it writes anything (`super::majority`).
+//! A change also needs a majority of the new voters. Without one, it can be neither completed nor
+//! undone. The leader therefore queries the new voters before it writes anything
+//! (`super::majority`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -58,10 +59,11 @@ impl From<MemberObjection> for MembershipError {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RemovalRequest {
     pub(crate) name: String,
-    /// If set, the member is removed only if it has this ID. Another node may have taken over the name.
+    /// If set, the member is removed only if it has this ID. Another node may have taken over the
+    /// name.
     pub(crate) id: Option<NodeId>,
-    /// Whether to remove the member even if no majority of the remaining voters is available, or if a member has a
-    /// [`MemberObjection`].
+    /// Whether to remove the member even if no majority of the remaining voters is available, or if
+    /// a member has a [`MemberObjection`].
     pub(crate) force: bool,
 }
 
@@ -73,9 +75,9 @@ pub(crate) enum FormerVoters {
 }
 
 impl Membership {
-    /// Asks the leader to add the node at `address` to the cluster. Its data directory must be empty, or have only
-    /// what an uncommitted attempt to join has left. It joins as a learner. If `as_voter` is set, it becomes a voter
-    /// once it has caught up.
+    /// Asks the leader to add the node at `address` to the cluster. Its data directory must be
+    /// empty, or have only what an uncommitted attempt to join has left. It joins as a learner. If
+    /// `as_voter` is set, it becomes a voter once it has caught up.
     ///
     /// If the node is already a member, updates its address.
     ///
@@ -92,8 +94,8 @@ impl Membership {
             None => self.admit_as_leader(name, address, as_voter).await?,
             Some((id, mut member)) => {
                 if member.name == name {
-                    // The leader's own address has changed. It can reach the other nodes, but they can't reach its old
-                    // address.
+                    // The leader's own address has changed. It can reach the other nodes, but they
+                    // can't reach its old address.
                     address.clone_into(&mut member.cluster_address);
                 }
 
@@ -108,7 +110,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Promotes the learner named `name` to a voter. If `force` is set, the learner doesn't have to be available.
+    /// Promotes the learner named `name` to a voter. If `force` is set, the learner doesn't have to
+    /// be available.
     ///
     /// # Errors
     ///
@@ -128,12 +131,14 @@ impl Membership {
         Ok(())
     }
 
-    /// Removes the member named `name`, whether or not it is running. `force` skips the checks that a majority of the
-    /// remaining voters is available, and that no member has a [`MemberObjection`].
+    /// Removes the member named `name`, whether or not it is running. `force` skips the checks that
+    /// a majority of the remaining voters is available, and that no member has a
+    /// [`MemberObjection`].
     ///
     /// # Errors
     ///
-    /// [`MembershipError`] if the member is unknown, too few voters would remain, or the cluster is unavailable.
+    /// [`MembershipError`] if the member is unknown, too few voters would remain, or the cluster is
+    /// unavailable.
     pub async fn remove(&self, name: &str, force: bool) -> Result<(), MembershipError> {
         self.request_removal(&RemovalRequest {
             name: name.to_owned(),
@@ -143,12 +148,13 @@ impl Membership {
         .await
     }
 
-    /// Removes this node from the cluster. Never removes another node that now has the same name. `force` skips the
-    /// same checks as in [`Self::remove`].
+    /// Removes this node from the cluster. Never removes another node that now has the same name.
+    /// `force` skips the same checks as in [`Self::remove`].
     ///
     /// # Errors
     ///
-    /// [`MembershipError`] if this node is not a member, too few voters would remain, or the cluster is unavailable.
+    /// [`MembershipError`] if this node is not a member, too few voters would remain, or the
+    /// cluster is unavailable.
     pub async fn leave(&self, force: bool) -> Result<(), MembershipError> {
         self.request_removal(&RemovalRequest {
             name: self.local.settings().name.clone(),
@@ -176,8 +182,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Waits briefly until this node has applied the membership change, so that the client sees it in this node's
-    /// status.
+    /// Waits briefly until this node has applied the membership change, so that the client sees it
+    /// in this node's status.
     pub(super) async fn until_applied_locally(&self, log_id: LogId) {
         let deadline = Instant::now() + DESCRIBE_TIMEOUT;
         // Ignore a timeout: the change is committed even if this node lags.
@@ -203,8 +209,8 @@ impl Membership {
         }
     }
 
-    /// Adds the node at `address` as a learner and, with `as_voter`, makes it a voter once it has caught up. This node
-    /// must be the leader.
+    /// Adds the node at `address` as a learner and, with `as_voter`, makes it a voter once it has
+    /// caught up. This node must be the leader.
     ///
     /// # Errors
     ///
@@ -251,7 +257,8 @@ impl Membership {
         }
 
         match view.member(name) {
-            // The node is already a member: it has moved, or an interrupted admission is being resumed.
+            // The node is already a member: it has moved, or an interrupted admission is being
+            // resumed.
             Some(known) if known.id == id && known.member != member => {
                 self.readdress(id, member.clone()).await?;
             }
@@ -287,8 +294,9 @@ impl Membership {
         Ok(log_id)
     }
 
-    /// Checks that the learner `id` has all of the cluster's root keys (see [`Self::check_root_keys`]). Succeeds if the
-    /// learner doesn't respond, because the majority check handles that case.
+    /// Checks that the learner `id` has all of the cluster's root keys (see
+    /// [`Self::check_root_keys`]). Succeeds if the learner doesn't respond, because the majority
+    /// check handles that case.
     async fn ensure_root_keys(&self, id: NodeId) -> Result<(), MembershipError> {
         let view = self.local.view();
         let Some(learner) = view.members.iter().find(|member| member.id == id) else {
@@ -307,8 +315,9 @@ impl Membership {
         }
     }
 
-    /// Checks that a node has all of the cluster's root keys. A voter that lacks one would count towards the majority,
-    /// but couldn't decrypt records. An empty `known` list is accepted, because older releases don't report their keys.
+    /// Checks that a node has all of the cluster's root keys. A voter that lacks one would count
+    /// towards the majority, but couldn't decrypt records. An empty `known` list is accepted,
+    /// because older releases don't report their keys.
     fn check_root_keys(&self, name: &str, known: &[RootKeyId]) -> Result<(), MembershipError> {
         let is_missing = |id: &RootKeyId| !known.is_empty() && !known.contains(id);
         let missing = self.local.with_state(|state| {
@@ -325,8 +334,8 @@ impl Membership {
         }
     }
 
-    /// Checks that a node supports the cluster's feature level. Otherwise it could neither serve keys nor contribute to
-    /// a majority.
+    /// Checks that a node supports the cluster's feature level. Otherwise it could neither serve
+    /// keys nor contribute to a majority.
     fn check_level(&self, described: &NodeDescription) -> Result<(), MembershipError> {
         let level = self.local.with_state(|state| state.level());
         if described.support.level >= level {
@@ -346,8 +355,8 @@ impl Membership {
         )))
     }
 
-    /// Changes a member's address. Another node at that address can't impersonate the member, because nodes prove their
-    /// ID on every connection.
+    /// Changes a member's address. Another node at that address can't impersonate the member,
+    /// because nodes prove their ID on every connection.
     async fn readdress(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
         tracing::info!(
             "changing the address of member '{}' to {}",
@@ -416,7 +425,8 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`MembershipError`] if the member is unknown, too few voters would remain, or the change fails.
+    /// [`MembershipError`] if the member is unknown, too few voters would remain, or the change
+    /// fails.
     pub(crate) async fn remove_as_leader(
         &self,
         removal: &RemovalRequest,
@@ -476,7 +486,8 @@ impl Membership {
         Ok(log_id)
     }
 
-    /// Makes a member that was just removed stop serving, and records it if the member confirms that.
+    /// Makes a member that was just removed stop serving, and records it if the member confirms
+    /// that.
     async fn dismiss(&self, member: &MemberView) {
         if self.recovery.notify_of_removal(member).await {
             self.records.confirm_if_stopped(member.id).await;
@@ -500,8 +511,9 @@ impl Membership {
 
     /// Takes the lock for membership changes, waiting for this node's previous change to finish.
     ///
-    /// Returns `NotLeader` if an unfinished change removes this node. The first step of another change would complete
-    /// that removal, and its second step would then fail an assertion in openraft.
+    /// Returns `NotLeader` if an unfinished change removes this node. The first step of another
+    /// change would complete that removal, and its second step would then fail an assertion in
+    /// openraft.
     pub(super) async fn lock_membership(&self) -> Result<MembershipGuard, MembershipError> {
         let turn = Arc::clone(&self.change_lock).lock_owned();
         match tokio::time::timeout(PROPOSE_TIMEOUT, turn).await {
@@ -513,8 +525,8 @@ impl Membership {
         }
     }
 
-    /// Returns `NotLeader` if this node has removed itself. It leads until openraft's next tick, and a membership change
-    /// before that tick fails an assertion in openraft.
+    /// Returns `NotLeader` if this node has removed itself. It leads until openraft's next tick,
+    /// and a membership change before that tick fails an assertion in openraft.
     fn check_own_membership(&self) -> Result<(), ClusterError> {
         let metrics = self.local.raft.metrics();
         let metrics = metrics.borrow();
@@ -532,13 +544,15 @@ impl Membership {
 
         let keeps_removed = former_voters == FormerVoters::BecomeLearners;
         let raft = self.local.raft.clone();
-        // Spawn a task, so that the change completes even if the caller is cancelled. A half-finished change would
-        // leave the cluster needing majorities of both the old and the new voters.
+        // Spawn a task, so that the change completes even if the caller is cancelled. A
+        // half-finished change would leave the cluster needing majorities of both the old and the
+        // new voters.
         let changed = task::spawn(async move {
             let _turn = turn;
             let deposed = async {
                 until_leadership_lost(raft.metrics()).await;
-                // A leader that removes itself also loses leadership, so give the change time to return.
+                // A leader that removes itself also loses leadership, so give the change time to
+                // return.
                 tokio::time::sleep(PROPOSE_TIMEOUT).await;
             };
             tokio::select! {
@@ -555,7 +569,8 @@ impl Membership {
         }
     }
 
-    /// Builds the error for a membership change that timed out, naming the voters that don't respond.
+    /// Builds the error for a membership change that timed out, naming the voters that don't
+    /// respond.
     async fn change_timeout_error(&self, what: &str) -> MembershipError {
         let silent = self.unresponsive_voters().await;
         if silent.is_empty() {
@@ -580,7 +595,8 @@ fn membership_error(error: RaftError<NodeId, ClientWriteError<NodeId, Member>>) 
     }
 }
 
-/// Converts an error from calling the joining node, so that the message blames that node instead of the leader.
+/// Converts an error from calling the joining node, so that the message blames that node instead of
+/// the leader.
 fn unreachable_at(address: &str, error: ClusterError) -> MembershipError {
     match error {
         ClusterError::LeaderUnreachable(reason) => MembershipError::Unreachable(format!(
@@ -593,8 +609,8 @@ fn unreachable_at(address: &str, error: ClusterError) -> MembershipError {
     }
 }
 
-/// Warns if there are exactly two voters. Such a cluster is less available than a single node, because both voters must
-/// be running.
+/// Warns if there are exactly two voters. Such a cluster is less available than a single node,
+/// because both voters must be running.
 fn warn_if_two_voters(voters: &BTreeSet<NodeId>) {
     if voters.len() == 2 {
         tracing::warn!(

@@ -1,7 +1,7 @@
 //! Completes membership changes that a former leader left unfinished.
 //!
-//! Changing the voters takes two steps. Between them (joint consensus), every decision needs a majority of both the old
-//! and the new voters.
+//! Changing the voters takes two steps. Between them (joint consensus), every decision needs a
+//! majority of both the old and the new voters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::membership::changes::FormerVoters;
 /// How often a leader checks for a membership change that a former leader left unfinished.
 const JOINT_CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Completes unfinished membership changes, including those of a takeover, whenever this node is the leader. Returns when Raft stops.
+/// Completes unfinished membership changes, including those of a takeover, whenever this node is
+/// the leader. Returns when Raft stops.
 pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
     let mut view = membership.local.watch_view();
     loop {
@@ -61,7 +62,8 @@ pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
     }
 }
 
-/// Returns the new set of voters if the cluster is in a committed joint configuration, otherwise `None`.
+/// Returns the new set of voters if the cluster is in a committed joint configuration, otherwise
+/// `None`.
 fn joint_config_target(raft: &Raft) -> Option<BTreeSet<NodeId>> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow();

@@ -1,7 +1,8 @@
 //! Lets another voter remove the leader.
 //!
-//! A leader that has written its own removal can't campaign. If the power fails before that entry is replicated, the other
-//! voters may need the former leader's vote, and never get it because their logs are shorter.
+//! A leader that has written its own removal can't campaign. If the power fails before that entry
+//! is replicated, the other voters may need the former leader's vote, and never get it because
+//! their logs are shorter.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use crate::error::ClusterError;
 use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 
 impl Membership {
-    /// Transfers leadership to one of `voters`, and returns the new leader. Returns `None` if none of them responds.
+    /// Transfers leadership to one of `voters`, and returns the new leader. Returns `None` if none
+    /// of them responds.
     ///
     /// # Errors
     ///

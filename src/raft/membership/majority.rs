@@ -1,5 +1,5 @@
-//! Checks that a majority of the new voters is available before a membership change. Otherwise the change could be
-//! neither completed nor undone, and would block all other changes.
+//! Checks that a majority of the new voters is available before a membership change. Otherwise the
+//! change could be neither completed nor undone, and would block all other changes.
 
 use std::collections::BTreeSet;
 
@@ -52,8 +52,8 @@ struct Voter {
 }
 
 impl Membership {
-    /// Checks that a majority of `voters` is available, after confirming that this node is the leader. The voters have
-    /// [`PROPOSE_TIMEOUT`] to respond and to catch up.
+    /// Checks that a majority of `voters` is available, after confirming that this node is the
+    /// leader. The voters have [`PROPOSE_TIMEOUT`] to respond and to catch up.
     ///
     /// # Errors
     ///
@@ -99,8 +99,9 @@ impl Membership {
         }
     }
 
-    /// Returns whether this node has had no leader for longer than an election takes, and too few voters respond to elect one.
-    /// Without any contact to a quorum since the start, the time counts from `began`.
+    /// Returns whether this node has had no leader for longer than an election takes, and too few
+    /// voters respond to elect one. Without any contact to a quorum since the start, the time
+    /// counts from `began`.
     pub(crate) async fn has_lost_quorum(&self, began: Instant) -> bool {
         let outage = self.local.contact_age().unwrap_or_else(|| began.elapsed());
         if outage <= self.local.settings.election_duration_max() {
@@ -126,7 +127,8 @@ impl Membership {
         ))
     }
 
-    /// Returns the comma-separated names of the other voters that don't respond. Empty if all respond.
+    /// Returns the comma-separated names of the other voters that don't respond. Empty if all
+    /// respond.
     pub(crate) async fn unresponsive_voters(&self) -> String {
         let asked = self.members.query_members().await.into_iter();
         let silent = asked.filter(|(member, answer)| member.is_voter && answer.is_none());
@@ -146,8 +148,8 @@ fn unavailable_reason(answer: Option<&NodeDescription>, newest: u64) -> Option<U
     }
 }
 
-/// Checks that a majority of `voters` is available, as well as any node that is being promoted. The error names the
-/// unavailable voters and suggests a fix.
+/// Checks that a majority of `voters` is available, as well as any node that is being promoted. The
+/// error names the unavailable voters and suggests a fix.
 fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: VoterChange<'_>) -> Result<(), String> {
     if let VoterChange::Voter(id) = wanted {
         let found = all.iter().find(|voter| voter.id == id);

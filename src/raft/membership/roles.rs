@@ -1,8 +1,8 @@
-//! Changes the roles of members, so that the voters can move to another site: demotions, transfers of leadership, and the
-//! promotions after a takeover.
+//! Changes the roles of members, so that the voters can move to another site: demotions, transfers
+//! of leadership, and the promotions after a takeover.
 //!
-//! The first step of a demotion is the same as that of a removal. The leader therefore announces a demotion in the log, and
-//! the next leader completes an interrupted change accordingly.
+//! The first step of a demotion is the same as that of a removal. The leader therefore announces a
+//! demotion in the log, and the next leader completes an interrupted change accordingly.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`MembershipError`] if the member is unknown or the leader, too few voters would be available, or the cluster is
-    /// unavailable.
+    /// [`MembershipError`] if the member is unknown or the leader, too few voters would be
+    /// available, or the cluster is unavailable.
     pub async fn demote(&self, name: &str) -> Result<(), MembershipError> {
         let log_id = match self.leader_for_changes().await? {
             None => self.demote_as_leader(name).await?,
@@ -46,7 +46,8 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`MembershipError`] if the member is unknown, can't lead or loses the election, or the cluster is unavailable.
+    /// [`MembershipError`] if the member is unknown, can't lead or loses the election, or the
+    /// cluster is unavailable.
     pub async fn transfer_leadership(&self, name: &str) -> Result<(), MembershipError> {
         match self.leader_for_changes().await? {
             None => self.transfer_as_leader(name).await,
@@ -122,7 +123,8 @@ impl Membership {
         }
     }
 
-    /// Returns whether the unfinished membership change takes the vote only from members whose demotion was announced.
+    /// Returns whether the unfinished membership change takes the vote only from members whose
+    /// demotion was announced.
     pub(super) fn is_demoting(&self) -> bool {
         let voters = self.voters();
         let view = self.local.view();
@@ -136,7 +138,8 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`MembershipError::Conflict`] during an unfinished demotion, because the removal would also remove the demoted member.
+    /// [`MembershipError::Conflict`] during an unfinished demotion, because the removal would also
+    /// remove the demoted member.
     pub(super) async fn announce_removal(&self, node: NodeId) -> Result<(), MembershipError> {
         if self.is_demoting() {
             let reason =

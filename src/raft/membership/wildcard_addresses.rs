@@ -1,7 +1,8 @@
-//! Handles member addresses such as `0.0.0.0:7374`. A node that dials such an address reaches its own machine.
+//! Handles member addresses such as `0.0.0.0:7374`. A node that dials such an address reaches its
+//! own machine.
 //!
-//! New clusters and new members are rejected with these addresses. If the membership already has one, nodes dial the
-//! address in `cluster.members` instead, and the leader stores that address.
+//! New clusters and new members are rejected with these addresses. If the membership already has
+//! one, nodes dial the address in `cluster.members` instead, and the leader stores that address.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -53,7 +54,8 @@ impl Settings {
         check_address(&self.name, &self.cluster_address)
     }
 
-    /// Returns the configured names and addresses of this node and the initial members, without wildcard addresses.
+    /// Returns the configured names and addresses of this node and the initial members, without
+    /// wildcard addresses.
     pub(crate) fn usable_addresses(&self) -> Vec<(String, String)> {
         let own = (self.name.clone(), self.cluster_address.clone());
         let all = [own].into_iter().chain(self.founders.iter().cloned());
@@ -62,7 +64,8 @@ impl Settings {
 }
 
 impl Membership {
-    /// Background task that replaces stored wildcard addresses with the configured ones while this node is the leader.
+    /// Background task that replaces stored wildcard addresses with the configured ones while this
+    /// node is the leader.
     pub async fn correct_wildcard_addresses(self: Arc<Self>) {
         let configured = self.local.settings().usable_addresses();
         loop {

@@ -1,6 +1,8 @@
-//! Detects when this node has been removed or excluded from the cluster, or rejects its leader, and stores that for the next start.
+//! Detects when this node has been removed or excluded from the cluster, or rejects its leader, and
+//! stores that for the next start.
 //!
-//! The leader notifies a removed node once. That call can be lost, so a node without contact to a quorum also polls the members.
+//! The leader notifies a removed node once. That call can be lost, so a node without contact to a
+//! quorum also polls the members.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,18 +28,20 @@ const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Recovery {
-    /// Returns whether the leader or a majority of the other voters has reported that this node is not a member.
+    /// Returns whether the leader or a majority of the other voters has reported that this node is
+    /// not a member.
     pub fn is_removed(&self) -> bool {
         self.is_removed.load(Ordering::Relaxed)
     }
 
-    /// Returns whether this node has rejected a leader and has not followed one since, even if it was restarted.
+    /// Returns whether this node has rejected a leader and has not followed one since, even if it
+    /// was restarted.
     pub(crate) fn has_rejected_leader(&self) -> bool {
         self.has_rejected_leader.load(Ordering::Relaxed)
     }
 
-    /// Makes `member`, which this node has just removed as the leader, stop serving clients. Returns whether another node
-    /// has received the notification.
+    /// Makes `member`, which this node has just removed as the leader, stop serving clients.
+    /// Returns whether another node has received the notification.
     pub(crate) async fn notify_of_removal(&self, member: &MemberView) -> bool {
         if member.id == self.local.view().node_id {
             self.record_removal("it has committed its own removal");
@@ -53,8 +57,9 @@ impl Recovery {
 
     /// Handles the notification of `sender` that it has committed the removal of this node.
     ///
-    /// A voter or the leader is trusted without a poll: the other voters may not know of the removal yet, or be unreachable.
-    /// Any other sender may be a former member, which must not be able to stop this node.
+    /// A voter or the leader is trusted without a poll: the other voters may not know of the
+    /// removal yet, or be unreachable. Any other sender may be a former member, which must not be
+    /// able to stop this node.
     pub(crate) async fn handle_removal_notification(&self, sender: NodeId) {
         let view = self.local.view();
         let is_leader = view.leader.as_ref().is_some_and(|(id, _)| *id == sender);
@@ -86,7 +91,8 @@ impl Recovery {
         }
     }
 
-    /// Returns whether `other` has a quorum, is ahead of this node's log, and doesn't list this node as a member.
+    /// Returns whether `other` has a quorum, is ahead of this node's log, and doesn't list this
+    /// node as a member.
     async fn knows_of_removal(&self, other: &MemberView) -> bool {
         let peers = &self.dialer;
         let last = self.local.last_log_id().map(|last| last.index);
@@ -117,7 +123,8 @@ impl Recovery {
         }
     }
 
-    /// Stores whether this node has left the cluster by `departure`. Retries until the disk accepts that.
+    /// Stores whether this node has left the cluster by `departure`. Retries until the disk accepts
+    /// that.
     async fn store_departure(&self, departure: Departure, has_left: bool) {
         let storage = &self.local.storage;
         let failures = LogThrottle::default();
@@ -162,8 +169,8 @@ impl Recovery {
     }
 }
 
-/// Asks the other voters whether this node was removed, whenever it has no contact with a quorum. A removed node counts
-/// as a member again only after new contact with a quorum. Never returns.
+/// Asks the other voters whether this node was removed, whenever it has no contact with a quorum. A
+/// removed node counts as a member again only after new contact with a quorum. Never returns.
 pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
     let silence_max = recovery.local.settings().election_timeout_max();
     let has_contact_within = |time| recovery.local.contact_age().is_some_and(|age| age < time);
@@ -191,7 +198,8 @@ pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
     }
 }
 
-/// Waits until this node knows that the cluster was recovered without it, and stops it from serving, also after a restart.
+/// Waits until this node knows that the cluster was recovered without it, and stops it from
+/// serving, also after a restart.
 pub(crate) async fn watch_exclusion(recovery: Arc<Recovery>) {
     if !recovery.is_excluded() {
         recovery.dialer.until_excluded().await;
@@ -202,7 +210,8 @@ pub(crate) async fn watch_exclusion(recovery: Arc<Recovery>) {
     }
 }
 
-/// Stores that this node has rejected a leader, until it has contact with a quorum again. Never returns.
+/// Stores that this node has rejected a leader, until it has contact with a quorum again. Never
+/// returns.
 pub(crate) async fn watch_leader_rejection(recovery: Arc<Recovery>) {
     let has_contact_within = |time| recovery.local.contact_age().is_some_and(|age| age < time);
     loop {

@@ -1,10 +1,13 @@
-//! Detects a second cluster with the same ID, which exists if two former members were each recovered alone.
+//! Detects a second cluster with the same ID, which exists if two former members were each
+//! recovered alone.
 //!
-//! `kes cluster recover --alone` excludes all other members from the cluster. If it runs on two members that can't
-//! reach each other, each excludes the other and both clusters create keys. One name can then refer to two different
-//! keys. A recovered cluster therefore looks for the nodes that it has excluded. If one of them has excluded this node
-//! in turn, neither cluster creates keys until one of them is stopped. If it only keeps a quorum of its own, because it has removed
-//! this cluster's members, this cluster stops creating keys. The probe can't stop the other one: any former member could then.
+//! `kes cluster recover --alone` excludes all other members from the cluster. If it runs on two
+//! members that can't reach each other, each excludes the other and both clusters create keys. One
+//! name can then refer to two different keys. A recovered cluster therefore looks for the nodes
+//! that it has excluded. If one of them has excluded this node in turn, neither cluster creates
+//! keys until one of them is stopped. If it only keeps a quorum of its own, because it has removed
+//! this cluster's members, this cluster stops creating keys. The probe can't stop the other one:
+//! any former member could then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -74,14 +77,16 @@ fn lock(names: &Mutex<BTreeMap<String, Instant>>) -> MutexGuard<'_, BTreeMap<Str
 }
 
 impl Recovery {
-    /// Returns [`ClusterError::Duplicated`] if there is a second cluster with the same ID, otherwise `None`.
+    /// Returns [`ClusterError::Duplicated`] if there is a second cluster with the same ID,
+    /// otherwise `None`.
     pub fn duplicate_cluster_error(&self) -> Option<ClusterError> {
         let names = self.duplicates.all();
         let text = names.into_iter().collect::<Vec<_>>().join(", ");
         (!text.is_empty()).then_some(ClusterError::Duplicated(text))
     }
 
-    /// Waits until this node has looked for a second cluster after its start. That takes a few seconds at most.
+    /// Waits until this node has looked for a second cluster after its start. That takes a few
+    /// seconds at most.
     pub(crate) async fn until_duplicates_are_known(&self) {
         // This can't fail, because `self` holds the sender.
         let _ = self
@@ -96,8 +101,8 @@ impl Recovery {
     ///
     /// # Errors
     ///
-    /// [`ClusterError::Duplicated`] if one of the proposals creates a key, or a version of a key, and there is a second
-    /// cluster with the same id.
+    /// [`ClusterError::Duplicated`] if one of the proposals creates a key, or a version of a key,
+    /// and there is a second cluster with the same id.
     pub(crate) fn check_duplicate(&self, proposals: &[Proposal]) -> Result<(), ClusterError> {
         match proposals
             .iter()
@@ -108,8 +113,8 @@ impl Recovery {
         }
     }
 
-    /// Probes the addresses of initial and excluded members for a second cluster with the same ID. Also asks the current members
-    /// whether they have seen one.
+    /// Probes the addresses of initial and excluded members for a second cluster with the same ID.
+    /// Also asks the current members whether they have seen one.
     async fn detect_duplicates(&self) {
         let settings = self.local.settings();
         let duplicates = &self.duplicates;
@@ -143,7 +148,8 @@ impl Recovery {
     }
 }
 
-/// Periodically looks for a second cluster with the same ID, if this cluster was ever recovered. Never returns.
+/// Periodically looks for a second cluster with the same ID, if this cluster was ever recovered.
+/// Never returns.
 pub(crate) async fn watch_for_duplicates(recovery: Arc<Recovery>) {
     let mut was_found = false;
     loop {

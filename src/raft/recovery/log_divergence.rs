@@ -1,8 +1,8 @@
 //! Rejects a leader whose log diverges from the entries that this node has committed.
 //!
-//! Raft rules this out, unless this node or a majority runs on older copies of their data directories. This node
-//! accepts no entries from such a leader, because it may hold the last copy of the newest keys. It also serves no keys,
-//! because other nodes may hold different ones.
+//! Raft rules this out, unless this node or a majority runs on older copies of their data
+//! directories. This node accepts no entries from such a leader, because it may hold the last copy
+//! of the newest keys. It also serves no keys, because other nodes may hold different ones.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,13 +18,14 @@ use crate::error::ClusterError;
 /// How often the rejection of a leader is logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Tracks whether this node has rejected its leader because their logs diverge, and whether it was excluded from the
-/// cluster.
+/// Tracks whether this node has rejected its leader because their logs diverge, and whether it was
+/// excluded from the cluster.
 pub(crate) struct LeaderRejectionTracker {
     elections: CampaignController,
     /// Whether a leader is rejected or this node is excluded. Readable without locking `refusal`.
     is_refused: AtomicBool,
-    /// Whether the cluster was recovered without this node. If so, the node no longer follows any leader.
+    /// Whether the cluster was recovered without this node. If so, the node no longer follows any
+    /// leader.
     is_excluded: AtomicBool,
     refusal: Mutex<Option<Refusal>>,
     /// Notified when this node begins to reject a leader.
@@ -98,8 +99,8 @@ impl LeaderRejectionTracker {
         self.rejection_began.notify_one();
     }
 
-    /// Records that the cluster was recovered without this node. From now on, the node accepts no entries and serves no
-    /// keys.
+    /// Records that the cluster was recovered without this node. From now on, the node accepts no
+    /// entries and serves no keys.
     pub(crate) async fn exclude(&self) {
         tracing::error!(
             "the cluster was recovered without this node, which no longer serves keys. Do not \
@@ -117,8 +118,8 @@ impl LeaderRejectionTracker {
         self.is_excluded.load(Ordering::Acquire)
     }
 
-    /// Stops rejecting leaders, because the leader identified by `vote` has all entries that this node has committed.
-    /// Only takes effect if `vote` is newer than the rejected vote.
+    /// Stops rejecting leaders, because the leader identified by `vote` has all entries that this
+    /// node has committed. Only takes effect if `vote` is newer than the rejected vote.
     pub(crate) fn accept(&self, vote: &Vote) {
         if !self.is_refused() || self.is_excluded() {
             return;
@@ -147,8 +148,8 @@ impl LeaderRejectionTracker {
     ///
     /// # Errors
     ///
-    /// [`ClusterError::Contradicted`] if that leader's log diverges from this node's log, or `Excluded` if this node is
-    /// excluded.
+    /// [`ClusterError::Contradicted`] if that leader's log diverges from this node's log, or
+    /// `Excluded` if this node is excluded.
     pub(crate) fn check_leader(&self, vote: &Vote) -> Result<(), ClusterError> {
         if !self.is_refused() {
             return Ok(());
@@ -177,8 +178,8 @@ impl LeaderRejectionTracker {
     ///
     /// # Errors
     ///
-    /// [`ClusterError::Contradicted`] if a leader's log diverges from this node's log, or `Excluded` if this node is
-    /// excluded.
+    /// [`ClusterError::Contradicted`] if a leader's log diverges from this node's log, or
+    /// `Excluded` if this node is excluded.
     pub(crate) fn check(&self) -> Result<(), ClusterError> {
         if !self.is_refused() {
             return Ok(());

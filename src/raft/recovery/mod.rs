@@ -20,7 +20,8 @@ use crate::recovery::duplicate::DuplicateClusters;
 use crate::recovery::log_divergence::LeaderRejectionTracker;
 use crate::transport::dial::Dialer;
 
-/// Knows whether this node was removed or excluded, rejects its leader, or has seen a second cluster with its ID.
+/// Knows whether this node was removed or excluded, rejects its leader, or has seen a second
+/// cluster with its ID.
 pub struct Recovery {
     local: Arc<LocalNode>,
     members: Arc<Members>,
@@ -30,7 +31,8 @@ pub struct Recovery {
     is_removed: AtomicBool,
     /// Notified when this node finds that it was removed.
     removal_found: Notify,
-    /// Whether this node has rejected a leader and has not followed one since, even if it was restarted.
+    /// Whether this node has rejected a leader and has not followed one since, even if it was
+    /// restarted.
     has_rejected_leader: AtomicBool,
     pub(crate) duplicates: DuplicateClusters,
 }
@@ -56,18 +58,20 @@ impl Recovery {
         })
     }
 
-    /// Returns whether a disaster recovery has excluded this node from the cluster. An excluded node serves no keys.
+    /// Returns whether a disaster recovery has excluded this node from the cluster. An excluded
+    /// node serves no keys.
     pub fn is_excluded(&self) -> bool {
         self.refused.is_excluded()
     }
 
-    /// Returns whether this node rejects the leader, because their logs conflict or a disaster recovery has excluded
-    /// this node. If so, the node serves no keys.
+    /// Returns whether this node rejects the leader, because their logs conflict or a disaster
+    /// recovery has excluded this node. If so, the node serves no keys.
     pub fn refuses_leader(&self) -> bool {
         self.refused.is_refused()
     }
 
-    /// Returns whether this node rejects the leader because their logs conflict, and not because it was excluded.
+    /// Returns whether this node rejects the leader because their logs conflict, and not because it
+    /// was excluded.
     pub fn conflicts_with_leader(&self) -> bool {
         self.refuses_leader() && !self.is_excluded()
     }
@@ -81,8 +85,8 @@ impl Recovery {
         self.refused.check()
     }
 
-    /// Asks every member whether it objects to a step that can't be undone. A member that doesn't respond has no
-    /// objection, because lost members must be removable.
+    /// Asks every member whether it objects to a step that can't be undone. A member that doesn't
+    /// respond has no objection, because lost members must be removable.
     ///
     /// # Errors
     ///

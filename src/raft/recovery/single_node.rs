@@ -1,9 +1,11 @@
-//! Disaster recovery: makes one node the only voter after most of the cluster's disks, or its first site, were lost.
+//! Disaster recovery: makes one node the only voter after most of the cluster's disks, or its first
+//! site, were lost.
 //!
-//! No majority is left to change the membership, so the change is written directly into the stopped node's log. All
-//! entries in that log become committed, even unconfirmed ones, so nothing on this disk is lost. The other members are
-//! excluded permanently, because they may have acknowledged conflicting entries. In a takeover (`super::takeover`), the
-//! other members of the node's site stay as learners.
+//! No majority is left to change the membership, so the change is written directly into the stopped
+//! node's log. All entries in that log become committed, even unconfirmed ones, so nothing on this
+//! disk is lost. The other members are excluded permanently, because they may have acknowledged
+//! conflicting entries. In a takeover (`super::takeover`), the other members of the node's site
+//! stay as learners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,8 +36,8 @@ use crate::transport::network::Network;
 use crate::transport::tls::{ClusterTls, TlsError};
 use crate::view::{MemberView, QuorumContactTracker};
 
-/// Number of attempts to reach another member before a recovery considers it lost. A busy member may fail
-/// the first ones.
+/// Number of attempts to reach another member before a recovery considers it lost. A busy member
+/// may fail the first ones.
 const RECOVERY_ATTEMPTS: u32 = 4;
 
 /// Timeout for a recovered node to apply its whole log.
@@ -74,7 +76,8 @@ pub struct StoredClusterInfo {
     pub(super) node: NodeId,
     /// The node's own name and addresses.
     pub member: Member,
-    /// ID of the last log entry. When comparing nodes, the one with the highest ID has the most complete log.
+    /// ID of the last log entry. When comparing nodes, the one with the highest ID has the most
+    /// complete log.
     pub last: LogId,
     /// The other members that the node knows, and whether each is a voter.
     pub others: Vec<(NodeId, Member, bool)>,
@@ -87,8 +90,8 @@ pub struct StoredClusterInfo {
 pub enum Survivors {
     /// Only the recovered node.
     Alone,
-    /// The recovered node and the other members of its site, whose IDs are given. They are learners until the node promotes
-    /// them. Needs feature level 4.
+    /// The recovered node and the other members of its site, whose IDs are given. They are learners
+    /// until the node promotes them. Needs feature level 4.
     Site(BTreeSet<NodeId>),
 }
 
@@ -99,7 +102,8 @@ impl Survivors {
     }
 }
 
-/// Opens no connections. A recovery works on a copy that may be discarded, so its entries must not reach another node.
+/// Opens no connections. A recovery works on a copy that may be discarded, so its entries must not
+/// reach another node.
 struct NoConnections;
 
 impl Connector for NoConnections {
@@ -126,7 +130,8 @@ pub enum RecoveryObjection {
     Rejecting(RejectingMember),
 }
 
-/// A member that runs, but whose status is unknown. Usually one of the two nodes rejects the certificate of the other.
+/// A member that runs, but whose status is unknown. Usually one of the two nodes rejects the
+/// certificate of the other.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "{name} is running, but cannot be asked ({reason}). This node needs every root key and join \
@@ -149,7 +154,8 @@ pub struct MemberAccess<'a> {
 }
 
 impl StoredClusterInfo {
-    /// Reads the information from a node's storage. The node gets the addresses in `configured`, if other nodes can use them.
+    /// Reads the information from a node's storage. The node gets the addresses in `configured`, if
+    /// other nodes can use them.
     pub(super) async fn read(
         log: &mut LogStore,
         handle: &StorageHandle,
@@ -187,8 +193,8 @@ impl StoredClusterInfo {
         })
     }
 
-    /// Asks the other members whether it is safe to recover the node as a single-member cluster. Returns `None` if there
-    /// is no objection.
+    /// Asks the other members whether it is safe to recover the node as a single-member cluster.
+    /// Returns `None` if there is no objection.
     ///
     /// # Errors
     ///
@@ -214,8 +220,8 @@ impl StoredClusterInfo {
         Ok(newer.or(rejecting.pop().map(RecoveryObjection::Rejecting)))
     }
 
-    /// Queries each other member up to `attempts` times, at its stored and its configured address. Also returns the members
-    /// that run, but don't report their status.
+    /// Queries each other member up to `attempts` times, at its stored and its configured address.
+    /// Also returns the members that run, but don't report their status.
     pub(super) async fn survey(
         &self,
         access: &MemberAccess<'_>,
@@ -274,13 +280,14 @@ fn dialer(
     Ok(Dialer::new(tls, Handle::current(), routes))
 }
 
-/// Makes this node the only voter of its cluster, and closes `storage`. Returns the former membership and the
-/// recovered state. The node gets the addresses in `configured`, unless other nodes couldn't use them.
+/// Makes this node the only voter of its cluster, and closes `storage`. Returns the former
+/// membership and the recovered state. The node gets the addresses in `configured`, unless other
+/// nodes couldn't use them.
 ///
 /// # Errors
 ///
-/// [`RecoveryError`] if the node has no log, or its log can't be applied. `storage` may then be partly changed,
-/// and must not be used.
+/// [`RecoveryError`] if the node has no log, or its log can't be applied. `storage` may then be
+/// partly changed, and must not be used.
 pub async fn recover_node(
     storage: Storage,
     configured: Member,
@@ -383,7 +390,8 @@ fn config() -> openraft::Config {
     }
 }
 
-/// Makes this node the leader, applies all entries up to `until`, and excludes all other members except `survivors`.
+/// Makes this node the leader, applies all entries up to `until`, and excludes all other members
+/// except `survivors`.
 async fn lead_and_exclude_others(
     raft: &Raft,
     storage: &StorageHandle,
@@ -413,7 +421,8 @@ async fn lead_and_exclude_others(
         }),
     };
 
-    // Raise the level no further than necessary, so that an upgrade in progress can still be rolled back.
+    // Raise the level no further than necessary, so that an upgrade in progress can still be rolled
+    // back.
     let level = EXCLUSION_LEVEL;
     let raise =
         (storage.applied().load().state.level() < level).then_some(Op::RaiseLevel { level });

@@ -1,7 +1,8 @@
 //! Checks that a site may take over from a site that is lost.
 //!
-//! A learner can't tell a lost site from a cut link, so only the operator starts a takeover. These checks catch the mistakes
-//! that the node can see. They run when the takeover is prepared, and again when the node starts, which may be days later.
+//! A learner can't tell a lost site from a cut link, so only the operator starts a takeover. These
+//! checks catch the mistakes that the node can see. They run when the takeover is prepared, and
+//! again when the node starts, which may be days later.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,13 +15,15 @@ use crate::recovery::single_node::{
     MemberAccess, RecoveryError, RejectingMember, StoredClusterInfo, Survivors,
 };
 
-/// Time for which a starting node waits for members that may be starting too, or have yet to miss their leader.
+/// Time for which a starting node waits for members that may be starting too, or have yet to miss
+/// their leader.
 const MEMBER_WAIT: Duration = Duration::from_secs(30);
 
 /// Pause between two checks of a starting node.
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
 
-/// Number of attempts to reach each member. The members of a lost site use up the timeout of each attempt.
+/// Number of attempts to reach each member. The members of a lost site use up the timeout of each
+/// attempt.
 const TAKEOVER_ATTEMPTS: u32 = 2;
 
 /// Reason why a node must not take over. The messages tell the operator what to do.
@@ -75,8 +78,8 @@ impl TakeoverObjection {
 type Found = (TakeoverObjection, ObjectionId);
 
 impl StoredClusterInfo {
-    /// Asks the other members whether the node may take over together with the members `site`. Returns the most important
-    /// objection, unless there is none or `force` overrides them.
+    /// Asks the other members whether the node may take over together with the members `site`.
+    /// Returns the most important objection, unless there is none or `force` overrides them.
     ///
     /// # Errors
     ///
@@ -169,7 +172,8 @@ impl StoredClusterInfo {
         Ok(found)
     }
 
-    /// Returns an objection that the operator has not overridden. Waits up to [`MEMBER_WAIT`] for those that may pass.
+    /// Returns an objection that the operator has not overridden. Waits up to [`MEMBER_WAIT`] for
+    /// those that may pass.
     async fn new_objection(
         &self,
         prepared: &PreparedTakeover,
@@ -205,8 +209,8 @@ impl StoredClusterInfo {
     }
 }
 
-/// Checks a `prepared` takeover at the start of its node. Returns the members to keep if the takeover is still safe. Otherwise
-/// cancels it, logs why, and returns `None`.
+/// Checks a `prepared` takeover at the start of its node. Returns the members to keep if the
+/// takeover is still safe. Otherwise cancels it, logs why, and returns `None`.
 ///
 /// # Errors
 ///

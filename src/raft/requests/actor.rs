@@ -1,11 +1,12 @@
 //! The actor that batches proposals into Raft log entries (group commit).
 //!
-//! While an entry is in flight, the actor queues new proposals, and they form the next entry. One fsync on each node
-//! thus serves many clients. A follower batches proposals in the same way, and forwards each batch to the leader in one
-//! call.
+//! While an entry is in flight, the actor queues new proposals, and they form the next entry. One
+//! fsync on each node thus serves many clients. A follower batches proposals in the same way, and
+//! forwards each batch to the leader in one call.
 //!
-//! Clients that have just received a response often send their next proposal immediately, so the next entry waits
-//! briefly for them. Otherwise the clients would split into two groups and cause twice as many entries.
+//! Clients that have just received a response often send their next proposal immediately, so the
+//! next entry waits briefly for them. Otherwise the clients would split into two groups and cause
+//! twice as many entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,13 +33,15 @@ use crate::peers::PeerFuture;
 use crate::requests::messages::{CommittedBatch, Propose, Stop};
 use crate::stats::RaftStats;
 
-/// Maximum number of log entries in flight. With one, all proposals that arrive in the meantime form the next entry.
+/// Maximum number of log entries in flight. With one, all proposals that arrive in the meantime
+/// form the next entry.
 const ENTRIES_IN_FLIGHT_MAX: usize = 1;
 
 /// How long to wait for another proposal before sending a batch. This equals the timer resolution.
 const GATHER_PAUSE: Duration = Duration::from_millis(1);
 
-/// A batch is only delayed to collect more proposals if the previous batch took longer than this to commit.
+/// A batch is only delayed to collect more proposals if the previous batch took longer than this to
+/// commit.
 const GATHER_AFTER: Duration = Duration::from_millis(3);
 
 /// Maximum number of proposals queued for a log entry.
@@ -63,13 +66,14 @@ pub(crate) struct Proposer {
 type LogTurn = Arc<Mutex<()>>;
 
 impl Proposer {
-    /// Waits until the entry in flight is committed. Further entries wait until the guard is dropped.
+    /// Waits until the entry in flight is committed. Further entries wait until the guard is
+    /// dropped.
     pub(crate) async fn pause(&self) -> MutexGuard<'_, ()> {
         self.log_turn.lock().await
     }
 
-    /// Queues `proposals`, to be forwarded to `leader` if another node is the leader. Once in flight, proposals are
-    /// written even if the caller stops waiting.
+    /// Queues `proposals`, to be forwarded to `leader` if another node is the leader. Once in
+    /// flight, proposals are written even if the caller stops waiting.
     pub(crate) fn propose(
         &self,
         proposals: Vec<Proposal>,
@@ -129,7 +133,8 @@ pub(crate) struct RaftStoreActor {
 }
 
 impl RaftStoreActor {
-    /// Starts the actor that writes proposals to `raft`, or sends them to the leader with `forward`.
+    /// Starts the actor that writes proposals to `raft`, or sends them to the leader with
+    /// `forward`.
     pub(crate) fn start_with(
         raft: Raft,
         forward: ForwardFn,
@@ -156,8 +161,8 @@ impl RaftStoreActor {
         }
     }
 
-    /// Sends queued proposals, up to the limit on in-flight log entries. If a stop was requested, completes it once all
-    /// proposals have finished.
+    /// Sends queued proposals, up to the limit on in-flight log entries. If a stop was requested,
+    /// completes it once all proposals have finished.
     fn pump(&mut self, context: &mut Context<Self>) {
         if let Some(gathering) = &self.gathering {
             if self.proposals_waiting < gathering.expected {
@@ -183,9 +188,9 @@ impl RaftStoreActor {
         }
     }
 
-    /// Delays the next batch so that clients that just got a response can submit new proposals. `answered` is the
-    /// number of such clients. The delay ends when proposals stop arriving, and lasts no longer than the previous
-    /// commit (`took`).
+    /// Delays the next batch so that clients that just got a response can submit new proposals.
+    /// `answered` is the number of such clients. The delay ends when proposals stop arriving, and
+    /// lasts no longer than the previous commit (`took`).
     fn delay_next_batch(&mut self, answered: usize, took: Duration, context: &mut Context<Self>) {
         let expected = (answered + self.proposals_waiting).min(BATCH_PROPOSALS_MAX);
         if expected > self.proposals_waiting.max(1) && took > GATHER_AFTER {
@@ -214,8 +219,8 @@ impl RaftStoreActor {
         })
     }
 
-    /// Returns the oldest queued request whose caller is still waiting. Drops older, abandoned requests, because their
-    /// callers don't expect them to take effect.
+    /// Returns the oldest queued request whose caller is still waiting. Drops older, abandoned
+    /// requests, because their callers don't expect them to take effect.
     fn next_waiting(&mut self) -> Option<&Propose> {
         let is_abandoned = |waiter: &Propose| waiter.reply.is_closed();
         while self.waiting.front().is_some_and(is_abandoned)
@@ -226,7 +231,8 @@ impl RaftStoreActor {
         self.waiting.front()
     }
 
-    /// Fails all requests queued for this leader, because another call would take just as long to fail.
+    /// Fails all requests queued for this leader, because another call would take just as long to
+    /// fail.
     fn fail_queued_for(&mut self, leader: NodeId, error: &ClusterError) {
         let waiting = std::mem::take(&mut self.waiting).into_iter();
         let is_lost =
@@ -310,7 +316,8 @@ impl RaftStoreActor {
     }
 }
 
-/// Waits for the response to a forwarded command. Fails with `NotLeader` if `leader` loses leadership first.
+/// Waits for the response to a forwarded command. Fails with `NotLeader` if `leader` loses
+/// leadership first.
 async fn forward(
     raft: Raft,
     leader: NodeId,
@@ -330,7 +337,8 @@ async fn write(raft: &Raft, command: Command) -> Result<CommittedBatch, ClusterE
     let written = tokio::select! {
         biased;
         written = raft.client_write(command.into()) => written,
-        // openraft never responds if a Raft snapshot has replaced the entry. Only the new leader knows the outcome.
+        // openraft never responds if a Raft snapshot has replaced the entry. Only the new leader
+        // knows the outcome.
         () = deposed => return Err(ClusterError::NotLeader),
     };
 

@@ -1,5 +1,5 @@
-//! Read barriers: the leader confirms that it is still the leader, and a node waits until it has applied everything
-//! that the leader has committed.
+//! Read barriers: the leader confirms that it is still the leader, and a node waits until it has
+//! applied everything that the leader has committed.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -22,7 +22,8 @@ use crate::requests::query_batcher::QueryBatcher;
 use crate::requests::retry::LeaderRetryPolicy;
 use crate::view::{ClusterView, QuorumContactTracker};
 
-/// Starts the task that confirms that this node is still the leader. Each round sends one heartbeat to a quorum.
+/// Starts the task that confirms that this node is still the leader. Each round sends one heartbeat
+/// to a quorum.
 pub(crate) fn leadership_rounds(
     runtime: &Handle,
     raft: Raft,
@@ -46,7 +47,8 @@ pub(crate) fn leadership_rounds(
     })
 }
 
-/// Returns how long a leader may take to confirm its leadership. The heartbeats wait behind writes to the disks.
+/// Returns how long a leader may take to confirm its leadership. The heartbeats wait behind writes
+/// to the disks.
 fn read_index_timeout(write_delay: &WriteDelay) -> Duration {
     (READ_INDEX_TIMEOUT + write_delay.extra_timeout()).min(BARRIER_TIMEOUT)
 }
@@ -64,8 +66,8 @@ pub(crate) struct CacheCatchUpTracker {
 }
 
 impl CacheCatchUpTracker {
-    /// Waits until the key cache has caught up to log entry `index` and the active policies to `revision`. Returns
-    /// false if either has stopped updating.
+    /// Waits until the key cache has caught up to log entry `index` and the active policies to
+    /// `revision`. Returns false if either has stopped updating.
     async fn until_caught_up(&self, index: u64, revision: u64) -> bool {
         for (copy, wanted) in [(&self.keys, index), (&self.policies, revision)] {
             let Some(mut copy) = copy.get().cloned() else {
@@ -125,11 +127,11 @@ impl BarrierParts {
         Ok(())
     }
 
-    /// Records that this node is in touch with the leader after its start or an interruption. The node now has
-    /// everything that was committed at time `began`.
+    /// Records that this node is in touch with the leader after its start or an interruption. The
+    /// node now has everything that was committed at time `began`.
     ///
-    /// This is recorded only once the key cache and the policies have caught up. Otherwise the node would count as up
-    /// to date while it still served a deleted key.
+    /// This is recorded only once the key cache and the policies have caught up. Otherwise the node
+    /// would count as up to date while it still served a deleted key.
     fn confirm_contact(&self, began: Duration) {
         if self.contact.is_continuous() {
             return;
@@ -149,8 +151,9 @@ impl BarrierParts {
         }));
     }
 
-    /// Waits until the leader is known to have all entries that this node has committed. This takes a few messages
-    /// after startup. Until then, the local state may have diverged from the cluster's history.
+    /// Waits until the leader is known to have all entries that this node has committed. This takes
+    /// a few messages after startup. Until then, the local state may have diverged from the
+    /// cluster's history.
     async fn until_confirmed(&self, deadline: Instant) -> Result<(), ClusterError> {
         while !self.view.borrow().is_leader() && !self.contact.has_matched_leader() {
             if Instant::now() + CONFIRM_PAUSE > deadline {
@@ -185,11 +188,13 @@ impl BarrierParts {
     }
 }
 
-/// Checks that the leader's commit index is not behind the index that this node had applied before the request.
+/// Checks that the leader's commit index is not behind the index that this node had applied before
+/// the request.
 ///
-/// Raft guarantees this, unless the leader runs on an older copy of its data directory. The leader's indexes then refer
-/// to different entries, so waiting for an index proves nothing. This node rejects such a leader at its first
-/// heartbeat, but the response to a request can arrive earlier.
+/// Raft guarantees this, unless the leader runs on an older copy of its data directory. The
+/// leader's indexes then refer to different entries, so waiting for an index proves nothing. This
+/// node rejects such a leader at its first heartbeat, but the response to a request can arrive
+/// earlier.
 pub(crate) fn check_leader_not_behind(applied: u64, committed: u64) -> Result<(), ClusterError> {
     if committed >= applied {
         return Ok(());

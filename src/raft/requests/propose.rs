@@ -48,13 +48,13 @@ impl Writes {
         })
     }
 
-    /// Proposes a change through the leader, and waits until this node has applied it. If a response is lost, the
-    /// change is retried and takes effect only once.
+    /// Proposes a change through the leader, and waits until this node has applied it. If a
+    /// response is lost, the change is retried and takes effect only once.
     ///
     /// # Errors
     ///
-    /// [`ProposeError::Rejected`] if the state doesn't allow the change. [`ProposeError::Cluster`] if its outcome is
-    /// unknown.
+    /// [`ProposeError::Rejected`] if the state doesn't allow the change. [`ProposeError::Cluster`]
+    /// if its outcome is unknown.
     pub async fn propose(&self, op: Op) -> Result<Outcome, ProposeError> {
         let request_id = request_id()?;
         self.propose_with_id(request_id, op).await
@@ -81,7 +81,8 @@ impl Writes {
         }
     }
 
-    /// Proposes several changes, and returns the outcome of each. A rejection is returned as an outcome.
+    /// Proposes several changes, and returns the outcome of each. A rejection is returned as an
+    /// outcome.
     ///
     /// # Errors
     ///
@@ -96,8 +97,8 @@ impl Writes {
         Ok(outcomes)
     }
 
-    /// Proposes up to [`BATCH_PROPOSALS_MAX`] changes with given request IDs, so that the caller can safely repeat
-    /// them. Returns the outcome of each.
+    /// Proposes up to [`BATCH_PROPOSALS_MAX`] changes with given request IDs, so that the caller
+    /// can safely repeat them. Returns the outcome of each.
     ///
     /// # Errors
     ///
@@ -127,7 +128,8 @@ impl Writes {
     ) -> Result<Vec<Outcome>, ProposeError> {
         self.recovery.check_leader()?;
         self.recovery.until_duplicates_are_known().await;
-        // Check on followers too: with a full disk, a follower couldn't apply what the leader commits.
+        // Check on followers too: with a full disk, a follower couldn't apply what the leader
+        // commits.
         self.check_writable(&proposals)?;
 
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
@@ -151,8 +153,8 @@ impl Writes {
                     self.retry_policy.reset_failures();
                     let storage = &self.local.storage;
                     let index = committed.log_id.index;
-                    // Compare with the previous log entry. It is the last one that could have been committed before
-                    // this request.
+                    // Compare with the previous log entry. It is the last one that could have been
+                    // committed before this request.
                     check_leader_not_behind(applied, index.saturating_sub(1))?;
                     until_applied(storage, index, deadline).await?;
                     return Ok(committed.outcomes);
@@ -165,8 +167,8 @@ impl Writes {
         }
     }
 
-    /// Checks that this node may write `proposals`. Fails if its disk is nearly full, or if they are blocked because a
-    /// second cluster has the same ID.
+    /// Checks that this node may write `proposals`. Fails if its disk is nearly full, or if they
+    /// are blocked because a second cluster has the same ID.
     fn check_writable(&self, proposals: &[Proposal]) -> Result<(), ProposeError> {
         self.recovery.check_duplicate(proposals)?;
         self.check_directory()?;
@@ -209,7 +211,8 @@ impl Writes {
         Ok(committed)
     }
 
-    /// Queues proposals for `leader`, or for this node's log if `leader` is `None`, and waits for the outcomes.
+    /// Queues proposals for `leader`, or for this node's log if `leader` is `None`, and waits for
+    /// the outcomes.
     async fn write(
         &self,
         proposals: Vec<Proposal>,

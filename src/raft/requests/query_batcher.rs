@@ -1,4 +1,5 @@
-//! Coalesces identical cluster queries. All callers that are waiting when a query is sent share its result.
+//! Coalesces identical cluster queries. All callers that are waiting when a query is sent share its
+//! result.
 
 use std::future::Future;
 
@@ -8,13 +9,15 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::error::ClusterError;
 
-/// Maximum number of callers that can wait for the result of one shared cluster query, such as a read barrier.
+/// Maximum number of callers that can wait for the result of one shared cluster query, such as a
+/// read barrier.
 const ROUND_WAITERS_MAX: usize = 16 << 10;
 
 /// Result of one shared query.
 type RoundResult<T> = Result<T, ClusterError>;
 
-/// Shares one query among all waiting callers. Each execution is a *round*. Clones share their state.
+/// Shares one query among all waiting callers. Each execution is a *round*. Clones share their
+/// state.
 pub(crate) struct QueryBatcher<T>(mpsc::Sender<oneshot::Sender<RoundResult<T>>>);
 
 impl<T> Clone for QueryBatcher<T> {
@@ -34,7 +37,8 @@ impl<T: Clone + Send + 'static> QueryBatcher<T> {
         Self(waiters)
     }
 
-    /// Waits for the result of the next round. The round always starts after this call, so the result is never stale.
+    /// Waits for the result of the next round. The round always starts after this call, so the
+    /// result is never stale.
     ///
     /// # Errors
     ///

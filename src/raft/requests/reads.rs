@@ -1,4 +1,5 @@
-//! Decides whether this node may serve reads from its own state, and catches up with the leader on request.
+//! Decides whether this node may serve reads from its own state, and catches up with the leader on
+//! request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::recovery::Recovery;
 use crate::requests::barrier::CacheCatchUpTracker;
 use crate::requests::query_batcher::QueryBatcher;
 
-/// How long a node may serve keys without a quorum, whatever its member record says. The other members allow for this time.
+/// How long a node may serve keys without a quorum, whatever its member record says. The other
+/// members allow for this time.
 const UNRECORDED_STALE_READS: Duration = Duration::from_secs(2);
 
 /// Read barriers, and the age of this node's state.
@@ -48,14 +50,14 @@ impl Reads {
         })
     }
 
-    /// Returns whether this node's copy of the state may be stale. If so, every read must first catch up with the
-    /// leader.
+    /// Returns whether this node's copy of the state may be stale. If so, every read must first
+    /// catch up with the leader.
     pub fn is_stale(&self) -> bool {
         self.recovery.refuses_leader() || self.has_lost_contact()
     }
 
-    /// Returns whether this node has not heard from a quorum for longer than `cluster.stale_reads`, or knows that it
-    /// was removed.
+    /// Returns whether this node has not heard from a quorum for longer than `cluster.stale_reads`,
+    /// or knows that it was removed.
     ///
     /// Hot path: two atomic loads and one clock read, while the node has a quorum.
     pub fn has_lost_contact(&self) -> bool {
@@ -67,7 +69,8 @@ impl Reads {
             })
     }
 
-    /// Returns this node's `cluster.stale_reads`, or the time that the other members expect if that is shorter.
+    /// Returns this node's `cluster.stale_reads`, or the time that the other members expect if that
+    /// is shorter.
     fn stale_reads_max(&self) -> Duration {
         let configured = self.local.settings.stale_reads_max;
         if self.local.with_state(State::level) < MEMBER_RECORDS_LEVEL {
@@ -80,8 +83,8 @@ impl Reads {
         configured.min(recorded.unwrap_or_default().max(UNRECORDED_STALE_READS))
     }
 
-    /// Returns the time until this node stops serving keys. Returns `None` if it has a quorum or has never had one, or if
-    /// the keys are in an external keystore.
+    /// Returns the time until this node stops serving keys. Returns `None` if it has a quorum or
+    /// has never had one, or if the keys are in an external keystore.
     pub fn reads_left(&self) -> Option<Duration> {
         let age = self.local.contact_age()?;
         let settings = self.local.settings();
@@ -102,8 +105,8 @@ impl Reads {
         ))
     }
 
-    /// Waits until this node has applied every change that any node acknowledged before this call. Afterwards, a record
-    /// that is missing locally doesn't exist.
+    /// Waits until this node has applied every change that any node acknowledged before this call.
+    /// Afterwards, a record that is missing locally doesn't exist.
     ///
     /// # Errors
     ///
@@ -120,30 +123,31 @@ impl Reads {
         }
     }
 
-    /// Returns the log ID that a node must have applied before it can serve a linearizable read. Fails unless this node
-    /// is the leader.
+    /// Returns the log ID that a node must have applied before it can serve a linearizable read.
+    /// Fails unless this node is the leader.
     pub(crate) async fn read_index_as_leader(&self) -> Result<Option<LogId>, ClusterError> {
         self.leadership.next().await
     }
 
-    /// Registers a channel that reports the last log index that the key cache has processed. Only the first call has an
-    /// effect.
+    /// Registers a channel that reports the last log index that the key cache has processed. Only
+    /// the first call has an effect.
     ///
-    /// After losing contact with the quorum, this node counts as up to date only when the cache has caught up.
+    /// After losing contact with the quorum, this node counts as up to date only when the cache has
+    /// caught up.
     pub fn register_key_cache_progress(&self, index: watch::Receiver<u64>) {
         let _ = self.copies.keys.set(index);
     }
 
     /// Registers a channel that reports which policy revision is being enforced.
     ///
-    /// After losing contact with the quorum, this node counts as up to date only when the policies have caught up. See
-    /// also [`Self::register_key_cache_progress`].
+    /// After losing contact with the quorum, this node counts as up to date only when the policies
+    /// have caught up. See also [`Self::register_key_cache_progress`].
     pub fn register_policy_progress(&self, revision: watch::Receiver<u64>) {
         let _ = self.copies.policies.set(revision);
     }
 
-    /// Waits until the key cache of this node reflects all entries that the node has applied. Returns `false` if that takes
-    /// longer than [`PROPAGATION_TIMEOUT`].
+    /// Waits until the key cache of this node reflects all entries that the node has applied.
+    /// Returns `false` if that takes longer than [`PROPAGATION_TIMEOUT`].
     pub async fn until_key_cache_is_current(&self) -> bool {
         let index = self.local.applied_index();
         let Some(mut followed) = self.copies.keys.get().cloned() else {

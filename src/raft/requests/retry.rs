@@ -14,15 +14,16 @@ use crate::view::ClusterView;
 
 /// Retry policy for requests to the leader. Clones share their state.
 ///
-/// A request waits for an election, but fails immediately if no majority is available, so that the client can try
-/// another node.
+/// A request waits for an election, but fails immediately if no majority is available, so that the
+/// client can try another node.
 #[derive(Clone)]
 pub(crate) struct LeaderRetryPolicy(Arc<Inner>);
 
 struct Inner {
     view: watch::Receiver<Arc<ClusterView>>,
     elections: CampaignController,
-    /// Upper bound on how long an election takes. A longer time without a majority means that the quorum is lost.
+    /// Upper bound on how long an election takes. A longer time without a majority means that the
+    /// quorum is lost.
     election: Duration,
     failures: Mutex<LeaderOutageTracker>,
 }
@@ -58,12 +59,14 @@ impl LeaderRetryPolicy {
     ) -> Result<(), ClusterError> {
         if is_leader_unavailable(&error) {
             if let Some(turnout) = self.0.elections.quorum_lost_for(self.0.election) {
-                // Reset the failures, so that requests wait for the election once the voters are back.
+                // Reset the failures, so that requests wait for the election once the voters are
+                // back.
                 self.reset_failures();
                 return Err(ClusterError::LostQuorum(turnout));
             }
 
-            // `NoQuorum` means that the leader was reached. It steps down by itself if the quorum doesn't return.
+            // `NoQuorum` means that the leader was reached. It steps down by itself if the quorum
+            // doesn't return.
             let is_reached = matches!(error, ClusterError::NoQuorum);
             let term = self.0.view.borrow().term;
             let silence = self.0.elections.time_since_leader_contact();
@@ -85,7 +88,8 @@ impl LeaderRetryPolicy {
     }
 }
 
-/// Tracks how long this node has failed to reach a leader. Other nodes may still be able to reach it.
+/// Tracks how long this node has failed to reach a leader. Other nodes may still be able to reach
+/// it.
 #[derive(Default)]
 struct LeaderOutageTracker(Option<FailureStreak>);
 
@@ -100,8 +104,8 @@ struct FailureStreak {
 }
 
 impl LeaderOutageTracker {
-    /// Records a failure at `now`, and returns whether requests have failed continuously for longer than
-    /// `PROPOSE_TIMEOUT`. Failures from long ago or from an earlier term don't count.
+    /// Records a failure at `now`, and returns whether requests have failed continuously for longer
+    /// than `PROPOSE_TIMEOUT`. Failures from long ago or from an earlier term don't count.
     fn record(&mut self, term: u64, silence: Duration, now: Instant) -> bool {
         let is_same = |failing: &FailureStreak| {
             let since = now.duration_since(failing.last);
@@ -122,8 +126,8 @@ impl LeaderOutageTracker {
     }
 }
 
-/// Waits until a request that failed with `error` is worth retrying. Returns false if the error is not retryable, Raft
-/// has stopped, or `deadline` is too close.
+/// Waits until a request that failed with `error` is worth retrying. Returns false if the error is
+/// not retryable, Raft has stopped, or `deadline` is too close.
 pub(crate) async fn wait_if_retryable(
     view: &watch::Receiver<Arc<ClusterView>>,
     error: &ClusterError,
@@ -145,7 +149,8 @@ pub(crate) async fn until_view_changes(
     let mut view = view.clone();
     view.mark_unchanged();
     let changed = async {
-        // After Raft has stopped, the view never changes again. Returning at once would make the caller's loop spin.
+        // After Raft has stopped, the view never changes again. Returning at once would make the
+        // caller's loop spin.
         if view.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -155,14 +160,14 @@ pub(crate) async fn until_view_changes(
     let _ = tokio::time::timeout(at_most, changed).await;
 }
 
-/// Returns whether a retry may succeed shortly. Retrying a change that may have taken effect is safe, because of its
-/// request ID.
+/// Returns whether a retry may succeed shortly. Retrying a change that may have taken effect is
+/// safe, because of its request ID.
 fn is_retryable(error: &ClusterError) -> bool {
     is_leader_unavailable(error) || matches!(error, ClusterError::TimedOut)
 }
 
-/// Returns whether `error` can only be resolved by a new leader or a working connection to it. A timeout doesn't count:
-/// the leader may just be slow.
+/// Returns whether `error` can only be resolved by a new leader or a working connection to it. A
+/// timeout doesn't count: the leader may just be slow.
 fn is_leader_unavailable(error: &ClusterError) -> bool {
     match error {
         ClusterError::NoLeader

@@ -1,4 +1,5 @@
-//! Decides when a node decrypts without a quorum (`cluster.without_quorum`), and which state it uses for that.
+//! Decides when a node decrypts without a quorum (`cluster.without_quorum`), and which state it
+//! uses for that.
 
 use std::sync::Arc;
 
@@ -48,7 +49,8 @@ impl ReadsWithoutQuorum {
         })
     }
 
-    /// Returns the state to decrypt with, or `None` unless this node is in the phase `decrypt only`. Never waits.
+    /// Returns the state to decrypt with, or `None` unless this node is in the phase
+    /// `decrypt only`. Never waits.
     pub fn state(&self) -> Option<Arc<UnconfirmedState>> {
         let position = self.position_if_isolated()?;
         let inspection = self.inspection.load();
@@ -57,7 +59,8 @@ impl ReadsWithoutQuorum {
         state.filter(|_| inspection.position == position)
     }
 
-    /// Returns the position of the log if this node may decrypt without a quorum, as far as it knows without reading the log.
+    /// Returns the position of the log if this node may decrypt without a quorum, as far as it
+    /// knows without reading the log.
     ///
     /// A node that hears from a leader must catch up instead, because it is known to miss changes.
     fn position_if_isolated(&self) -> Option<LogPosition> {
@@ -86,7 +89,8 @@ impl ReadsWithoutQuorum {
         }
     }
 
-    /// Reads the log after the applied state. Returns `None` if the read fails, or the log has changed in the meantime.
+    /// Reads the log after the applied state. Returns `None` if the read fails, or the log has
+    /// changed in the meantime.
     async fn inspect(&self, log: &mut LogReader, position: LogPosition) -> Option<LogInspection> {
         let applied = self.local.storage.applied().load_full();
         let (mut reached, last) = position;
@@ -120,7 +124,8 @@ impl ReadsWithoutQuorum {
     }
 }
 
-/// Reads the unapplied end of the log whenever this node is isolated. Returns at once if the node doesn't decrypt without a quorum.
+/// Reads the unapplied end of the log whenever this node is isolated. Returns at once if the node
+/// doesn't decrypt without a quorum.
 pub(crate) async fn inspect_log_without_quorum(reads: Arc<ReadsWithoutQuorum>, mut log: LogReader) {
     if !reads.local.settings.decrypts_without_quorum {
         return;

@@ -17,7 +17,8 @@ use crate::root_keys::request::{KeyShareRequestHandler, RootKeyRequestHandler};
 use crate::root_keys::used::UsedRootKeys;
 use crate::transport::tls::{ClusterTls, TlsError};
 
-/// Tracks which root keys the members have, and responds to their requests for root keys and key shares.
+/// Tracks which root keys the members have, and responds to their requests for root keys and key
+/// shares.
 pub struct RootKeys {
     local: Arc<LocalNode>,
     members: Arc<Members>,

@@ -1,9 +1,10 @@
-//! Erases *old records* from this node's disk. These are records encrypted with an old root key, and leftovers of
-//! purged keys. Erasing them ensures that an old root key decrypts nothing, and that a purged key can't be recovered.
+//! Erases *old records* from this node's disk. These are records encrypted with an old root key,
+//! and leftovers of purged keys. Erasing them ensures that an old root key decrypts nothing, and
+//! that a purged key can't be recovered.
 //!
-//! The node deletes old log entries and Raft snapshots, and rewrites its database (`storage::repair::renewal`). This briefly
-//! blocks disk writes, so nodes take turns, and only while the other voters form a majority. The leader goes last, and
-//! transfers leadership first.
+//! The node deletes old log entries and Raft snapshots, and rewrites its database
+//! (`storage::repair::renewal`). This briefly blocks disk writes, so nodes take turns, and only
+//! while the other voters form a majority. The leader goes last, and transfers leadership first.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -37,8 +38,8 @@ const OLD_RECORDS_PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
 /// Timeout for removing old log entries during a disk cleanup.
 const OLD_RECORDS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How many times the leader postpones its disk cleanup to let other nodes go first. Going last means that leadership
-/// is transferred only once.
+/// How many times the leader postpones its disk cleanup to let other nodes go first. Going last
+/// means that leadership is transferred only once.
 const LEADER_DEFERRALS_MAX: u32 = 30;
 
 /// Reason why the disk couldn't be cleaned after a root key rotation or key purge.
@@ -92,8 +93,8 @@ impl OldRecords {
         })
     }
 
-    /// Returns the current root key epoch if this node's disk is clean, and 0 otherwise. A clean disk holds no purged
-    /// keys and nothing encrypted with an old root key.
+    /// Returns the current root key epoch if this node's disk is clean, and 0 otherwise. A clean
+    /// disk holds no purged keys and nothing encrypted with an old root key.
     pub fn clean_epoch(&self) -> Epoch {
         self.local.with_state(|state| {
             match (state.current_root(), self.local.storage.old_records(state)) {
@@ -103,8 +104,8 @@ impl OldRecords {
         })
     }
 
-    /// Returns whether this node can clean its disk now. It must be a healthy member and know a leader. No root key
-    /// rotation or restore may be in progress.
+    /// Returns whether this node can clean its disk now. It must be a healthy member and know a
+    /// leader. No root key rotation or restore may be in progress.
     fn can_remove_old_records(&self) -> bool {
         let has_none =
             |state: &State| state.roots().len() == 1 && state.restore_in_progress().is_none();
@@ -118,8 +119,8 @@ impl OldRecords {
     }
 }
 
-/// Background task that erases obsolete records from the disk after each root key rotation or key purge. Exits when the
-/// storage is closed.
+/// Background task that erases obsolete records from the disk after each root key rotation or key
+/// purge. Exits when the storage is closed.
 pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
     let mut turns_left = LEADER_DEFERRALS_MAX;
     // The last cleanup error that was logged.
@@ -191,14 +192,14 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
     }
 }
 
-/// Erases purged keys and records encrypted with old root keys from the disk. Returns `false` if this node has to wait
-/// for its turn.
+/// Erases purged keys and records encrypted with old root keys from the disk. Returns `false` if
+/// this node has to wait for its turn.
 async fn try_remove_old_records(
     old_records: &OldRecords,
     turns_left: &mut u32,
 ) -> Result<bool, CleanupError> {
-    // Announce the rewrite before querying the other nodes. If two nodes start at the same time, at least one then sees
-    // the other.
+    // Announce the rewrite before querying the other nodes. If two nodes start at the same time, at
+    // least one then sees the other.
     let _turn = RewriteGuard::begin(&old_records.renews_database);
     let others = query_peers(old_records).await;
     if !can_pause_safely(&others) || others.iter().any(|other| other.renews_database) {
@@ -257,8 +258,8 @@ struct PeerRewriteStatus {
     /// Whether the member responds and has disk space for new entries.
     takes_entries: bool,
     renews_database: bool,
-    /// Whether the member still has to clean its disk after a root key rotation or key purge. Always `false` for older
-    /// releases, which don't support the cleanup.
+    /// Whether the member still has to clean its disk after a root key rotation or key purge.
+    /// Always `false` for older releases, which don't support the cleanup.
     has_old_records: bool,
 }
 
@@ -285,8 +286,9 @@ async fn query_peers(old_records: &OldRecords) -> Vec<PeerRewriteStatus> {
     others.collect()
 }
 
-/// Returns whether this node can safely pause for a moment. That is the case if the other voters form a majority, or if
-/// all of them are available. The latter allows for a two-voter cluster, which simply waits.
+/// Returns whether this node can safely pause for a moment. That is the case if the other voters
+/// form a majority, or if all of them are available. The latter allows for a two-voter cluster,
+/// which simply waits.
 fn can_pause_safely(others: &[PeerRewriteStatus]) -> bool {
     let voters = others.iter().filter(|other| other.is_voter);
     let there = voters.clone().filter(|voter| voter.takes_entries).count();
@@ -309,7 +311,8 @@ async fn rewrite_database(old_records: &OldRecords) -> Result<(), CleanupError> 
 
         match renewal.finish().await? {
             None => return Ok(()),
-            // Even the last entry contains an old record, which can happen after a node was unreachable.
+            // Even the last entry contains an old record, which can happen after a node was
+            // unreachable.
             Some(unfinished) => renewal = unfinished,
         }
 
@@ -318,8 +321,8 @@ async fn rewrite_database(old_records: &OldRecords) -> Result<(), CleanupError> 
     }
 }
 
-/// Prepares the database rewrite by giving up leadership and compacting the log into a Raft snapshot. Keeps the last
-/// `entries_left` applied entries.
+/// Prepares the database rewrite by giving up leadership and compacting the log into a Raft
+/// snapshot. Keeps the last `entries_left` applied entries.
 async fn prepare(
     old_records: &OldRecords,
     entries_left: u64,
@@ -346,7 +349,8 @@ async fn prepare(
             (metrics.snapshot, metrics.purged)
         };
 
-        // Triggering again is harmless, because openraft ignores it while the operation is in progress.
+        // Triggering again is harmless, because openraft ignores it while the operation is in
+        // progress.
         let asked = match end.checked_sub(1) {
             _ if snapshot < applied => raft.trigger().snapshot().await,
             Some(last) if next_index(purged) < end => raft.trigger().purge_log(last).await,

@@ -1,6 +1,7 @@
 //! Lets a restarted member fetch root keys and key shares from other members.
 //!
-//! This module only sends and receives the messages. Their content is handled by the code that manages the root keys.
+//! This module only sends and receives the messages. Their content is handled by the code that
+//! manages the root keys.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -36,21 +37,24 @@ pub struct RootKeyRequest {
     pub mark: Vec<u8>,
 }
 
-/// Handler for root key requests. Returns `None` if this node lacks the key, or the member's proof is invalid.
+/// Handler for root key requests. Returns `None` if this node lacks the key, or the member's proof
+/// is invalid.
 pub(crate) type RootKeyRequestHandler =
     Box<dyn Fn(NodeId, &RootKeyRequest) -> Option<Vec<u8>> + Send + Sync>;
 
-/// Handler that returns the root key shares entered on this node, encrypted for the requesting member. Returns `None`
-/// if there are none.
+/// Handler that returns the root key shares entered on this node, encrypted for the requesting
+/// member. Returns `None` if there are none.
 pub type KeyShareRequestHandler = Arc<dyn Fn(&Member, RootKeyId) -> Option<Vec<u8>> + Send + Sync>;
 
 impl RootKeys {
-    /// Sets the handler for key share requests from sealed members. Only the first call has an effect.
+    /// Sets the handler for key share requests from sealed members. Only the first call has an
+    /// effect.
     pub fn set_key_share_source(&self, source: KeyShareRequestHandler) {
         let _ = self.key_shares.set(source);
     }
 
-    /// Sets the handler for root key requests from other members. Only the first call has an effect.
+    /// Sets the handler for root key requests from other members. Only the first call has an
+    /// effect.
     pub fn set_root_key_request_handler(
         &self,
         answer: impl Fn(NodeId, &RootKeyRequest) -> Option<Vec<u8>> + Send + Sync + 'static,
@@ -58,7 +62,8 @@ impl RootKeys {
         let _ = self.root_key.set(Box::new(answer));
     }
 
-    /// Handles a root key request from `node`. Refuses former members, because they may be compromised.
+    /// Handles a root key request from `node`. Refuses former members, because they may be
+    /// compromised.
     pub(crate) async fn handle_root_key_request(
         &self,
         node: NodeId,
@@ -101,7 +106,8 @@ impl RootKeys {
         Ok(answer)
     }
 
-    /// Returns the key shares of `root_key` that were entered on this node, for the sealed `member`.
+    /// Returns the key shares of `root_key` that were entered on this node, for the sealed
+    /// `member`.
     pub(crate) fn key_shares_for(&self, member: &Member, root_key: RootKeyId) -> Option<Vec<u8>> {
         self.key_shares.get()?(member, root_key)
     }
@@ -116,8 +122,8 @@ pub struct SealedNodePeerClient {
 }
 
 impl SealedNodePeerClient {
-    /// Creates a client for the members listed in `storage`. Nodes authenticate with certificates derived from
-    /// `authority_seeds`.
+    /// Creates a client for the members listed in `storage`. Nodes authenticate with certificates
+    /// derived from `authority_seeds`.
     ///
     /// # Errors
     ///
@@ -144,8 +150,8 @@ impl SealedNodePeerClient {
         })
     }
 
-    /// Requests a root key from all members concurrently. Yields the name and response of each member that provides it,
-    /// in order of arrival.
+    /// Requests a root key from all members concurrently. Yields the name and response of each
+    /// member that provides it, in order of arrival.
     pub fn fetch_root_key<'a>(
         &'a self,
         request: &'a RootKeyRequest,
@@ -159,8 +165,8 @@ impl SealedNodePeerClient {
         answers.filter_map(ready)
     }
 
-    /// Asks all members concurrently for their shares of `root_key`. Yields the name and response of each member that
-    /// has shares, in order of arrival.
+    /// Asks all members concurrently for their shares of `root_key`. Yields the name and response
+    /// of each member that has shares, in order of arrival.
     pub fn fetch_key_shares(&self, root_key: RootKeyId) -> impl Stream<Item = (&str, Vec<u8>)> {
         let asked = self.members.iter().map(move |(id, member)| async move {
             let node = NodeRef::new(*id, member);
@@ -174,7 +180,8 @@ impl SealedNodePeerClient {
         answers.filter_map(ready)
     }
 
-    /// Serves key share requests on `listener` until the future is dropped. All other calls are rejected.
+    /// Serves key share requests on `listener` until the future is dropped. All other calls are
+    /// rejected.
     pub async fn serve_key_shares(
         &self,
         listener: TcpListener,

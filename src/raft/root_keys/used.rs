@@ -1,10 +1,12 @@
 //! Remembers every root key that the cluster has used.
 //!
-//! The replicated state only has the root keys that are still in use. Each node therefore keeps its own list in the
-//! `used-root-keys` file in its data directory. The file holds the cluster ID, followed by the root key IDs.
+//! The replicated state only has the root keys that are still in use. Each node therefore keeps its
+//! own list in the `used-root-keys` file in its data directory. The file holds the cluster ID,
+//! followed by the root key IDs.
 //!
-//! Before a rotation, a node compares the new root key with the lists of all members. This keeps a cluster from
-//! returning to a replaced root key by mistake, even through a node that joined after the key was replaced.
+//! Before a rotation, a node compares the new root key with the lists of all members. This keeps a
+//! cluster from returning to a replaced root key by mistake, even through a node that joined after
+//! the key was replaced.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -28,9 +30,11 @@ const FILE: &str = "used-root-keys";
 pub struct MemberRootKeys {
     /// Name of the member.
     pub name: String,
-    /// Root keys that the member has loaded, in the order of its configuration. `None` if the member does not respond.
+    /// Root keys that the member has loaded, in the order of its configuration. `None` if the
+    /// member does not respond.
     pub loaded: Option<Vec<RootKeyId>>,
-    /// Root keys that the cluster has used, as far as the member knows. Empty if the member runs an older release.
+    /// Root keys that the cluster has used, as far as the member knows. Empty if the member runs an
+    /// older release.
     pub used: Vec<RootKeyId>,
 }
 
@@ -38,15 +42,16 @@ pub struct MemberRootKeys {
 pub(crate) struct UsedRootKeys {
     path: PathBuf,
     used: Published<UsedRootKeysFile>,
-    /// Whether reading the file has failed, so that it must not be replaced. Locked while the file is written.
+    /// Whether reading the file has failed, so that it must not be replaced. Locked while the file
+    /// is written.
     is_unreadable: Mutex<bool>,
 }
 
 /// Content of the file `used-root-keys`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct UsedRootKeysFile {
-    /// ID of the cluster that used the root keys; empty until the file is read. Restoring a snapshot file changes the
-    /// cluster ID, which resets the list.
+    /// ID of the cluster that used the root keys; empty until the file is read. Restoring a
+    /// snapshot file changes the cluster ID, which resets the list.
     cluster_id: String,
     /// IDs of the root keys, oldest first.
     ids: Vec<RootKeyId>,
@@ -69,8 +74,8 @@ impl UsedRootKeysFile {
     }
 }
 
-/// Returns the root key that the node with this data `directory` has last recorded as active, or `None` if that is unknown.
-/// The node may be running. Blocks.
+/// Returns the root key that the node with this data `directory` has last recorded as active, or
+/// `None` if that is unknown. The node may be running. Blocks.
 pub fn last_active_root_key(directory: &Path) -> Option<RootKeyId> {
     UsedRootKeysFile::parse(&std::fs::read_to_string(directory.join(FILE)).ok()?)
         .ids
@@ -78,7 +83,8 @@ pub fn last_active_root_key(directory: &Path) -> Option<RootKeyId> {
 }
 
 impl UsedRootKeys {
-    /// Creates an empty list for the data directory `directory`. The file is read by the first call of [`Self::record_from_state`].
+    /// Creates an empty list for the data directory `directory`. The file is read by the first call
+    /// of [`Self::record_from_state`].
     pub(crate) fn new(directory: &Path) -> Self {
         Self {
             path: directory.join(FILE),

@@ -1,7 +1,8 @@
-//! Accepts connections on the cluster port. The TLS handshake must prove that the peer is a node of this cluster.
+//! Accepts connections on the cluster port. The TLS handshake must prove that the peer is a node of
+//! this cluster.
 //!
-//! Unauthenticated clients can open any number of connections. They can't use up the connection slots for nodes, block
-//! their handshakes, or flood the log.
+//! Unauthenticated clients can open any number of connections. They can't use up the connection
+//! slots for nodes, block their handshakes, or flood the log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -31,10 +32,12 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How often a connection checks that the authority of its peer is still trusted.
 const TRUST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a connection stays open after its authority has lost trust, so that calls in progress can finish.
+/// How long a connection stays open after its authority has lost trust, so that calls in progress
+/// can finish.
 const DISTRUST_GRACE: Duration = Duration::from_secs(3);
 
-/// Minimum interval between log messages about rejected connections from one address, so that an attacker can't flood the log.
+/// Minimum interval between log messages about rejected connections from one address, so that an
+/// attacker can't flood the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum number of addresses whose rejected connections are logged within [`LOG_INTERVAL`].
@@ -65,7 +68,8 @@ pub(super) struct Acceptor {
     rejections: RejectionLogLimit,
 }
 
-/// Limits the log messages about rejected connections for each address, so that one peer can't hide the others.
+/// Limits the log messages about rejected connections for each address, so that one peer can't hide
+/// the others.
 #[derive(Default)]
 struct RejectionLogLimit {
     /// When each address was logged, if that was less than [`LOG_INTERVAL`] ago.
@@ -75,7 +79,8 @@ struct RejectionLogLimit {
 }
 
 impl RejectionLogLimit {
-    /// Records a rejection. Returns the number of rejections that were left out before it, or `None` to leave it out too.
+    /// Records a rejection. Returns the number of rejections that were left out before it, or
+    /// `None` to leave it out too.
     fn record(&mut self, address: IpAddr, now: Instant) -> Option<usize> {
         self.logged_at.retain(|_, at| now - *at < LOG_INTERVAL);
         if self.logged_at.len() >= LOGGED_ADDRESSES_MAX || self.logged_at.contains_key(&address) {
@@ -161,7 +166,8 @@ impl Acceptor {
     }
 
     fn log_rejection(&mut self, address: SocketAddr, refused: &AcceptError) {
-        // A peer that closes the connection was not rejected. Usually it has stopped waiting for this node.
+        // A peer that closes the connection was not rejected. Usually it has stopped waiting for
+        // this node.
         if let AcceptError::Handshake(error) = refused
             && matches!(
                 error.kind(),
@@ -204,8 +210,8 @@ impl HandshakeContext {
         Ok(NodeStream::new(stream, peer, place, cut))
     }
 
-    /// Waits until the server stops, or `authority` is no longer trusted. Otherwise an attacker with a former secret
-    /// could keep all connection slots occupied.
+    /// Waits until the server stops, or `authority` is no longer trusted. Otherwise an attacker
+    /// with a former secret could keep all connection slots occupied.
     async fn until_cut(mut self, authority: AuthorityId) {
         let distrusted = async {
             while self.tls.trusts(authority) {

@@ -1,5 +1,6 @@
-//! The interface between gRPC calls and the network that carries them. A server uses TCP, TLS and HTTP/2 (`dial::tcp`
-//! and `serve::tcp`). The simulation passes the same requests and responses through a queue.
+//! The interface between gRPC calls and the network that carries them. A server uses TCP, TLS and
+//! HTTP/2 (`dial::tcp` and `serve::tcp`). The simulation passes the same requests and responses
+//! through a queue.
 
 use std::convert::Infallible;
 use std::io;
@@ -22,13 +23,14 @@ use crate::limits::{CLUSTER_CONNECT_TIMEOUT, CLUSTER_CONNECTION_AGE_MAX};
 /// Sends gRPC requests over one connection.
 pub type Channel = BoxCloneSyncService<Request<Body>, Response<Body>, Status>;
 
-/// The gRPC services of a node. Each request must have the authenticated [`Peer`] among its extensions.
+/// The gRPC services of a node. Each request must have the authenticated [`Peer`] among its
+/// extensions.
 pub type Services = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
 /// Opens connections to other nodes.
 pub trait Connector: Send + Sync + 'static {
-    /// Connects to `address`, and authenticates both ends with `tls`. The peer must be the node `expected`, or any node
-    /// of the cluster if that is `None`. The caller limits the time.
+    /// Connects to `address`, and authenticates both ends with `tls`. The peer must be the node
+    /// `expected`, or any node of the cluster if that is `None`. The caller limits the time.
     fn connect<'a>(
         &'a self,
         address: &'a str,
@@ -90,8 +92,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Wraps a channel that was just opened to `peer`, to which this node presented the certificate `issued`. The
-    /// connector clears `is_open` when the connection breaks.
+    /// Wraps a channel that was just opened to `peer`, to which this node presented the certificate
+    /// `issued`. The connector clears `is_open` when the connection breaks.
     pub fn new(
         channel: Channel,
         peer: Peer,
@@ -112,8 +114,8 @@ impl Connection {
         self.is_open() && self.issued.generation == tls.generation()
     }
 
-    /// Returns whether this connection may still be used while its replacement is being opened. It must be open and
-    /// within its maximum age. The CAs of both peers must still be trusted.
+    /// Returns whether this connection may still be used while its replacement is being opened. It
+    /// must be open and within its maximum age. The CAs of both peers must still be trusted.
     pub(super) fn is_usable(&self, tls: &ClusterTls) -> bool {
         self.is_open()
             && tls.trusts(self.peer.authority)
@@ -121,8 +123,8 @@ impl Connection {
             && !self.time_left().is_zero()
     }
 
-    /// Returns the remaining lifetime of the connection. The lifetime is limited so that a connection doesn't outlive
-    /// its certificates for long.
+    /// Returns the remaining lifetime of the connection. The lifetime is limited so that a
+    /// connection doesn't outlive its certificates for long.
     pub(super) fn time_left(&self) -> Duration {
         CLUSTER_CONNECTION_AGE_MAX.saturating_sub(self.opened_at.elapsed())
     }

@@ -1,7 +1,8 @@
 //! Converts between openraft's types and the messages of `proto/kes/cluster/v1`.
 //!
-//! Converting to a message fails only if the codec rejects a command. Incoming messages are validated completely,
-//! because a peer may run another release, and openraft trusts its input or panics on invalid values.
+//! Converting to a message fails only if the codec rejects a command. Incoming messages are
+//! validated completely, because a peer may run another release, and openraft trusts its input or
+//! panics on invalid values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +52,8 @@ pub(super) fn vote_from(vote: Option<proto::Vote>) -> Result<Vote, ConvertError>
     })
 }
 
-/// Decodes the vote in a request. Its `committed` flag must be set for a leader, and unset for a candidate.
+/// Decodes the vote in a request. Its `committed` flag must be set for a leader, and unset for a
+/// candidate.
 fn checked_vote_from(vote: Option<proto::Vote>, committed: bool) -> Result<Vote, ConvertError> {
     let vote = vote_from(vote)?;
     match vote.committed == committed {
@@ -115,7 +117,8 @@ fn membership_to(membership: &Membership<NodeId, Member>) -> proto::Membership {
     }
 }
 
-/// Decodes and validates a membership. An empty membership is valid: it means that the cluster has none yet.
+/// Decodes and validates a membership. An empty membership is valid: it means that the cluster has
+/// none yet.
 fn membership_from(
     membership: proto::Membership,
 ) -> Result<Membership<NodeId, Member>, ConvertError> {
@@ -139,8 +142,9 @@ fn membership_from(
     Ok(Membership::new(sets, nodes))
 }
 
-/// Decodes a voter set. Returns `None` if the set is empty, because any decision would then have a quorum. Also returns
-/// `None` if a voter is missing from `nodes`, because openraft would create a default node for it.
+/// Decodes a voter set. Returns `None` if the set is empty, because any decision would then have a
+/// quorum. Also returns `None` if a voter is missing from `nodes`, because openraft would create a
+/// default node for it.
 fn voters_from(
     set: &proto::VoterSet,
     nodes: &BTreeMap<NodeId, Member>,
@@ -226,8 +230,8 @@ pub(super) fn vote_request_from(
     })
 }
 
-/// Encodes a vote response. `committed` is the last entry that this node knows to be committed. `unconfirmed` is true
-/// if this node has not been a follower or leader since it started.
+/// Encodes a vote response. `committed` is the last entry that this node knows to be committed.
+/// `unconfirmed` is true if this node has not been a follower or leader since it started.
 pub(super) fn vote_response_to(
     response: &VoteResponse<NodeId>,
     committed: Option<LogId>,
@@ -252,8 +256,9 @@ pub(super) fn vote_response_from(
     })
 }
 
-/// Encodes an append request with as many entries as fit into `bytes_max`, but at least one. `marks` are fingerprints
-/// of the preceding entries, which let the follower detect a diverging log.
+/// Encodes an append request with as many entries as fit into `bytes_max`, but at least one.
+/// `marks` are fingerprints of the preceding entries, which let the follower detect a diverging
+/// log.
 pub(super) fn append_request_to(
     request: &AppendEntriesRequest<TypeConfig>,
     marks: Vec<EntryFingerprint>,
@@ -302,8 +307,8 @@ pub(super) fn append_request_from(
     })
 }
 
-/// Decodes an append request up to the first entry that needs a newer release. That entry and all later ones are
-/// dropped, and its decoding error is returned along with the request.
+/// Decodes an append request up to the first entry that needs a newer release. That entry and all
+/// later ones are dropped, and its decoding error is returned along with the request.
 pub(super) fn decodable_append_request_from(
     mut request: proto::AppendEntriesRequest,
 ) -> Result<(AppendEntriesRequest<TypeConfig>, Option<CodecError>), ConvertError> {

@@ -1,15 +1,16 @@
-//! The client side of the transport. Keeps connections to the other nodes, for openraft (`super::network`) and for the
-//! rest of `raft`.
+//! The client side of the transport. Keeps connections to the other nodes, for openraft
+//! (`super::network`) and for the rest of `raft`.
 //!
-//! There are two connections per node: one for calls, and one for Raft snapshots, whose size must not delay heartbeats.
-//! A connection is opened on first use, only to the intended node, and is reopened when it breaks or the certificates
-//! change.
+//! There are two connections per node: one for calls, and one for Raft snapshots, whose size must
+//! not delay heartbeats. A connection is opened on first use, only to the intended node, and is
+//! reopened when it breaks or the certificates change.
 //!
-//! After a change of the certificates, calls use the old connection until the new one is open, because the node's name
-//! may not resolve at that moment. This requires that the authority of the old certificate is still trusted.
+//! After a change of the certificates, calls use the old connection until the new one is open,
+//! because the node's name may not resolve at that moment. This requires that the authority of the
+//! old certificate is still trusted.
 //!
-//! All callers share the connections to a node. openraft requests a new client for each vote and each read barrier,
-//! which must not cost a handshake.
+//! All callers share the connections to a node. openraft requests a new client for each vote and
+//! each read barrier, which must not cost a handshake.
 
 mod addresses;
 mod destination;
@@ -47,12 +48,14 @@ use link::{CallError, Link, request_with_timeout};
 pub(crate) use routes::DialAddressOverrides;
 pub(crate) use tcp::TcpConnector;
 
-/// Maps a node's address to the address to dial. Implemented by [`DialAddressOverrides`] and by tests.
+/// Maps a node's address to the address to dial. Implemented by [`DialAddressOverrides`] and by
+/// tests.
 pub(crate) trait DialAddressMapper: Send + Sync + 'static {
     /// Returns the `host:port` to dial for the node at `address`.
     fn route(&self, address: &str) -> String;
 
-    /// Returns the address of `member`, which differs from its stored address only if that can't be dialed.
+    /// Returns the address of `member`, which differs from its stored address only if that can't be
+    /// dialed.
     fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
         &member.cluster_address
     }
@@ -93,8 +96,8 @@ impl NodeLinks {
 }
 
 impl Dialer {
-    /// Creates a dialer that resolves addresses with `map`. Connections run on `runtime`, so they are independent of
-    /// the request handler that opened them.
+    /// Creates a dialer that resolves addresses with `map`. Connections run on `runtime`, so they
+    /// are independent of the request handler that opened them.
     pub(crate) fn new(tls: ClusterTls, runtime: Handle, map: Arc<dyn DialAddressMapper>) -> Self {
         Self {
             tls,
@@ -185,7 +188,8 @@ impl Dialer {
         links.calls.call(timeout, timeout, rpc).await
     }
 
-    /// Asks `node` to connect to this process. Returns why it can't, or `None` if it can or runs an older release.
+    /// Asks `node` to connect to this process. Returns why it can't, or `None` if it can or runs an
+    /// older release.
     ///
     /// # Errors
     ///

@@ -29,7 +29,8 @@ use crate::root_keys::request::KeyShareRequestHandler;
 use crate::transport::refusal::error_status;
 
 impl Dialer {
-    /// Requests the shares of `root_key` that were entered on `node`. Returns `None` if it has none or the call fails.
+    /// Requests the shares of `root_key` that were entered on `node`. Returns `None` if it has none
+    /// or the call fails.
     pub(crate) async fn request_key_shares(
         &self,
         node: NodeRef<'_>,
@@ -97,8 +98,8 @@ impl SealedServer {
     }
 }
 
-/// Service that rejects every call because the node is sealed. It must not return "unimplemented", because callers
-/// would assume an older release and count their pre-vote as granted.
+/// Service that rejects every call because the node is sealed. It must not return "unimplemented",
+/// because callers would assume an older release and count their pre-vote as granted.
 #[derive(Clone)]
 struct SealedFallback;
 

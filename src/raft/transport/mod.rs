@@ -1,13 +1,13 @@
 //! Communication between nodes: gRPC over mutual TLS, which proves each node's ID to the other.
 //!
-//! `tls` issues and verifies certificates, `serve` listens, `dial` makes calls, and `convert` translates between
-//! openraft and `proto/kes/cluster/v1`. The handlers of incoming calls are in `raft::service`, behind the trait
-//! `serve::ControlRpc`.
+//! `tls` issues and verifies certificates, `serve` listens, `dial` makes calls, and `convert`
+//! translates between openraft and `proto/kes/cluster/v1`. The handlers of incoming calls are in
+//! `raft::service`, behind the trait `serve::ControlRpc`.
 //!
 //! Invariants:
 //!
-//! * Nothing is read from a connection before both ends have proven that they hold a root key or join secret of the
-//!   cluster.
+//! * Nothing is read from a connection before both ends have proven that they hold a root key or
+//!   join secret of the cluster.
 //! * A call only reaches the node that it is meant for.
 //! * No message from a peer makes this node panic.
 

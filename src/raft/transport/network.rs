@@ -1,8 +1,9 @@
 //! Implements openraft's network traits.
 //!
-//! openraft trusts responses and panics on some impossible ones, so each response is checked against its request. Every
-//! failed call except a timeout is reported as `Unreachable`, which makes openraft back off. A node that rejects a request
-//! or sends an invalid response would do the same on an immediate retry.
+//! openraft trusts responses and panics on some impossible ones, so each response is checked
+//! against its request. Every failed call except a timeout is reported as `Unreachable`, which
+//! makes openraft back off. A node that rejects a request or sends an invalid response would do the
+//! same on an immediate retry.
 
 mod committed_entries;
 mod responses;
@@ -50,16 +51,16 @@ use committed_entries::{SearchInterrupter, without_committed_entries};
 use responses::{is_higher_vote_too_early, validate_append_response};
 use silence::{SilenceEvent, SilenceTracker};
 
-/// How long a leader waits without a majority before it forces a new election. The new term lets members that lost log
-/// entries catch up.
+/// How long a leader waits without a majority before it forces a new election. The new term lets
+/// members that lost log entries catch up.
 const LOG_LOSS_ELECTION_DELAY: Duration = Duration::from_secs(2);
 
-/// How long a candidate waits for objections from other voters if it, or the node that voted for it, has just started.
-/// A running node with a more recent log responds within this time.
+/// How long a candidate waits for objections from other voters if it, or the node that voted for
+/// it, has just started. A running node with a more recent log responds within this time.
 const FIRST_VOTE_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// Maximum number of read barriers that wait for one member. A barrier ends when a majority has responded, so the calls
-/// to a slower member would pile up.
+/// Maximum number of read barriers that wait for one member. A barrier ends when a majority has
+/// responded, so the calls to a slower member would pile up.
 const BARRIER_CALLS_MAX: usize = 32;
 
 /// Lowest speed at which a Raft snapshot is sent within its timeout, in bytes per second.
@@ -73,7 +74,8 @@ pub(crate) struct Network {
     history: LogHistory,
     first_vote: VoteResponseTracker,
     applied: Published<AppliedState>,
-    /// State for each other node. It outlives the clients, which openraft recreates on every membership change.
+    /// State for each other node. It outlives the clients, which openraft recreates on every
+    /// membership change.
     peers: HashMap<NodeId, Arc<Mutex<PeerReplicationStatus>>>,
     contact: Arc<QuorumContactTracker>,
     log_loss: Arc<LogLossTracker>,
@@ -81,7 +83,8 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Creates the network for the node of `storage`. `contact` tracks when that node last had contact with a quorum.
+    /// Creates the network for the node of `storage`. `contact` tracks when that node last had
+    /// contact with a quorum.
     pub(crate) fn new(
         dialer: Dialer,
         storage: &StorageHandle,
@@ -140,7 +143,8 @@ struct PeerReplicationStatus {
 }
 
 impl PeerReplicationStatus {
-    /// Returns the last log entry that the peer acknowledged during the leadership identified by `vote`.
+    /// Returns the last log entry that the peer acknowledged during the leadership identified by
+    /// `vote`.
     fn last_acknowledged(&self, vote: &Vote) -> Option<LogId> {
         let acknowledged = self.acknowledged.filter(|(known, _)| known == vote);
         acknowledged.map(|(_, log_id)| log_id)
@@ -162,7 +166,8 @@ struct HigherVoteError;
 #[error("the member has not responded to the last {BARRIER_CALLS_MAX} read barriers")]
 struct TooManyBarriersError;
 
-/// Error returned when a granted vote is ignored, because another node has committed entries that the candidate lacks.
+/// Error returned when a granted vote is ignored, because another node has committed entries that
+/// the candidate lacks.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "another node has committed entries that are missing on this node, and should become leader"
@@ -213,7 +218,8 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let is_lagging = self.peer_state().lagging_under == Some(request.vote);
         let acknowledged = self.peer_state().last_acknowledged(&request.vote);
         if !is_lagging && let Err(error) = self.search.check(&request, acknowledged) {
-            // Unlike `Unreachable`, this error makes openraft choose the next entries without a pause.
+            // Unlike `Unreachable`, this error makes openraft choose the next entries without a
+            // pause.
             return Err(RPCError::Network(NetworkError::new(&error)));
         }
 
@@ -284,7 +290,8 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         }
 
         if has_led {
-            // This node was already leader in this term, but its disk has lost the record of that. Force a later term.
+            // This node was already leader in this term, but its disk has lost the record of that.
+            // Force a later term.
             answer.vote = Vote::new(asked.leader_id.term + 1, self.links.node);
         } else if answer.vote > asked {
             answer.vote = self.replace_own_vote(answer.vote);
@@ -344,14 +351,15 @@ impl NodeClient {
         request
     }
 
-    /// Sends as many entries as fit into one message. If the follower accepts them and more remain, reports a partial
-    /// success, so that openraft sends the rest next.
+    /// Sends as many entries as fit into one message. If the follower accepts them and more remain,
+    /// reports a partial success, so that openraft sends the rest next.
     async fn send_entries(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
-        // Count the member as silent until it responds, because openraft may cancel this future first.
+        // Count the member as silent until it responds, because openraft may cancel this future
+        // first.
         self.record_silence(request.vote, true);
         let known = self.peer_state().last_acknowledged(&request.vote);
 
@@ -388,7 +396,8 @@ impl NodeClient {
         let answer = match self.record_acknowledgement(request, &answer, known) {
             Ok(()) => answer,
             Err(_) if self.needs_members_with_log_loss() => {
-                // Force a new term, in which the leader has no record of this member's log and brings it up to date.
+                // Force a new term, in which the leader has no record of this member's log and
+                // brings it up to date.
                 let later = request.vote.leader_id.term + 1;
                 let later = Vote::new(later, self.links.node);
                 AppendEntriesResponse::HigherVote(later)
@@ -402,8 +411,8 @@ impl NodeClient {
         }
     }
 
-    /// Returns a token that counts `request` as the call of a read barrier, or `None` if it is another call. Fails if
-    /// too many read barriers wait for this member.
+    /// Returns a token that counts `request` as the call of a read barrier, or `None` if it is
+    /// another call. Fails if too many read barriers wait for this member.
     fn count_barrier_call(
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -419,9 +428,9 @@ impl NodeClient {
         }
     }
 
-    /// Returns how long this leader has had no response from a majority, or 0 if that time is within
-    /// [`LEADER_QUORUM_TIMEOUT`]. With slow disks, a leader keeps its role for longer, but its followers must not count
-    /// as up to date for longer.
+    /// Returns how long this leader has had no response from a majority, or 0 if that time is
+    /// within [`LEADER_QUORUM_TIMEOUT`]. With slow disks, a leader keeps its role for longer, but
+    /// its followers must not count as up to date for longer.
     fn overdue_quorum_age_ms(&self, vote: Vote) -> u32 {
         let first_call = &mut self.peer_state().first_call;
         first_call.take_if(|(known, _)| *known != vote);
@@ -440,8 +449,8 @@ impl NodeClient {
 
     /// Redirects a vote for this node to the peer, keeping the term. Returns other votes unchanged.
     ///
-    /// A higher vote for this node means that its disk has lost the record of an election. openraft would otherwise
-    /// consider itself leader without a new election, and would reuse log IDs.
+    /// A higher vote for this node means that its disk has lost the record of an election. openraft
+    /// would otherwise consider itself leader without a new election, and would reuse log IDs.
     fn replace_own_vote(&self, vote: Vote) -> Vote {
         match vote.leader_id.node_id == self.own {
             true => Vote::new(vote.leader_id.term, self.links.node),
@@ -461,10 +470,12 @@ impl NodeClient {
         }
     }
 
-    /// Records the last log entry that the member has acknowledged. `known` is the value from before this request.
+    /// Records the last log entry that the member has acknowledged. `known` is the value from
+    /// before this request.
     ///
-    /// Fails if the member has lost acknowledged entries. This means that its disk was replaced, which may have broken
-    /// Raft's guarantees. openraft considers this impossible and must not see the response.
+    /// Fails if the member has lost acknowledged entries. This means that its disk was replaced,
+    /// which may have broken Raft's guarantees. openraft considers this impossible and must not see
+    /// the response.
     fn record_acknowledgement(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -490,8 +501,8 @@ impl NodeClient {
         Ok(())
     }
 
-    /// Returns whether this leader has been without a majority for too long, and must bring back the members that lost
-    /// log entries. Without a majority, it can't even remove them.
+    /// Returns whether this leader has been without a majority for too long, and must bring back
+    /// the members that lost log entries. Without a majority, it can't even remove them.
     fn needs_members_with_log_loss(&self) -> bool {
         let is_alone = self
             .contact
@@ -519,8 +530,8 @@ impl NodeClient {
         }
     }
 
-    /// Makes a call within [`call_timeout`]. Waits only briefly for a new connection, which keeps opening in the
-    /// background, so that heartbeats fall back to an old connection in time.
+    /// Makes a call within [`call_timeout`]. Waits only briefly for a new connection, which keeps
+    /// opening in the background, so that heartbeats fall back to an old connection in time.
     async fn call<T, F>(
         &self,
         action: RPCTypes,
@@ -555,8 +566,8 @@ impl NodeClient {
         })
     }
 
-    /// Records whether the member has responded to this leader. Logs when the member has been unresponsive for a long
-    /// time, and when it is back.
+    /// Records whether the member has responded to this leader. Logs when the member has been
+    /// unresponsive for a long time, and when it is back.
     fn record_silence(&self, vote: Vote, is_silent: bool) {
         let news = self
             .peer_state()

@@ -1,5 +1,5 @@
-//! gRPC calls that check whether two nodes use the same external keystore. The result is "unknown" for older releases,
-//! which don't implement the call.
+//! gRPC calls that check whether two nodes use the same external keystore. The result is "unknown"
+//! for older releases, which don't implement the call.
 
 use std::time::Duration;
 

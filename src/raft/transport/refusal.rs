@@ -1,4 +1,5 @@
-//! Converts between cluster errors and gRPC statuses. The error kind is encoded in the status details.
+//! Converts between cluster errors and gRPC statuses. The error kind is encoded in the status
+//! details.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -85,7 +86,8 @@ impl From<ProposeError> for Status {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::Cluster(error) => error_status(error),
-            // Only invalid responses get here, because a rejection is sent as an outcome, not as an error.
+            // Only invalid responses get here, because a rejection is sent as an outcome, not as an
+            // error.
             other => refusal_status(Code::Internal, Kind::Malformed, other.to_string()),
         }
     }
@@ -117,8 +119,8 @@ fn refusal_of(status: &Status) -> Option<(Kind, String)> {
     Some((refusal.kind(), refusal.text))
 }
 
-/// Returns the follower's explanation if it rejected this leader because their logs diverge. Returns `None` for other
-/// errors.
+/// Returns the follower's explanation if it rejected this leader because their logs diverge.
+/// Returns `None` for other errors.
 pub(super) fn divergence_reason(error: &CallError) -> Option<String> {
     let CallError::Failed(status) = error else {
         return None;
@@ -179,7 +181,8 @@ pub(super) fn cluster_error(error: &CallError) -> ClusterError {
     }
 }
 
-/// Converts a failed membership call into a `MembershipError`. Falls back to [`cluster_error`] for general errors.
+/// Converts a failed membership call into a `MembershipError`. Falls back to [`cluster_error`] for
+/// general errors.
 pub(super) fn membership_error(error: &CallError) -> MembershipError {
     let refusal = match error {
         CallError::Failed(status) => refusal_of(status),

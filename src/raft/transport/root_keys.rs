@@ -12,8 +12,8 @@ use crate::peers::NodeRef;
 use crate::root_keys::request::RootKeyRequest;
 
 impl Dialer {
-    /// Requests a root key from `node`. Returns `None` on any failure, because the caller also asks other nodes and
-    /// retries.
+    /// Requests a root key from `node`. Returns `None` on any failure, because the caller also asks
+    /// other nodes and retries.
     pub(crate) async fn request_root_key(
         &self,
         node: NodeRef<'_>,

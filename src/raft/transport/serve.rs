@@ -49,22 +49,23 @@ pub(crate) type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub(crate) trait ControlRpc: Send + Sync + 'static {
     /// Returns this node's ID, addresses and status.
     fn describe(&self) -> RpcFuture<'_, NodeDescription>;
-    /// Returns the facts about this node for a diagnosis, or `None` while it is starting or stopping.
+    /// Returns the facts about this node for a diagnosis, or `None` while it is starting or
+    /// stopping.
     fn report(&self, scope: ReportScope) -> Option<NodeReport>;
 
     /// Records that the node `name` belongs to a second cluster with the same ID.
     fn record_duplicate(&self, name: &str);
     /// Checks whether this node uses the same external keystore as the caller.
     fn probe_keystore(&self, probe: SharedKeystoreChallenge) -> RpcFuture<'_, KeystoreProbeResult>;
-    /// Returns a root key, encrypted for the member `node`, which must have held it before. Returns `None` if the
-    /// request is refused.
+    /// Returns a root key, encrypted for the member `node`, which must have held it before. Returns
+    /// `None` if the request is refused.
     fn root_key_for(
         &self,
         node: NodeId,
         request: RootKeyRequest,
     ) -> RpcFuture<'_, Result<Option<Vec<u8>>, ClusterError>>;
-    /// Returns the root key shares entered on this node, encrypted for `member`. Only nodes that previously held the
-    /// root key can decrypt them. Returns `None` if there are no shares.
+    /// Returns the root key shares entered on this node, encrypted for `member`. Only nodes that
+    /// previously held the root key can decrypt them. Returns `None` if there are no shares.
     fn key_shares(&self, member: &Member, root_key: RootKeyId) -> Option<Vec<u8>>;
     /// Writes `command` to the log. Fails unless this node is the leader.
     fn propose(
@@ -72,7 +73,8 @@ pub(crate) trait ControlRpc: Send + Sync + 'static {
         command: Command,
         timeout: Duration,
     ) -> RpcFuture<'_, Result<CommittedBatch, ProposeError>>;
-    /// Returns the log ID that a node must have applied for a linearizable read. Fails unless this node is the leader.
+    /// Returns the log ID that a node must have applied for a linearizable read. Fails unless this
+    /// node is the leader.
     fn read_index(&self) -> RpcFuture<'_, Result<Option<LogId>, ClusterError>>;
     /// Adds a node to the cluster. Fails unless this node is the leader.
     fn admit(
@@ -81,8 +83,8 @@ pub(crate) trait ControlRpc: Send + Sync + 'static {
         address: String,
         as_voter: bool,
     ) -> RpcFuture<'_, Result<LogId, MembershipError>>;
-    /// Promotes a learner to a voter. If `force` is set, the learner doesn't have to be available. Fails if this node
-    /// is not the leader.
+    /// Promotes a learner to a voter. If `force` is set, the learner doesn't have to be available.
+    /// Fails if this node is not the leader.
     fn promote(&self, name: String, force: bool) -> RpcFuture<'_, Result<LogId, MembershipError>>;
     /// Makes a voter a learner. Fails unless this node is the leader.
     fn demote(&self, name: String) -> RpcFuture<'_, Result<LogId, MembershipError>>;
@@ -90,7 +92,8 @@ pub(crate) trait ControlRpc: Send + Sync + 'static {
     fn transfer_leadership(&self, name: String) -> RpcFuture<'_, Result<(), MembershipError>>;
     /// Removes a member. Fails unless this node is the leader.
     fn remove(&self, removal: RemovalRequest) -> RpcFuture<'_, Result<LogId, MembershipError>>;
-    /// Handles the notification of `sender` that this node was removed, and stops serving if it was.
+    /// Handles the notification of `sender` that this node was removed, and stops serving if it
+    /// was.
     fn handle_removal_notification(&self, sender: NodeId) -> RpcFuture<'_, ()>;
     /// Makes this node campaign immediately.
     fn trigger_election(&self) -> RpcFuture<'_, Result<(), ClusterError>>;
@@ -142,8 +145,8 @@ impl NodeServer {
         caller(&self.tls, &self.storage, request)
     }
 
-    /// Returns the ID of the calling node, or an error if it is not a member. Required for calls that make or reveal
-    /// changes.
+    /// Returns the ID of the calling node, or an error if it is not a member. Required for calls
+    /// that make or reveal changes.
     fn member<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = self.caller(request)?;
         self.ensure_member(caller)?;
@@ -157,11 +160,13 @@ impl NodeServer {
         peer.copied().ok_or_else(wrong_sender)
     }
 
-    /// Returns the caller of a Raft call like [`Self::peer`]. Fails if a disaster recovery has left the caller's cluster behind.
+    /// Returns the caller of a Raft call like [`Self::peer`]. Fails if a disaster recovery has left
+    /// the caller's cluster behind.
     fn raft_peer<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
         let peer = self.peer(request)?;
         let excluded = self.storage.applied().load().state.excluded_count();
-        // Only check unknown nodes. Such a node may also be a new leader that joined while this node was unreachable.
+        // Only check unknown nodes. Such a node may also be a new leader that joined while this
+        // node was unreachable.
         if excluded > 0
             && let Err(not_member) = self.ensure_member(peer.node)
         {
@@ -169,7 +174,8 @@ impl NodeServer {
                 Some(theirs) if theirs < excluded => {
                     return Err(error_status(ClusterError::Excluded));
                 }
-                // Older releases don't send the header. A node that is in contact with a quorum needs no other leader.
+                // Older releases don't send the header. A node that is in contact with a quorum
+                // needs no other leader.
                 None if self.contact.is_continuous() => return Err(not_member),
                 _ => {}
             }
@@ -178,7 +184,8 @@ impl NodeServer {
         Ok(peer)
     }
 
-    /// Checks that `peer` may change policies, as a leader or with a proposal. A join secret is not enough for that.
+    /// Checks that `peer` may change policies, as a leader or with a proposal. A join secret is not
+    /// enough for that.
     fn ensure_may_change_policies(&self, peer: &Peer) -> Result<(), Status> {
         let level = self.storage.applied().load().state.level();
         match level < ROOT_KEY_PROOFS_LEVEL || self.tls.has_root_key(peer) {
@@ -187,7 +194,8 @@ impl NodeServer {
         }
     }
 
-    /// Checks that `caller` is a member. Passes if there is no membership yet, since there is nothing to protect.
+    /// Checks that `caller` is a member. Passes if there is no membership yet, since there is
+    /// nothing to protect.
     fn ensure_member(&self, caller: NodeId) -> Result<(), Status> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -198,10 +206,11 @@ impl NodeServer {
         }
     }
 
-    /// Passes log entries to Raft. If the disk is nearly full, drops the first new entry with commands and all later entries.
-    /// The leader then resends them.
+    /// Passes log entries to Raft. If the disk is nearly full, drops the first new entry with
+    /// commands and all later entries. The leader then resends them.
     ///
-    /// Blank entries and memberships use the reserved space: a new leader serves nothing until its blank entry is committed.
+    /// Blank entries and memberships use the reserved space: a new leader serves nothing until its
+    /// blank entry is committed.
     async fn append(
         &self,
         mut request: AppendEntriesRequest<TypeConfig>,
@@ -220,8 +229,8 @@ impl NodeServer {
 
         let response = self.raft.append_entries(request).await;
         match response.map_err(unavailable_status)? {
-            // A partial success needs a previous log ID, and there is none at the start of the log. Return an error
-            // instead.
+            // A partial success needs a previous log ID, and there is none at the start of the log.
+            // Return an error instead.
             AppendEntriesResponse::Success if before.is_none() => {
                 let name = self.control.describe().await.member.name;
                 Err(error_status(ClusterError::DiskFull(name)))
@@ -235,7 +244,8 @@ impl NodeServer {
         }
     }
 
-    /// Returns the position of the first entry that a nearly full disk has no space for, or `None` if all can be written.
+    /// Returns the position of the first entry that a nearly full disk has no space for, or `None`
+    /// if all can be written.
     fn first_entry_without_space(&self, entries: &[Entry]) -> Option<usize> {
         if !self.storage.is_nearly_full() {
             return None;
@@ -249,8 +259,8 @@ impl NodeServer {
         })
     }
 
-    /// Checks that the leader's log doesn't conflict with this node's committed entries, which Raft would otherwise
-    /// overwrite. Returns whether the leader is known to have all of them.
+    /// Checks that the leader's log doesn't conflict with this node's committed entries, which Raft
+    /// would otherwise overwrite. Returns whether the leader is known to have all of them.
     fn check_log_divergence(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -288,7 +298,8 @@ impl NodeServer {
         }
     }
 
-    /// Records that the leader was heard from. Does nothing if its `vote` is older than this node's.
+    /// Records that the leader was heard from. Does nothing if its `vote` is older than this
+    /// node's.
     fn record_leader_contact(&self, vote: &Vote) {
         if *vote >= self.raft.metrics().borrow().vote {
             self.elections.record_leader_contact();
@@ -304,8 +315,8 @@ impl NodeServer {
     }
 }
 
-/// Returns the ID of the calling node. Fails if its certificate issuer is no longer trusted, or if a disaster recovery
-/// has excluded it.
+/// Returns the ID of the calling node. Fails if its certificate issuer is no longer trusted, or if
+/// a disaster recovery has excluded it.
 pub(super) fn caller<T>(
     tls: &ClusterTls,
     storage: &StorageHandle,

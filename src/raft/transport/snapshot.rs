@@ -28,8 +28,8 @@ const SNAPSHOT_PART_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of parts that are read from the file ahead of sending.
 const PARTS_AHEAD: usize = 2;
 
-/// Returns a channel that streams `snapshot` from its file, part by part. `leaders` is the leader history up to the
-/// snapshot's last entry.
+/// Returns a channel that streams `snapshot` from its file, part by part. `leaders` is the leader
+/// history up to the snapshot's last entry.
 pub(super) fn parts(
     jobs: BlockingJobs,
     vote: &Vote,
@@ -39,7 +39,8 @@ pub(super) fn parts(
     let (send, parts) = mpsc::channel(PARTS_AHEAD);
     let file: RaftSnapshotFile = (*snapshot.snapshot).clone();
     let header = convert::snapshot_header_to(vote, &snapshot.meta, file.bytes(), leaders);
-    // The task ends early if the receiver is dropped or a read fails. The peer rejects an incomplete snapshot.
+    // The task ends early if the receiver is dropped or a read fails. The peer rejects an
+    // incomplete snapshot.
     drop(task::spawn(read_parts(jobs, file, header, send)));
     parts
 }
@@ -77,7 +78,8 @@ async fn read_parts(
     put(Part::Trailer(SnapshotTrailer { digest })).await.ok()
 }
 
-/// Reads the chunk at `offset`, which must be before the end of the file, and adds it to `digest`. Blocks.
+/// Reads the chunk at `offset`, which must be before the end of the file, and adds it to `digest`.
+/// Blocks.
 fn read_chunk(
     file: &RaftSnapshotFile,
     offset: u64,
@@ -103,8 +105,8 @@ pub(super) struct ReceivedSnapshot {
     pub(super) leaders: LeaderHistory,
 }
 
-/// Receives a Raft snapshot into a new file, and verifies it. Calls `check` with the sender's vote for the header and
-/// each chunk.
+/// Receives a Raft snapshot into a new file, and verifies it. Calls `check` with the sender's vote
+/// for the header and each chunk.
 pub(super) async fn receive(
     parts: &mut Streaming<InstallSnapshotRequest>,
     storage: &StorageHandle,
@@ -150,7 +152,8 @@ pub(super) async fn receive(
     }
 }
 
-/// Verifies a received snapshot before Raft sees it. Raft would treat a damaged snapshot as a disk failure, and stop.
+/// Verifies a received snapshot before Raft sees it. Raft would treat a damaged snapshot as a disk
+/// failure, and stop.
 async fn verify_snapshot(
     header: DecodedSnapshotHeader,
     file: RaftSnapshotFile,

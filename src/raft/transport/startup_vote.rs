@@ -1,8 +1,10 @@
-//! Delays an election briefly if a newly started node takes part, so that voters with a more recent log can object.
+//! Delays an election briefly if a newly started node takes part, so that voters with a more recent
+//! log can object.
 //!
-//! A candidate needs only a majority. If data directories were replaced with older copies, that majority can lack
-//! entries that another node has committed. That node then objects and should become leader, so that no entry is lost.
-//! A single old disk can cause this: its node has lost the last entry, and so votes for a candidate that lacks it too.
+//! A candidate needs only a majority. If data directories were replaced with older copies, that
+//! majority can lack entries that another node has committed. That node then objects and should
+//! become leader, so that no entry is lost. A single old disk can cause this: its node has lost the
+//! last entry, and so votes for a candidate that lacks it too.
 //!
 //! Nodes that have been follower or leader since they started don't need to wait.
 
@@ -31,7 +33,8 @@ struct VoteResponses {
 }
 
 impl VoteResponseTracker {
-    /// Creates the tracker. `contact` shows whether this node has been follower or leader since it started.
+    /// Creates the tracker. `contact` shows whether this node has been follower or leader since it
+    /// started.
     pub(super) fn new(contact: Arc<QuorumContactTracker>) -> Self {
         Self {
             contact,
@@ -39,8 +42,8 @@ impl VoteResponseTracker {
         }
     }
 
-    /// Records that a node has responded to the vote request, or is unreachable. `overrules` is true if that node
-    /// objects to this candidate.
+    /// Records that a node has responded to the vote request, or is unreachable. `overrules` is
+    /// true if that node objects to this candidate.
     pub(super) fn record_response(&self, vote: Vote, overrules: bool) {
         self.answers.send_modify(|answers| {
             if answers.vote.leader_id.term > vote.leader_id.term {
@@ -58,11 +61,12 @@ impl VoteResponseTracker {
         });
     }
 
-    /// Returns whether a granted vote may be counted. It may not if another voter objects to this candidate.
+    /// Returns whether a granted vote may be counted. It may not if another voter objects to this
+    /// candidate.
     ///
-    /// First waits until `deadline` for the other voters if this node or the voter (`unconfirmed`) has not reached a
-    /// quorum since it started. A vote that arrives after `deadline`, for example because of a slow disk, is not
-    /// delayed.
+    /// First waits until `deadline` for the other voters if this node or the voter (`unconfirmed`)
+    /// has not reached a quorum since it started. A vote that arrives after `deadline`, for example
+    /// because of a slow disk, is not delayed.
     pub(super) async fn may_count_vote(
         &self,
         vote: Vote,

@@ -1,12 +1,16 @@
-//! Mutual TLS between nodes. Only nodes that hold one of the cluster's root keys or join secrets are admitted.
+//! Mutual TLS between nodes. Only nodes that hold one of the cluster's root keys or join secrets
+//! are admitted.
 //!
-//! Each node derives a certificate authority (CA) from that secret; see [`Authority`]. It uses the CA to issue its own
-//! certificate, and renews the certificate while running. The certificate's private key never leaves the process.
+//! Each node derives a certificate authority (CA) from that secret; see [`Authority`]. It uses the
+//! CA to issue its own certificate, and renews the certificate while running. The certificate's
+//! private key never leaves the process.
 //!
-//! During a root key rotation, several CAs are trusted. The trusted CAs and the node's certificate are replaced
-//! together. Each new connection uses the current ones, and each call checks that its connection's CA is still trusted.
+//! During a root key rotation, several CAs are trusted. The trusted CAs and the node's certificate
+//! are replaced together. Each new connection uses the current ones, and each call checks that its
+//! connection's CA is still trusted.
 //!
-//! Only TLS 1.3 is supported. Sessions are not resumed, because that would skip the certificate checks.
+//! Only TLS 1.3 is supported. Sessions are not resumed, because that would skip the certificate
+//! checks.
 
 mod authority;
 mod node_uri;
@@ -39,12 +43,12 @@ use verify::{PeerCertificateVerifier, PresentedBy, TrustedAuthorities, rejection
 /// ALPN ID of HTTP/2, which gRPC uses.
 const ALPN_H2: &[u8] = b"h2";
 
-/// Age at which a node renews its certificate. It also renews if the clock is set back by this much, because other
-/// nodes would consider the certificate not yet valid.
+/// Age at which a node renews its certificate. It also renews if the clock is set back by this
+/// much, because other nodes would consider the certificate not yet valid.
 pub(super) const RENEWAL_AGE: Duration = Duration::from_secs(24 * 3600);
 
-/// How often a node checks the age of its certificate. After a correction of the clock, other nodes may reject the
-/// certificate for this long.
+/// How often a node checks the age of its certificate. After a correction of the clock, other nodes
+/// may reject the certificate for this long.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// TLS can't be set up, or a certificate can't be created.
@@ -73,7 +77,8 @@ pub enum TlsError {
     NoTime,
 }
 
-/// This node's certificate and the certificate authorities (CAs) that it trusts. Clones share their state.
+/// This node's certificate and the certificate authorities (CAs) that it trusts. Clones share their
+/// state.
 #[derive(Clone)]
 pub struct ClusterTls(Arc<Shared>);
 
@@ -95,7 +100,8 @@ pub struct PresentedCertificate {
     pub authority: AuthorityId,
 }
 
-/// The current certificate, trusted CAs and server configuration, which are always replaced together.
+/// The current certificate, trusted CAs and server configuration, which are always replaced
+/// together.
 struct TlsGeneration {
     /// Incremented on each replacement. Connections from earlier generations are reopened.
     generation: u64,
@@ -111,7 +117,8 @@ struct TlsGeneration {
 }
 
 impl ClusterTls {
-    /// Sets up TLS for `node`. Trusts all CAs in `authorities`, and issues a new certificate from the first.
+    /// Sets up TLS for `node`. Trusts all CAs in `authorities`, and issues a new certificate from
+    /// the first.
     ///
     /// # Errors
     ///
@@ -151,8 +158,9 @@ impl ClusterTls {
 
     /// Replaces the trusted CAs, and issues a new certificate from the first.
     ///
-    /// A root key rotation takes three steps, each on all nodes: trust the new CA (old, new), present its certificates
-    /// (new, old), and drop the old CA (new). Calls are rejected once their connection's CA is no longer trusted.
+    /// A root key rotation takes three steps, each on all nodes: trust the new CA (old, new),
+    /// present its certificates (new, old), and drop the old CA (new). Calls are rejected once
+    /// their connection's CA is no longer trusted.
     ///
     /// # Errors
     ///
@@ -177,7 +185,8 @@ impl ClusterTls {
         Ok(())
     }
 
-    /// Makes this node's certificate prove that it has the root keys of `keyring`, and accepts such proofs of peers.
+    /// Makes this node's certificate prove that it has the root keys of `keyring`, and accepts such
+    /// proofs of peers.
     ///
     /// # Errors
     ///
@@ -238,7 +247,8 @@ impl ClusterTls {
         }
     }
 
-    /// Issues a new certificate. It proves the same root keys as the current one, unless `keys` replaces them.
+    /// Issues a new certificate. It proves the same root keys as the current one, unless `keys`
+    /// replaces them.
     fn publish(
         &self,
         authorities: &[Arc<Authority>],
@@ -285,8 +295,8 @@ impl ClusterTls {
         Arc::clone(&self.0.current.load().server)
     }
 
-    /// Returns the TLS client configuration, and identifies the certificate that it presents. The configuration accepts
-    /// only the node `expected`, or any cluster node if that is `None`.
+    /// Returns the TLS client configuration, and identifies the certificate that it presents. The
+    /// configuration accepts only the node `expected`, or any cluster node if that is `None`.
     pub(super) fn client_config(
         &self,
         expected: Option<NodeId>,
@@ -309,8 +319,8 @@ impl ClusterTls {
         Ok((Arc::new(config), current.presented()))
     }
 
-    /// Verifies the peer's certificate after the handshake, and returns the peer. `dialed` is true if this node is the
-    /// client.
+    /// Verifies the peer's certificate after the handshake, and returns the peer. `dialed` is true
+    /// if this node is the client.
     pub(super) fn peer_of(
         &self,
         connection: &rustls::CommonState,
@@ -386,8 +396,8 @@ impl TlsGeneration {
     }
 }
 
-/// Returns when a certificate issued by this node expires, in seconds since 1970. An unparsable certificate counts as
-/// expired.
+/// Returns when a certificate issued by this node expires, in seconds since 1970. An unparsable
+/// certificate counts as expired.
 fn expiry(certificate: &CertificateDer<'_>) -> i64 {
     not_after(certificate).unwrap_or(0)
 }
@@ -412,18 +422,20 @@ impl ResolvesClientCert for OwnCertificate {
     }
 }
 
-/// Returns a placeholder for the server name that rustls requires. Nodes are identified by their node ID instead.
+/// Returns a placeholder for the server name that rustls requires. Nodes are identified by their
+/// node ID instead.
 pub(super) fn placeholder_server_name() -> ServerName<'static> {
     ServerName::IpAddress(Ipv4Addr::UNSPECIFIED.into())
 }
 
-/// Returns whether both ends negotiated HTTP/2 with ALPN. A client that doesn't use ALPN may speak any protocol.
+/// Returns whether both ends negotiated HTTP/2 with ALPN. A client that doesn't use ALPN may speak
+/// any protocol.
 pub(super) fn speaks_h2(connection: &rustls::CommonState) -> bool {
     connection.alpn_protocol() == Some(ALPN_H2)
 }
 
-/// Explains a failed handshake to the operator. Known certificate problems get a plain message instead of the internal
-/// error of rustls.
+/// Explains a failed handshake to the operator. Known certificate problems get a plain message
+/// instead of the internal error of rustls.
 pub(super) fn handshake_failure(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     let reason = match inner {
@@ -434,7 +446,8 @@ pub(super) fn handshake_failure(error: &io::Error) -> String {
     reason.unwrap_or_else(|| error.to_string())
 }
 
-/// Explains the TLS alert with which the other node rejected this one. Returns `None` for alerts without a known cause.
+/// Explains the TLS alert with which the other node rejected this one. Returns `None` for alerts
+/// without a known cause.
 fn explain_peer_alert(alert: AlertDescription) -> Option<&'static str> {
     match alert {
         AlertDescription::UnknownCA => Some(

@@ -1,7 +1,8 @@
 //! Propagates trace contexts between nodes in gRPC headers, which older nodes ignore.
 //!
-//! A call made for one request carries the standard `traceparent` header. A message with log entries serves many
-//! requests, so it carries one [`PROPOSAL_HEADER`] header for each traced proposal.
+//! A call made for one request carries the standard `traceparent` header. A message with log
+//! entries serves many requests, so it carries one [`PROPOSAL_HEADER`] header for each traced
+//! proposal.
 
 use keswick_base::trace::{TRACEPARENT, TraceContext};
 use keswick_state_machine::RequestId;
@@ -10,12 +11,12 @@ use tonic::Request;
 use tonic::metadata::{MetadataKey, MetadataMap, MetadataValue};
 use tracing::Span;
 
-/// Maximum number of trace contexts in one message to a follower, one per proposal. Each takes about 100 bytes of
-/// headers, and all must fit into `CLUSTER_HEADER_LIST_BYTES_MAX`.
+/// Maximum number of trace contexts in one message to a follower, one per proposal. Each takes
+/// about 100 bytes of headers, and all must fit into `CLUSTER_HEADER_LIST_BYTES_MAX`.
 const TRACED_PROPOSALS_PER_MESSAGE: usize = 32;
 
-/// Name of the header that carries the trace context of a proposal. Its value is `<request id> <traceparent>`, with the
-/// ID in hexadecimal.
+/// Name of the header that carries the trace context of a proposal. Its value is
+/// `<request id> <traceparent>`, with the ID in hexadecimal.
 const PROPOSAL_HEADER: &str = "kes-traced-proposal";
 
 /// Creates the client span for a call of `method` on another node, as a child of the current span.
@@ -101,8 +102,8 @@ impl ReplicationSpans {
     }
 }
 
-/// Creates a span for each traced proposal in a message from the leader. Returns the spans with their request IDs and
-/// trace contexts. Malformed headers are ignored.
+/// Creates a span for each traced proposal in a message from the leader. Returns the spans with
+/// their request IDs and trace contexts. Malformed headers are ignored.
 pub(super) fn received_proposal_spans<T>(
     request: &Request<T>,
 ) -> Vec<(RequestId, TraceContext, Span)> {

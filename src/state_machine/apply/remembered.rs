@@ -1,11 +1,13 @@
 //! Remembers the outcomes of recent requests, so that a repeated proposal has no second effect.
 //!
-//! A node that loses contact with the leader resends its proposal, so a proposal may be applied again much later. Most
-//! operations are safe to repeat because they name the state that they expect. For the others, the outcomes of the last
-//! few thousand requests are remembered. Otherwise a late deletion could delete a newer key with the same name, and a
-//! late creation could bring back a deleted key.
+//! A node that loses contact with the leader resends its proposal, so a proposal may be applied
+//! again much later. Most operations are safe to repeat because they name the state that they
+//! expect. For the others, the outcomes of the last few thousand requests are remembered. Otherwise
+//! a late deletion could delete a newer key with the same name, and a late creation could bring
+//! back a deleted key.
 //!
-//! From [`FINAL_REJECTIONS_LEVEL`] on, the state also remembers the rejections that clients take as final.
+//! From [`FINAL_REJECTIONS_LEVEL`] on, the state also remembers the rejections that clients take as
+//! final.
 
 use keswick_base::limits::CLUSTER_RESPONSES_MAX;
 
@@ -19,8 +21,8 @@ use crate::{RecordCounts, State, codec, state};
 /// Number of successful outcomes that are kept when the limit is reached.
 const SUCCESSES_KEPT: usize = CLUSTER_RESPONSES_MAX / 2;
 
-/// Number of rejections that are kept when the limit is reached. They are counted separately, so that many rejected
-/// requests don't make the cluster forget which keys were deleted.
+/// Number of rejections that are kept when the limit is reached. They are counted separately, so
+/// that many rejected requests don't make the cluster forget which keys were deleted.
 const REJECTIONS_KEPT: usize = CLUSTER_RESPONSES_MAX / 8;
 
 impl State {
@@ -62,8 +64,8 @@ impl Batch<'_> {
         self.remember_outcome(proposal.request_id, outcome);
     }
 
-    /// Remembers the outcome of a request. A repeated proposal with the same request ID gets this outcome instead of
-    /// being applied again.
+    /// Remembers the outcome of a request. A repeated proposal with the same request ID gets this
+    /// outcome instead of being applied again.
     pub(crate) fn remember_outcome(&mut self, request_id: RequestId, outcome: Outcome) {
         let mut header = Header::clone(&self.state.header);
         header.answers = header.answers.saturating_add(1);
@@ -97,7 +99,8 @@ impl Batch<'_> {
                 outcomes.truncate(outcomes.len().saturating_sub(kept));
             }
         } else {
-            // Older releases decide by the sequence number alone, and all members must drop the same outcomes.
+            // Older releases decide by the sequence number alone, and all members must drop the
+            // same outcomes.
             successes.retain(|(_, answer)| {
                 answer.sequence <= newest.saturating_sub(SUCCESSES_KEPT as u64)
             });
@@ -116,7 +119,8 @@ impl Batch<'_> {
     }
 }
 
-/// Returns whether `op` is unsafe to repeat after other operations, so that its outcome must be remembered.
+/// Returns whether `op` is unsafe to repeat after other operations, so that its outcome must be
+/// remembered.
 fn must_remember_outcome(op: &Op) -> bool {
     match op {
         Op::DeleteKey { .. }
@@ -147,10 +151,10 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::ChangeEssentialKey { .. }
         | Op::ChangeSites { .. }
         | Op::EndRestore { .. } => true,
-        // These operations are safe to repeat. A repeated key creation or claim (name lock) is recognized by its
-        // request ID, which is remembered after the key or claim is removed. The other operations name their exact
-        // target: an epoch, ciphertext, restore, migration, lock holder or key.
-        // The leader corrects a member record that a repetition has changed.
+        // These operations are safe to repeat. A repeated key creation or claim (name lock) is
+        // recognized by its request ID, which is remembered after the key or claim is removed. The
+        // other operations name their exact target: an epoch, ciphertext, restore, migration, lock
+        // holder or key. The leader corrects a member record that a repetition has changed.
         Op::Bootstrap { .. }
         | Op::CreateKey { .. }
         | Op::CreateCopy { .. }
@@ -191,8 +195,9 @@ fn must_remember_outcome(op: &Op) -> bool {
     }
 }
 
-/// Returns whether a client takes this rejection of `proposal` as final. An earlier attempt of the same request may still be
-/// on its way to the leader, and must be rejected too, even if the state would allow it by then.
+/// Returns whether a client takes this rejection of `proposal` as final. An earlier attempt of the
+/// same request may still be on its way to the leader, and must be rejected too, even if the state
+/// would allow it by then.
 fn must_remember_rejection(proposal: &Proposal, rejection: Rejection) -> bool {
     let is_creation = proposal.op.key_created_by(proposal.request_id).is_some();
     let is_change = matches!(
@@ -219,6 +224,7 @@ fn must_remember_rejection(proposal: &Proposal, rejection: Rejection) -> bool {
             | Op::DeleteIdentity { .. }
     );
 
-    // After `WrongEpoch`, the node encrypts the key again and proposes it under the same request ID.
+    // After `WrongEpoch`, the node encrypts the key again and proposes it under the same request
+    // ID.
     (is_creation || is_change) && rejection != Rejection::WrongEpoch
 }

@@ -1,5 +1,5 @@
-//! Tests of `State::apply`: comparison with a model, and properties that must hold however commands are batched or
-//! replayed.
+//! Tests of `State::apply`: comparison with a model, and properties that must hold however commands
+//! are batched or replayed.
 
 mod directed;
 mod model;
@@ -114,8 +114,9 @@ proptest! {
         let moves = proposals.iter().any(begins);
         for proposal in &proposals {
             let (outcome, _) = apply_one(&mut state, proposal);
-            // Skip re-encryption, because sample ciphertexts repeat, unlike real ones. Skip restored records, because
-            // they depend on the order, and a restore ends with a digest check anyway.
+            // Skip re-encryption, because sample ciphertexts repeat, unlike real ones. Skip
+            // restored records, because they depend on the order, and a restore ends with a digest
+            // check anyway.
             let depends_on_samples = matches!(
                 proposal.op,
                 Op::Reseal { .. }
@@ -124,8 +125,8 @@ proptest! {
                     | Op::LoadPolicy { .. }
                     | Op::LoadIdentity { .. }
             );
-            // Skip creations if there are migrations: a duplicate creation can take effect if the keys were migrated
-            // out of the cluster and back in.
+            // Skip creations if there are migrations: a duplicate creation can take effect if the
+            // keys were migrated out of the cluster and back in.
             let is_plain = matches!(proposal.op, Op::CreateKey { .. });
             let depends_on_samples = depends_on_samples || (is_plain && moves);
             // A proposal that changed nothing is not remembered, so it may succeed the second time.
@@ -144,7 +145,8 @@ proptest! {
         }
     }
 
-    /// The cache of decrypted keys relies on a name referring to the same key until the delete epoch changes.
+    /// The cache of decrypted keys relies on a name referring to the same key until the delete
+    /// epoch changes.
     #[test]
     fn a_name_refers_to_the_same_key_until_the_delete_epoch_changes(proposals in proposals()) {
         let mut state = State::default();

@@ -1,5 +1,6 @@
-//! Tests of the codec. The encodings in `testdata/encodings.json` exist on disks and on the wire, so entries may be
-//! added but never changed or removed. Their labels are fixed too, and need not equal the names in the code.
+//! Tests of the codec. The encodings in `testdata/encodings.json` exist on disks and on the wire,
+//! so entries may be added but never changed or removed. Their labels are fixed too, and need not
+//! equal the names in the code.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -500,7 +501,8 @@ fn invalid_encodings_give_specific_errors() {
 
 #[test]
 fn the_largest_encoding_can_be_decoded() {
-    // The version takes one byte and the length five. Small `u128` values use the most decoder memory per encoded byte.
+    // The version takes one byte and the length five. Small `u128` values use the most decoder
+    // memory per encoded byte.
     let numbers = vec![1_u128; ENCODED_BYTES_MAX - 6];
     let encoded = encode(&numbers).expect("an encoding");
     assert_eq!(encoded.len(), ENCODED_BYTES_MAX);

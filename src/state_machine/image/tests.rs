@@ -1,4 +1,5 @@
-//! Tests that every state survives a round trip through an image, and that all corruption is detected.
+//! Tests that every state survives a round trip through an image, and that all corruption is
+//! detected.
 
 use keswick_base::secret::Key256;
 use keswick_crypto::at_rest::{RootKey, SNAPSHOT_RANDOM_BYTES, Sealer, SnapshotHeader};
@@ -261,7 +262,8 @@ proptest! {
         prop_assert!(parse(&image).is_err());
     }
 
-    /// Random input with plausible counts and a matching digest, so that parsing gets past the head.
+    /// Random input with plausible counts and a matching digest, so that parsing gets past the
+    /// head.
     #[test]
     fn random_records_with_a_valid_digest_do_not_cause_a_panic(
         version in 1..=FULL_VERSION,

@@ -1,7 +1,8 @@
-//! Added keys: removed keys that have become part of another key with the same name, which then decrypts their
-//! ciphertexts.
+//! Added keys: removed keys that have become part of another key with the same name, which then
+//! decrypts their ciphertexts.
 //!
-//! Parts don't nest. When a key is added to another one, its own parts become parts of that key, too.
+//! Parts don't nest. When a key is added to another one, its own parts become parts of that key,
+//! too.
 
 use keswick_crypto::version_mark::FIRST_VERSION;
 
@@ -15,12 +16,13 @@ use crate::outcome::{Outcome, Rejection};
 use crate::record::{Sealed, SealedVersion, VersionRecord, VersionStage};
 use crate::state::State;
 
-/// Maximum number of removed keys that can become part of one key. Each one slows down failed decryptions.
+/// Maximum number of removed keys that can become part of one key. Each one slows down failed
+/// decryptions.
 pub const ADDED_KEYS_MAX: usize = 4;
 
 impl State {
-    /// Looks up the record for a version of the removed key `key`, if that key is part of another key. The first version
-    /// only has a record if it is disabled, removed or erased.
+    /// Looks up the record for a version of the removed key `key`, if that key is part of another
+    /// key. The first version only has a record if it is disabled, removed or erased.
     pub fn added_version(&self, name: &str, key: RequestId, number: u32) -> Option<&VersionRecord> {
         self.removed_record(name, key)?.stage.added_to()?;
         let version = self
@@ -29,7 +31,8 @@ impl State {
         version.map(|version| &version.0)
     }
 
-    /// Returns the ID of the key whose HMAC key the removed key `key` used at the time of its removal.
+    /// Returns the ID of the key whose HMAC key the removed key `key` used at the time of its
+    /// removal.
     fn hmac_source(&self, name: &str, key: RequestId, stage: RemovedStage) -> RequestId {
         let source = match stage {
             RemovedStage::Kept { .. } => {
@@ -81,7 +84,8 @@ impl Batch<'_> {
         }
 
         let hmac_of = self.state.hmac_source(name, key, stage);
-        // Record whose HMAC key the removed key used, so that a repeated request selects the same one.
+        // Record whose HMAC key the removed key used, so that a repeated request selects the same
+        // one.
         let records_source = hmac_of != key && self.state.level() >= REMOVED_KEY_RULES_LEVEL;
 
         for (id, part) in parts {
@@ -96,7 +100,8 @@ impl Batch<'_> {
             self.put(&removed_id(name, id), RemovedKeyRecord { stage, ..part })?;
         }
 
-        // Enable the disabled versions, because the key is added in order to decrypt its ciphertexts.
+        // Enable the disabled versions, because the key is added in order to decrypt its
+        // ciphertexts.
         let versions = self.state.removed_versions_of(name, key);
         let disabled = versions.filter(|(_, version)| version.stage == VersionStage::Disabled);
         for number in disabled.map(|(number, _)| number).collect::<Vec<_>>() {

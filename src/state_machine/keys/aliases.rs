@@ -1,7 +1,8 @@
-//! Aliases of keys in the AWS KMS API. They are stored in the attributes of their keys, and require feature level 3.
+//! Aliases of keys in the AWS KMS API. They are stored in the attributes of their keys, and require
+//! feature level 3.
 //!
-//! Without a stored alias, `alias/NAME` refers to the key `NAME`. An alias therefore can't take the name of a key. A key
-//! can take the name of an alias, which keeps its meaning.
+//! Without a stored alias, `alias/NAME` refers to the key `NAME`. An alias therefore can't take the
+//! name of a key. A key can take the name of an alias, which keeps its meaning.
 
 use std::cmp::Reverse;
 use std::ops::Bound;
@@ -17,8 +18,8 @@ use crate::state::State;
 pub struct AliasTarget {
     /// Name of the key, which may be removed.
     pub name: String,
-    /// Whether the key is removed and its name selects an unrelated key: a current one, or one that was removed later. The alias
-    /// must not be used for that other key.
+    /// Whether the key is removed and its name selects an unrelated key: a current one, or one that
+    /// was removed later. The alias must not be used for that other key.
     pub is_replaced: bool,
 }
 

@@ -1,7 +1,9 @@
-//! Attributes of a key: description, tags, aliases and protection against deletion. They require feature level 3.
+//! Attributes of a key: description, tags, aliases and protection against deletion. They require
+//! feature level 3.
 //!
-//! The record is stored under the name and the ID of its key ([`removed_id`]), so it stays with the key when the key is
-//! removed and restored. Attributes are not secret, and are stored unencrypted like key names.
+//! The record is stored under the name and the ID of its key ([`removed_id`]), so it stays with the
+//! key when the key is removed and restored. Attributes are not secret, and are stored unencrypted
+//! like key names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +29,8 @@ const CLUSTER_BYTES_MAX: usize = 64 << 20;
 /// Size that a record, a tag or an alias counts in addition to its text.
 const OVERHEAD_BYTES: usize = 32;
 
-/// Attributes of a current or removed key. A key that never had attributes has no record. A merge uses that to tell
-/// attributes that are missing from those that were deleted.
+/// Attributes of a current or removed key. A key that never had attributes has no record. A merge
+/// uses that to tell attributes that are missing from those that were deleted.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyAttributes {
     /// Free text that describes the key.
@@ -41,7 +43,8 @@ pub struct KeyAttributes {
     pub is_protected: bool,
 }
 
-/// Changes to the attributes and the rotation schedule of a key. A field that is `None` or empty changes nothing.
+/// Changes to the attributes and the rotation schedule of a key. A field that is `None` or empty
+/// changes nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyEdit {
     /// New description.
@@ -69,7 +72,8 @@ impl KeyAttributes {
         texts.map(|bytes| bytes + OVERHEAD_BYTES).sum()
     }
 
-    /// Returns whether the attributes only describe the key, so that no request behaves differently without them.
+    /// Returns whether the attributes only describe the key, so that no request behaves differently
+    /// without them.
     pub(crate) fn are_informational(&self) -> bool {
         let Self {
             description: _,
@@ -108,7 +112,8 @@ impl KeyEdit {
 
 impl Record for KeyAttributes {
     const KIND: RecordKind = RecordKind::Attributes;
-    // One more than the size limit allows, because a key that is restored under another name briefly has two records.
+    // One more than the size limit allows, because a key that is restored under another name
+    // briefly has two records.
     const COUNT_MAX: usize = CLUSTER_BYTES_MAX / OVERHEAD_BYTES + 1;
 
     fn map(state: &mut State) -> &mut Map<Self> {
@@ -119,7 +124,8 @@ impl Record for KeyAttributes {
         if let Some(old) = state.attributes.get(id) {
             state.attribute_bytes -= old.bytes();
             for alias in &old.aliases {
-                // The alias already points elsewhere if its key is being restored under another name.
+                // The alias already points elsewhere if its key is being restored under another
+                // name.
                 if state.aliases.get(alias).is_some_and(|owner| owner == id) {
                     state.aliases.remove_mut(alias);
                 }
@@ -211,7 +217,8 @@ impl Batch<'_> {
             return Ok(Outcome::Done);
         }
 
-        // The name of a key is no obstacle: in the snapshot, a later key may have the name of an alias.
+        // The name of a key is no obstacle: in the snapshot, a later key may have the name of an
+        // alias.
         let is_taken = |alias: &String| self.state.aliases.contains_key(alias);
         if attributes.aliases.iter().any(is_taken) {
             return Err(Rejection::Exists);
@@ -232,7 +239,8 @@ impl Batch<'_> {
         }
     }
 
-    /// Deletes the attributes of a key that is no longer stored, neither as a current nor as a removed key.
+    /// Deletes the attributes of a key that is no longer stored, neither as a current nor as a
+    /// removed key.
     pub(crate) fn drop_orphaned_attributes(&mut self, name: &str, key: RequestId) {
         if !self.has_key(name, key) {
             // Ignore the error: most keys have no attributes.

@@ -1,7 +1,9 @@
-//! Essential keys: keys with which a node also generates data keys and HMACs while it has no quorum.
+//! Essential keys: keys with which a node also generates data keys and HMACs while it has no
+//! quorum.
 //!
-//! Such a node may use an essential key for ever, so neither the key nor one of its versions can be removed. The mark is
-//! therefore ended in two steps. First the nodes stop using it. Its record is deleted once all nodes have confirmed that.
+//! Such a node may use an essential key for ever, so neither the key nor one of its versions can be
+//! removed. The mark is therefore ended in two steps. First the nodes stop using it. Its record is
+//! deleted once all nodes have confirmed that.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +16,8 @@ use crate::state::{Map, Record, State};
 /// Maximum number of essential keys in a cluster.
 pub const ESSENTIAL_KEYS_MAX: usize = 64;
 
-/// Maximum number of names in [`EssentialMark::former_members`]. One name is enough to require the operator's confirmation.
+/// Maximum number of names in [`EssentialMark::former_members`]. One name is enough to require the
+/// operator's confirmation.
 const FORMER_MEMBERS_MAX: usize = 16;
 
 /// The record that makes a key essential.
@@ -22,7 +25,8 @@ const FORMER_MEMBERS_MAX: usize = 16;
 pub struct EssentialMark {
     /// ID of the request that has ended the mark, or `None` while nodes may rely on it.
     pub ended_by: Option<RequestId>,
-    /// Names of the former members that have never confirmed that they stopped serving, and may still rely on the mark.
+    /// Names of the former members that have never confirmed that they stopped serving, and may
+    /// still rely on the mark.
     pub former_members: Vec<String>,
 }
 
@@ -47,7 +51,8 @@ impl Record for EssentialMark {
 }
 
 impl State {
-    /// Returns the mark of the key `name`, which may have ended, or `None` if the key is not essential.
+    /// Returns the mark of the key `name`, which may have ended, or `None` if the key is not
+    /// essential.
     pub fn essential_mark(&self, name: &str) -> Option<&EssentialMark> {
         self.essential.get(name)
     }

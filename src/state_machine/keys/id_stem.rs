@@ -1,7 +1,9 @@
-//! The *stem* of a record ID: its first part, which names the key. A dot and a version number or key ID follow it.
+//! The *stem* of a record ID: its first part, which names the key. A dot and a version number or
+//! key ID follow it.
 //!
-//! The records of one key must form one range of IDs. If the stem were always the name, the records of `a.1` would sort
-//! between those of `a`. A name with dots is therefore enclosed in tildes, which sort after all characters of names.
+//! The records of one key must form one range of IDs. If the stem were always the name, the records
+//! of `a.1` would sort between those of `a`. A name with dots is therefore enclosed in tildes,
+//! which sort after all characters of names.
 
 use std::fmt;
 
@@ -21,7 +23,8 @@ impl fmt::Display for Stem<'_> {
     }
 }
 
-/// Splits a record ID into the key name and the text after the separating dot. Returns `None` if `id` is malformed.
+/// Splits a record ID into the key name and the text after the separating dot. Returns `None` if
+/// `id` is malformed.
 pub(crate) fn split_id(id: &str) -> Option<(&str, &str)> {
     let Some(enclosed) = id.strip_prefix(TILDE) else {
         return id.split_once('.').filter(|(name, _)| is_valid_name(name));
@@ -30,7 +33,8 @@ pub(crate) fn split_id(id: &str) -> Option<(&str, &str)> {
     (has_dots(name) && is_valid_key_name(name)).then_some((name, rest.strip_prefix('.')?))
 }
 
-/// Returns the prefixes of the record IDs of all keys whose names start with `prefix`, in ascending order.
+/// Returns the prefixes of the record IDs of all keys whose names start with `prefix`, in ascending
+/// order.
 pub(crate) fn id_prefixes(prefix: &str) -> Vec<String> {
     let enclosed = format!("{TILDE}{prefix}");
     match prefix {

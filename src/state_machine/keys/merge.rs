@@ -1,5 +1,5 @@
-//! Applies the operations that add keys and versions from a snapshot file to a running cluster. They require feature
-//! level 3. The import of a key from Vault is such an operation too.
+//! Applies the operations that add keys and versions from a snapshot file to a running cluster.
+//! They require feature level 3. The import of a key from Vault is such an operation too.
 
 use keswick_base::limits::{KEY_REMOVED_MAX, KEY_VERSIONS_MAX};
 use keswick_crypto::version_mark::FIRST_VERSION;
@@ -93,8 +93,8 @@ impl Batch<'_> {
                     stage: deleted.stage,
                 };
 
-                // Remember the key's request ID, as every removal does. This stops a later merge or a delayed request
-                // from recreating the key after it is purged.
+                // Remember the key's request ID, as every removal does. This stops a later merge or
+                // a delayed request from recreating the key after it is purged.
                 self.remember_outcome(id, Outcome::Created);
                 self.put_removed(name, removed)
             }

@@ -1,7 +1,7 @@
 //! Removed keys: deleted keys that can still be restored.
 //!
-//! A removed key is kept with all its versions until its retention period ends. It can also be added to the current key
-//! of the same name, which can then decrypt the removed key's ciphertexts.
+//! A removed key is kept with all its versions until its retention period ends. It can also be
+//! added to the current key of the same name, which can then decrypt the removed key's ciphertexts.
 //!
 //! ```text
 //! id of the key       its stem (`super::id_stem`) ‖ "." ‖ id of the request that created it, in 32 hex digits
@@ -26,11 +26,12 @@ use crate::outcome::{Outcome, Rejection};
 use crate::record::{Digest32, KeyRecord, Sealed, SealedVersion, StoredTimestamp, VersionRecord};
 use crate::state::{Record, State};
 
-/// Headroom below `CLUSTER_REMOVED_MAX` that is required to accept a restorable deletion. It leaves space for
-/// concurrent deletions that commit first.
+/// Headroom below `CLUSTER_REMOVED_MAX` that is required to accept a restorable deletion. It leaves
+/// space for concurrent deletions that commit first.
 const CLUSTER_REMOVED_RESERVE: usize = 1000;
 
-/// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by ID.
+/// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by
+/// ID.
 const KEY_DIGITS: usize = 32;
 
 /// The stored record of a removed key, which can still be restored.
@@ -40,8 +41,8 @@ pub struct RemovedKeyRecord {
     pub key: KeyRecord,
     /// The key's settings at the time of its removal.
     pub settings: KeySettings,
-    /// When the removal was requested, by the clock of the node that received the request. From level 3 on, it is later
-    /// than that of all other removed keys of the name.
+    /// When the removal was requested, by the clock of the node that received the request. From
+    /// level 3 on, it is later than that of all other removed keys of the name.
     #[serde(with = "StoredTimestamp")]
     pub deleted_at: Timestamp,
     /// Whether the key is waiting to be purged or has become part of another key.
@@ -56,14 +57,16 @@ pub enum RemovedStage {
         /// Earliest time at which the key may be purged, in hours on the cluster clock.
         until: u64,
     },
-    /// The key has become part of another key with the same name, which can now decrypt its ciphertexts.
+    /// The key has become part of another key with the same name, which can now decrypt its
+    /// ciphertexts.
     Added {
         /// Request ID that created the key to which this removed key now belongs.
         to: RequestId,
         /// Whether the key to which this removed key now belongs uses its HMAC key.
         gives_hmac: bool,
     },
-    /// Like [`Self::Added`], for a key that did not use its own HMAC key when it was removed. Requires level 3.
+    /// Like [`Self::Added`], for a key that did not use its own HMAC key when it was removed.
+    /// Requires level 3.
     AddedWithHmacOf {
         /// Request ID that created the key to which this removed key now belongs.
         to: RequestId,
@@ -81,7 +84,8 @@ impl RemovedStage {
         }
     }
 
-    /// Returns this stage for a key that is now part of the key `to`. `gives_hmac` is whether `to` uses its HMAC key.
+    /// Returns this stage for a key that is now part of the key `to`. `gives_hmac` is whether `to`
+    /// uses its HMAC key.
     pub fn as_part_of(self, to: RequestId, gives_hmac: bool) -> Self {
         match self {
             Self::Kept { .. } | Self::Added { .. } => Self::Added { to, gives_hmac },
@@ -107,7 +111,8 @@ impl RemovedStage {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct RemovedVersion(pub(crate) VersionRecord);
 
-/// Returns the record name for a removed key, built from its name and the request ID that created it.
+/// Returns the record name for a removed key, built from its name and the request ID that created
+/// it.
 pub fn removed_id(name: &str, key: RequestId) -> String {
     format!("{}.{key:0KEY_DIGITS$x}", Stem(name))
 }
@@ -126,7 +131,8 @@ pub(crate) fn parse_removed_id(id: &str) -> Option<(&str, RequestId)> {
     is_canonical.then_some((name, key))
 }
 
-/// Splits a [`removed_version_id`] into key name, request ID and version number. Returns `None` if it is malformed.
+/// Splits a [`removed_version_id`] into key name, request ID and version number. Returns `None` if
+/// it is malformed.
 pub(crate) fn parse_removed_version_id(id: &str) -> Option<(&str, RequestId, u32)> {
     let (key, digits) = id.rsplit_once('.')?;
     let (name, key) = parse_removed_id(key)?;
@@ -139,8 +145,8 @@ impl State {
         self.deleted.get(&removed_id(name, key))
     }
 
-    /// Iterates over the removed keys in ID order, starting at the record name `start`. Yields each key with its name
-    /// and request ID.
+    /// Iterates over the removed keys in ID order, starting at the record name `start`. Yields each
+    /// key with its name and request ID.
     pub fn removed_keys_from<'a>(
         &'a self,
         start: &'a str,
@@ -153,8 +159,8 @@ impl State {
         })
     }
 
-    /// Iterates over the names of the removed keys that start with `prefix`, in ID order and from the name `start` on. A
-    /// name is repeated for each of its removed keys.
+    /// Iterates over the names of the removed keys that start with `prefix`, in ID order and from
+    /// the name `start` on. A name is repeated for each of its removed keys.
     pub fn deleted_names(&self, prefix: &str, start: Option<&str>) -> impl Iterator<Item = &str> {
         let start = start.map_or_else(String::new, |name| removed_id(name, 0));
         let ids = id_prefixes(prefix).into_iter().flat_map(move |prefix| {
@@ -177,7 +183,8 @@ impl State {
         found.filter_map(|(id, deleted)| Some((parse_removed_id(id)?.1, deleted)))
     }
 
-    /// Returns the IDs of the removed keys named `name` whose retention period ends with the current hour, or has ended.
+    /// Returns the IDs of the removed keys named `name` whose retention period ends with the
+    /// current hour, or has ended.
     pub fn expiring_keys_of(&self, name: &str) -> Vec<RequestId> {
         let expires =
             |stage| matches!(stage, RemovedStage::Kept { until } if until <= self.hour_after(0));
@@ -187,7 +194,8 @@ impl State {
         found.map(|(id, _)| id).collect()
     }
 
-    /// Returns the removed keys that have become part of the given key, which is identified by name and request ID.
+    /// Returns the removed keys that have become part of the given key, which is identified by name
+    /// and request ID.
     pub fn added_keys<'a>(
         &'a self,
         name: &str,
@@ -197,8 +205,8 @@ impl State {
         of_name.filter(move |(_, deleted)| deleted.is_added_to(key))
     }
 
-    /// Returns the version records of a removed key in ascending order. The first version only has a record if it is
-    /// disabled, removed or erased.
+    /// Returns the version records of a removed key in ascending order. The first version only has
+    /// a record if it is disabled, removed or erased.
     pub fn removed_versions_of<'a>(
         &'a self,
         name: &str,
@@ -210,8 +218,8 @@ impl State {
         found.filter_map(|(id, version)| Some((parse_removed_version_id(id)?.2, &version.0)))
     }
 
-    /// Returns whether there is space to keep the key `name` and all its versions after deletion. If not, deleting the
-    /// key is permanent.
+    /// Returns whether there is space to keep the key `name` and all its versions after deletion.
+    /// If not, deleting the key is permanent.
     pub fn can_keep_removed(&self, name: &str) -> bool {
         let keys = self.deleted.size() + CLUSTER_REMOVED_RESERVE;
         let versions = self.removed_versions.size() + CLUSTER_REMOVED_RESERVE;
@@ -241,7 +249,8 @@ impl RemovedKeyRecord {
         nanos(self.deleted_at) - nanos(self.key.created_at)
     }
 
-    /// Returns whether this removed key supplies the HMAC key for the key that it has become part of.
+    /// Returns whether this removed key supplies the HMAC key for the key that it has become part
+    /// of.
     pub fn provides_hmac_key(&self) -> bool {
         self.stage.gives_hmac()
     }
@@ -321,8 +330,9 @@ impl Batch<'_> {
         }
     }
 
-    /// Returns the time to record for a removal that was `requested` at that time by the proposer's clock. The times of
-    /// one name increase, so that they show the order of the removals even if a clock was wrong.
+    /// Returns the time to record for a removal that was `requested` at that time by the proposer's
+    /// clock. The times of one name increase, so that they show the order of the removals even if a
+    /// clock was wrong.
     fn time_of_removal(&self, name: &str, requested: Timestamp) -> Timestamp {
         let earlier = self.state.removed_keys_of(name);
         match earlier.map(|(_, deleted)| deleted.deleted_at).max() {
@@ -336,10 +346,12 @@ impl Batch<'_> {
         }
     }
 
-    /// Purges one removed key named `name` if their limit is reached: the one that existed for the shortest time. A
-    /// client that creates and deletes the name again and again then displaces only its own keys.
+    /// Purges one removed key named `name` if their limit is reached: the one that existed for the
+    /// shortest time. A client that creates and deletes the name again and again then displaces
+    /// only its own keys.
     ///
-    /// Below level 3 the key that expires first is purged, because all members must choose the same key.
+    /// Below level 3 the key that expires first is purged, because all members must choose the same
+    /// key.
     fn purge_one_if_full(&mut self, name: &str) -> Result<(), Rejection> {
         let counts_lifetime = self.state.level() >= REMOVED_KEY_RULES_LEVEL;
         let kept = self.state.removed_keys_of(name);
@@ -397,7 +409,8 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Returns `key` with its secrets replaced by `sealed`, which must have them all in ascending version order.
+    /// Returns `key` with its secrets replaced by `sealed`, which must have them all in ascending
+    /// version order.
     pub(crate) fn with_secrets(
         &self,
         mut key: WholeKey,
@@ -420,7 +433,8 @@ impl Batch<'_> {
     ) -> Result<Outcome, Rejection> {
         let deleted = self.restorable_key(name, key)?;
         let now = self.state.hours();
-        // The retention period has restarted: the key was restored and removed again after this purge was proposed.
+        // The retention period has restarted: the key was restored and removed again after this
+        // purge was proposed.
         if !wipes && matches!(deleted.stage, RemovedStage::Kept { until } if until > now) {
             return Err(Rejection::Changed);
         }
@@ -516,7 +530,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Looks up a removed key in order to restore it. Fails with `Changed` if it has become part of another key.
+    /// Looks up a removed key in order to restore it. Fails with `Changed` if it has become part of
+    /// another key.
     pub(crate) fn restorable_key(
         &self,
         name: &str,

@@ -56,8 +56,9 @@ impl State {
         settings.map(|(name, settings)| (name.as_str(), settings))
     }
 
-    /// Returns the cluster clock: the number of hours that the cluster has been running, as counted by its leaders. It
-    /// never goes backward, is not affected by a wrong wall clock, and stops while the cluster is down.
+    /// Returns the cluster clock: the number of hours that the cluster has been running, as counted
+    /// by its leaders. It never goes backward, is not affected by a wrong wall clock, and stops
+    /// while the cluster is down.
     pub fn hours(&self) -> u64 {
         self.header.hours
     }
@@ -116,7 +117,8 @@ impl Batch<'_> {
         }
     }
 
-    /// Restarts the rotation schedule of the key `name`. Called after both manual and scheduled rotations.
+    /// Restarts the rotation schedule of the key `name`. Called after both manual and scheduled
+    /// rotations.
     pub(crate) fn postpone_rotation(&mut self, name: &str) -> Result<(), Rejection> {
         let settings = self.state.settings(name);
         let Some(Schedule { every, .. }) = settings.schedule else {
@@ -126,7 +128,8 @@ impl Batch<'_> {
         let now = self.state.hours();
         let next =
             match self.state.level() >= PUNCTUAL_ROTATIONS_LEVEL && settings.is_rotation_due(now) {
-                // A scheduled rotation happens at the beginning of an hour, so that hour counts in full.
+                // A scheduled rotation happens at the beginning of an hour, so that hour counts in
+                // full.
                 true => now.saturating_add(every.into()),
                 false => self.state.hour_after(every),
             };
@@ -141,7 +144,8 @@ impl Batch<'_> {
         )
     }
 
-    /// Advances the cluster clock, but only if its current value is `hour`. This makes duplicate proposals harmless.
+    /// Advances the cluster clock, but only if its current value is `hour`. This makes duplicate
+    /// proposals harmless.
     pub(crate) fn advance_cluster_clock(&mut self, hour: u64) -> Outcome {
         if self.state.hours() == hour {
             let mut header = crate::record::Header::clone(&self.state.header);

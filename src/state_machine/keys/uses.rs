@@ -1,4 +1,5 @@
-//! Records when key versions were last used. The resolution is one hour, so one write covers many uses.
+//! Records when key versions were last used. The resolution is one hour, so one write covers many
+//! uses.
 
 use std::ops::Bound;
 
@@ -12,16 +13,18 @@ use crate::outcome::{Outcome, Rejection};
 use crate::state::State;
 use crate::{KeyLocation, Op};
 
-/// Version number of a [`KeyUse`] that is no use. It says that all uses of the key after its hour are recorded. No version has
-/// this number.
+/// Version number of a [`KeyUse`] that is no use. It says that all uses of the key after its hour
+/// are recorded. No version has this number.
 pub const RECORDING_START: u32 = u32::MAX;
 
 /// The last use of a key version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LastUse {
-    /// Time of the use in hours since the Unix epoch, by the clock of the node that served the request.
+    /// Time of the use in hours since the Unix epoch, by the clock of the node that served the
+    /// request.
     pub hour: u32,
-    /// Bit mask of the operations performed during that hour. The proposer defines what the bits mean.
+    /// Bit mask of the operations performed during that hour. The proposer defines what the bits
+    /// mean.
     pub operations: u8,
 }
 
@@ -109,7 +112,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Removes the [`RECORDING_START`] of the keys that may have had unrecorded uses, as the successful `op` shows.
+    /// Removes the [`RECORDING_START`] of the keys that may have had unrecorded uses, as the
+    /// successful `op` shows.
     pub(crate) fn restart_use_recording(&mut self, op: &Op) {
         match op {
             Op::Exclude { .. } => {

@@ -4,11 +4,11 @@
 //! id of the record   stem of the key (`super::id_stem`) ‖ "." ‖ number in 8 hex digits
 //! ```
 //!
-//! A version is first added and only later used for encryption, so that all members can receive it in between. Version
-//! numbers increase and are never reused for the same key.
+//! A version is first added and only later used for encryption, so that all members can receive it
+//! in between. Version numbers increase and are never reused for the same key.
 //!
-//! The first version is stored in the key's record. It has a version record only while it is disabled, removed or
-//! erased, and that record holds only its stage.
+//! The first version is stored in the key's record. It has a version record only while it is
+//! disabled, removed or erased, and that record holds only its stage.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -57,7 +57,8 @@ pub(crate) fn parse_version_id(id: &str) -> Option<(&str, u32)> {
     Some((name, parse_number(digits)?))
 }
 
-/// Parses the version number in a version ID. Returns `None` if the number is invalid or not in canonical form.
+/// Parses the version number in a version ID. Returns `None` if the number is invalid or not in
+/// canonical form.
 pub(crate) fn parse_number(digits: &str) -> Option<u32> {
     let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_canonical = digits.len() == DIGITS && digits.bytes().all(is_digit);
@@ -66,7 +67,8 @@ pub(crate) fn parse_number(digits: &str) -> Option<u32> {
 }
 
 impl VersionChanges {
-    /// Returns the names of the keys whose versions changed after `revision`, or `None` if any key may have changed.
+    /// Returns the names of the keys whose versions changed after `revision`, or `None` if any key
+    /// may have changed.
     pub fn keys_changed_since(&self, revision: u64) -> Option<BTreeSet<&str>> {
         let changed = self.since(revision)?.into_iter();
         Some(changed.filter_map(RecordId::key_name).collect())
@@ -82,8 +84,8 @@ impl State {
         self.versions_between(name, SECOND_VERSION)
     }
 
-    /// Iterates over all version records of a key. The first version is only included if it is disabled, removed or
-    /// erased.
+    /// Iterates over all version records of a key. The first version is only included if it is
+    /// disabled, removed or erased.
     pub(crate) fn version_records_of(
         &self,
         name: &str,
@@ -118,13 +120,14 @@ impl State {
         used.next().map_or(FIRST_VERSION, |(number, _)| number)
     }
 
-    /// Looks up the record for a key version. The first version only has a record if it is disabled, removed or erased.
+    /// Looks up the record for a key version. The first version only has a record if it is
+    /// disabled, removed or erased.
     pub fn version(&self, name: &str, number: u32) -> Option<&VersionRecord> {
         self.versions.get(&version_id(name, number))
     }
 
-    /// Iterates over all version records in ID order, starting at `start` (inclusive). Yields the key name, version
-    /// number and record.
+    /// Iterates over all version records in ID order, starting at `start` (inclusive). Yields the
+    /// key name, version number and record.
     pub fn versions_from<'a>(
         &'a self,
         start: &'a str,
@@ -139,8 +142,9 @@ impl State {
 
     /// Returns the next version number for the key `name`, or `None` if there is no such key.
     ///
-    /// The number also exceeds the version numbers of any removed keys that are part of this key. Otherwise a node that
-    /// lacks the new version would use a removed key's version with the same number.
+    /// The number also exceeds the version numbers of any removed keys that are part of this key.
+    /// Otherwise a node that lacks the new version would use a removed key's version with the same
+    /// number.
     pub fn next_version(&self, name: &str) -> Option<u32> {
         let key = self.key(name)?.request_id;
         let added = self.added_keys(name, key);
@@ -181,7 +185,8 @@ impl Batch<'_> {
             return Err(Rejection::Changed);
         }
 
-        // A removed key with this version number has become part of the key since the number was chosen.
+        // A removed key with this version number has become part of the key since the number was
+        // chosen.
         let next = self.state.next_version(name);
         if self.state.level() >= REMOVED_KEY_RULES_LEVEL && next.is_some_and(|next| number < next) {
             return Err(Rejection::Changed);
@@ -210,7 +215,8 @@ impl Batch<'_> {
         let known = self.state.version(name, number);
         let known = known.ok_or(Rejection::NotFound)?.clone();
 
-        // This operation may arrive late. Don't reactivate a version that was disabled or removed in the meantime.
+        // This operation may arrive late. Don't reactivate a version that was disabled or removed
+        // in the meantime.
         if known.stage == VersionStage::Added {
             let stage = VersionStage::Used;
             self.put(&version_id(name, number), VersionRecord { stage, ..known })?;
@@ -254,8 +260,8 @@ impl Batch<'_> {
                 }
                 VersionStage::Disabled
             }
-            // A version that has never been used for encryption must not become active here. Members that haven't
-            // applied this change would reject its ciphertexts.
+            // A version that has never been used for encryption must not become active here.
+            // Members that haven't applied this change would reject its ciphertexts.
             (VersionChange::Enable, VersionStage::Disabled)
                 if number > self.state.encrypting_version(name) =>
             {
@@ -313,15 +319,16 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Checks that a version in `stage` may be erased, and returns `false` if it has been erased already. Only an explicit
-    /// purge (`wipes`) may erase a version before its time is over.
+    /// Checks that a version in `stage` may be erased, and returns `false` if it has been erased
+    /// already. Only an explicit purge (`wipes`) may erase a version before its time is over.
     pub(crate) fn needs_erasing(
         &self,
         stage: VersionStage,
         wipes: bool,
     ) -> Result<bool, Rejection> {
         match stage {
-            // The version was restored and removed again after its erasure was proposed, so it hasn't expired yet.
+            // The version was restored and removed again after its erasure was proposed, so it
+            // hasn't expired yet.
             VersionStage::Removed { until } if !wipes && until > self.state.hours() => {
                 Err(Rejection::Changed)
             }
@@ -333,7 +340,8 @@ impl Batch<'_> {
         }
     }
 
-    /// Erases the first version in `record`. `placeholder` keeps the key's HMAC key, creation time and owner.
+    /// Erases the first version in `record`. `placeholder` keeps the key's HMAC key, creation time
+    /// and owner.
     pub(crate) fn replace_first_secret(
         &self,
         record: &mut KeyRecord,
@@ -346,7 +354,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Sets the lifecycle stage of a key version. For the first version, `Used` is represented by having no record.
+    /// Sets the lifecycle stage of a key version. For the first version, `Used` is represented by
+    /// having no record.
     fn put_stage(&mut self, name: &str, number: u32, stage: VersionStage) -> Result<(), Rejection> {
         let id = version_id(name, number);
         if (number, stage) == (FIRST_VERSION, VersionStage::Used) {
@@ -363,8 +372,8 @@ impl Batch<'_> {
         self.put(&id, VersionRecord { stage, ..known })
     }
 
-    /// Checks that a version record has a valid encrypted secret. Records for a first version or an erased version must
-    /// have no secret.
+    /// Checks that a version record has a valid encrypted secret. Records for a first version or an
+    /// erased version must have no secret.
     pub(crate) fn check_version(
         &self,
         number: u32,

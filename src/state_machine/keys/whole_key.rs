@@ -1,7 +1,7 @@
 //! Types that gather all parts of a key, which the state stores as several kinds of records.
 //!
-//! Code that copies or compares keys destructures these types without `..`, so a new field does not compile until all
-//! of that code handles it. `scripts/tidy/main.rs` checks this.
+//! Code that copies or compares keys destructures these types without `..`, so a new field does not
+//! compile until all of that code handles it. `scripts/tidy/main.rs` checks this.
 
 use std::collections::BTreeSet;
 
@@ -36,8 +36,8 @@ pub struct NamedKeys {
 pub struct WholeKey {
     /// The first version, which contains the HMAC key.
     pub record: KeyRecord,
-    /// Later versions in ascending order. If the first version is disabled, removed or erased, the list starts with a
-    /// record that says so.
+    /// Later versions in ascending order. If the first version is disabled, removed or erased, the
+    /// list starts with a record that says so.
     pub versions: Vec<(u32, VersionRecord)>,
     /// Whether the key is disabled, and its rotation schedule.
     pub settings: KeySettings,
@@ -64,14 +64,15 @@ impl WholeKey {
         self.record.request_id
     }
 
-    /// Looks up the record for a version. The first version only has a record if it is disabled, removed or erased.
+    /// Looks up the record for a version. The first version only has a record if it is disabled,
+    /// removed or erased.
     pub fn version(&self, number: u32) -> Option<&VersionRecord> {
         let found = self.versions.binary_search_by_key(&number, |(own, _)| *own);
         Some(&self.versions.get(found.ok()?)?.1)
     }
 
-    /// Iterates over the encrypted secrets and their version numbers, in ascending order. Skips erased versions other
-    /// than the first.
+    /// Iterates over the encrypted secrets and their version numbers, in ascending order. Skips
+    /// erased versions other than the first.
     pub fn secrets_mut(&mut self) -> impl Iterator<Item = (u32, &mut Sealed)> {
         let Self {
             record,
@@ -95,10 +96,11 @@ impl WholeKey {
         used.map_or(FIRST_VERSION, |(number, _)| *number)
     }
 
-    /// Returns whether the key fits into a keystore that stores only one value per name. `removed` are the removed keys
-    /// with the same name.
+    /// Returns whether the key fits into a keystore that stores only one value per name. `removed`
+    /// are the removed keys with the same name.
     pub fn fits_one_value(&self, removed: &[RemovedKey]) -> bool {
-        // Ignore the rotation schedule, the last uses, the description and the tags, because a migration drops them.
+        // Ignore the rotation schedule, the last uses, the description and the tags, because a
+        // migration drops them.
         let Self {
             record,
             versions,
@@ -184,7 +186,8 @@ impl State {
         names
     }
 
-    /// Returns the names of keys that don't fit into a keystore that stores only one value per name.
+    /// Returns the names of keys that don't fit into a keystore that stores only one value per
+    /// name.
     pub fn multi_value_key_names(&self) -> BTreeSet<&str> {
         let mut names = self.names_with_several_records();
         names.retain(|name| !self.named_keys(name).fits_one_value());
@@ -197,9 +200,11 @@ impl State {
         names
     }
 
-    /// Returns the names of keys that have extra records, not counting the [`KeyRecord`] and last-use records.
+    /// Returns the names of keys that have extra records, not counting the [`KeyRecord`] and
+    /// last-use records.
     fn names_with_several_records(&self) -> BTreeSet<&str> {
-        // A new kind of record must be listed here. If it belongs to a key, it also needs a field in `WholeKey`.
+        // A new kind of record must be listed here. If it belongs to a key, it also needs a field
+        // in `WholeKey`.
         let Self {
             header: _,
             policies: _,

@@ -1,4 +1,5 @@
-//! Tests that commands survive a round trip, and that commands of a newer release are preserved unchanged.
+//! Tests that commands survive a round trip, and that commands of a newer release are preserved
+//! unchanged.
 
 use super::*;
 use crate::test_samples::{claim_record, key, sealed};

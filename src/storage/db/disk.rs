@@ -1,10 +1,12 @@
 //! The disk thread, which writes in order, syncs, and only then acknowledges.
 //!
-//! Every change to the log or the vote is a [`Job`] of this thread, and jobs run in the order of their arrival. Jobs
-//! that arrive during an fsync are written together and share the next fsync. The applied state may lag behind, so a
-//! second thread, the state thread, writes it ([`Disk::write_on_state_thread`]).
+//! Every change to the log or the vote is a [`Job`] of this thread, and jobs run in the order of
+//! their arrival. Jobs that arrive during an fsync are written together and share the next fsync.
+//! The applied state may lag behind, so a second thread, the state thread, writes it
+//! ([`Disk::write_on_state_thread`]).
 //!
-//! After the first failed write or fsync the storage is *failed*: it writes and acknowledges nothing more.
+//! After the first failed write or fsync the storage is *failed*: it writes and acknowledges
+//! nothing more.
 
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -45,7 +47,8 @@ struct Job {
     work: DbWriteFn,
     /// Notified when the changes can be read.
     written: oneshot::Sender<Result<(), DbError>>,
-    /// Called when the changes are durable. If `None`, the job needs no fsync and becomes durable with a later job.
+    /// Called when the changes are durable. If `None`, the job needs no fsync and becomes durable
+    /// with a later job.
     durable: Option<DurableCallback>,
 }
 
@@ -105,8 +108,8 @@ impl Disk {
         })
     }
 
-    /// Runs `work` on the disk thread, and returns as soon as its changes can be read. They become durable with the
-    /// next fsync.
+    /// Runs `work` on the disk thread, and returns as soon as its changes can be read. They become
+    /// durable with the next fsync.
     pub(crate) async fn write(
         &self,
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
@@ -114,8 +117,8 @@ impl Disk {
         self.submit(Box::new(work), None).await
     }
 
-    /// Runs `work` on the disk thread, and returns as soon as its changes can be read. Calls `durable` once they are
-    /// durable or have failed, possibly before returning.
+    /// Runs `work` on the disk thread, and returns as soon as its changes can be read. Calls
+    /// `durable` once they are durable or have failed, possibly before returning.
     pub(crate) async fn write_then(
         &self,
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
@@ -132,8 +135,8 @@ impl Disk {
         self.write_durably_then(work, |outcome| outcome).await
     }
 
-    /// Runs `work` on the disk thread. Once the changes are durable or have failed, calls `then` on the same thread and
-    /// returns its result.
+    /// Runs `work` on the disk thread. Once the changes are durable or have failed, calls `then` on
+    /// the same thread and returns its result.
     pub(crate) async fn write_durably_then(
         &self,
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
@@ -153,8 +156,8 @@ impl Disk {
         self.write_durably(|_| Ok(())).await
     }
 
-    /// Runs a write on the thread that persists the applied state. It is not ordered with respect to log or vote
-    /// writes.
+    /// Runs a write on the thread that persists the applied state. It is not ordered with respect
+    /// to log or vote writes.
     pub(crate) async fn write_on_state_thread<T: Send + 'static>(
         &self,
         action: &'static str,
@@ -165,7 +168,8 @@ impl Disk {
             .await
     }
 
-    /// Runs a read on the thread that writes the applied state, so that it never overlaps such a write.
+    /// Runs a read on the thread that writes the applied state, so that it never overlaps such a
+    /// write.
     pub(crate) async fn read_on_state_thread<T: Send + 'static>(
         &self,
         action: &'static str,
@@ -176,7 +180,8 @@ impl Disk {
             .await
     }
 
-    /// Runs `work` on the thread that writes the applied state, so that it never overlaps such a write.
+    /// Runs `work` on the thread that writes the applied state, so that it never overlaps such a
+    /// write.
     pub(crate) async fn run_on_state_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
@@ -205,8 +210,8 @@ impl Disk {
             .await
     }
 
-    /// Durably marks the data directory so that older programs reject it. Call this before writing data that they can't
-    /// read.
+    /// Durably marks the data directory so that older programs reject it. Call this before writing
+    /// data that they can't read.
     pub(crate) async fn raise_level(&self, required: MinimumRelease) -> Result<(), DbError> {
         let disk = self.clone();
         let action = "record which release the data directory requires";
@@ -215,7 +220,8 @@ impl Disk {
             .await
     }
 
-    /// Marks the data directory so that older programs reject it. Blocking version of [`Self::raise_level`].
+    /// Marks the data directory so that older programs reject it. Blocking version of
+    /// [`Self::raise_level`].
     pub(crate) fn raise_level_blocking(&self, required: &MinimumRelease) -> Result<(), DbError> {
         let action = "record which release the data directory requires";
         let written = self.with_db(action, |db| {
@@ -225,7 +231,8 @@ impl Disk {
         written.inspect_err(|error| self.fail(error))
     }
 
-    /// Runs a short operation on the calling thread. If it returns an error, the storage is marked as failed.
+    /// Runs a short operation on the calling thread. If it returns an error, the storage is marked
+    /// as failed.
     pub(crate) fn run_or_fail_storage<T>(
         &self,
         action: &'static str,
@@ -244,8 +251,8 @@ impl Disk {
         self.shared.with_db(action, work)
     }
 
-    /// Replaces the database. `work` runs on the calling thread, takes ownership of the current database, and returns
-    /// the new one. An error marks the storage as failed.
+    /// Replaces the database. `work` runs on the calling thread, takes ownership of the current
+    /// database, and returns the new one. An error marks the storage as failed.
     pub(crate) fn replace_db<T>(
         &self,
         action: &'static str,
@@ -266,7 +273,8 @@ impl Disk {
         Ok(outcome)
     }
 
-    /// Returns an error if the storage is closed or has failed. Called before writing to a replacement database.
+    /// Returns an error if the storage is closed or has failed. Called before writing to a
+    /// replacement database.
     pub(crate) fn ensure_writable(&self) -> Result<(), DbError> {
         self.ensure_healthy()?;
         let action = "write to a new database";
@@ -317,7 +325,8 @@ impl Disk {
         &self.shared.space
     }
 
-    /// Returns the free space to assume when the file system reports `actual`. Only test hooks change the value.
+    /// Returns the free space to assume when the file system reports `actual`. Only test hooks
+    /// change the value.
     pub(crate) fn free_bytes(&self, actual: u64) -> u64 {
         self.shared.hooks.free_bytes(actual)
     }
@@ -327,8 +336,8 @@ impl Disk {
         self.shared.hooks.reached(step);
     }
 
-    /// Makes all writes durable, then closes the database and unlocks the directory. Later operations fail with
-    /// [`DbError::Closed`]. Closing twice is harmless.
+    /// Makes all writes durable, then closes the database and unlocks the directory. Later
+    /// operations fail with [`DbError::Closed`]. Closing twice is harmless.
     pub(crate) async fn close(&self) -> Result<(), DbError> {
         let synced = match self.barrier().await {
             Err(DbError::Closed) => return Ok(()),

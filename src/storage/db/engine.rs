@@ -1,8 +1,9 @@
-//! The interface to the database engine. A server uses sled (`storage::db::sled_engine`), and the simulation uses an
-//! engine without threads.
+//! The interface to the database engine. A server uses sled (`storage::db::sled_engine`), and the
+//! simulation uses an engine without threads.
 //!
-//! An engine keeps its data in the file `db` of its directory. Its writes are durable after [`Database::sync`]. After a
-//! crash, it must have the writes up to some point in time, and none of the later ones.
+//! An engine keeps its data in the file `db` of its directory. Its writes are durable after
+//! [`Database::sync`]. After a crash, it must have the writes up to some point in time, and none of
+//! the later ones.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -37,13 +38,13 @@ pub trait Engine: Send + Sync + 'static {
     /// [`EngineOpenFailure`] if the files can't be read or are corrupted.
     fn open(&self, path: &Path) -> Result<Box<dyn Database>, EngineOpenFailure>;
 
-    /// Returns whether the engine is known to sync new data before it overwrites older copies. The result may be
-    /// `false` until the engine has written something.
+    /// Returns whether the engine is known to sync new data before it overwrites older copies. The
+    /// result may be `false` until the engine has written something.
     fn syncs_before_overwriting(&self) -> bool;
 }
 
-/// An open database: a set of named trees. It is closed when it and all of its trees are dropped. Every error means
-/// that the database has failed.
+/// An open database: a set of named trees. It is closed when it and all of its trees are dropped.
+/// Every error means that the database has failed.
 pub trait Database: Send + Sync {
     /// Opens the tree `name`, creating it if necessary.
     fn open_tree(&self, name: &str) -> Result<Arc<dyn Tree>, DbError>;

@@ -1,12 +1,13 @@
 //! Makes the writes of sled durable.
 //!
-//! sled calls `sync_file_range` after each write, and then overwrites older copies of the data. On Linux, that function
-//! syncs neither the disk's cache nor the length of the file, so a power cut could destroy both copies. This module
-//! defines a function of the same name, which the linker uses instead of the one in the C library.
+//! sled calls `sync_file_range` after each write, and then overwrites older copies of the data. On
+//! Linux, that function syncs neither the disk's cache nor the length of the file, so a power cut
+//! could destroy both copies. This module defines a function of the same name, which the linker
+//! uses instead of the one in the C library.
 //!
-//! The kernel reports a failed write only once for each descriptor, and sled's background thread ignores the errors of
-//! its own fsyncs. The function therefore syncs through a separate descriptor, and remembers its first error
-//! ([`DataFile`]).
+//! The kernel reports a failed write only once for each descriptor, and sled's background thread
+//! ignores the errors of its own fsyncs. The function therefore syncs through a separate
+//! descriptor, and remembers its first error ([`DataFile`]).
 
 #![expect(
     unsafe_code,
@@ -25,7 +26,8 @@ use rustix::fs::{Stat, fstat};
 /// Whether sled has called [`sync_file_range`] in this process.
 static IS_CALLED: AtomicBool = AtomicBool::new(false);
 
-/// The data files of the open databases. The list is global, because sled passes nothing but its own descriptor.
+/// The data files of the open databases. The list is global, because sled passes nothing but its
+/// own descriptor.
 static DATA_FILES: Mutex<Vec<Weak<DataFile>>> = Mutex::new(Vec::new());
 
 unsafe extern "C" {
@@ -34,7 +36,8 @@ unsafe extern "C" {
     safe fn __errno_location() -> *mut c_int;
 }
 
-/// A separate descriptor of sled's data file. While it exists, all writes of sled are synced through it.
+/// A separate descriptor of sled's data file. While it exists, all writes of sled are synced
+/// through it.
 pub(super) struct DataFile {
     file: File,
     /// Identifies the file by its device and inode.
@@ -61,8 +64,8 @@ impl DataFile {
         Ok(registered)
     }
 
-    /// Returns an error if any sync has failed. Waits for the syncs in progress, because one of them may have received
-    /// the error of a write whose own sync succeeded.
+    /// Returns an error if any sync has failed. Waits for the syncs in progress, because one of
+    /// them may have received the error of a write whose own sync succeeded.
     pub(super) fn check(&self) -> io::Result<()> {
         drop(self.syncs.write());
         match self.failure.get() {
@@ -71,7 +74,8 @@ impl DataFile {
         }
     }
 
-    /// Syncs the file. After one failure, every call fails: the kernel may have dropped the pages that it couldn't write.
+    /// Syncs the file. After one failure, every call fails: the kernel may have dropped the pages
+    /// that it couldn't write.
     fn sync(&self) -> Result<(), c_int> {
         let _in_progress = self.syncs.read();
         if let Err(number) = sync_descriptor(self.file.as_fd()) {
@@ -86,8 +90,8 @@ fn data_files() -> MutexGuard<'static, Vec<Weak<DataFile>>> {
     DATA_FILES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Syncs the whole file. On failure, returns -1 and sets `errno` like the C library's function; sled then rejects all
-/// further writes.
+/// Syncs the whole file. On failure, returns -1 and sets `errno` like the C library's function;
+/// sled then rejects all further writes.
 ///
 /// # Safety
 ///
@@ -138,8 +142,8 @@ fn sync_descriptor(file: BorrowedFd<'_>) -> Result<(), c_int> {
     Ok(())
 }
 
-/// Returns whether sled has called this module's `sync_file_range`. If this is still `false` after a write, the linker
-/// didn't use the override, or the system is not Linux.
+/// Returns whether sled has called this module's `sync_file_range`. If this is still `false` after
+/// a write, the linker didn't use the override, or the system is not Linux.
 pub(super) fn is_called() -> bool {
     IS_CALLED.load(Ordering::Relaxed)
 }

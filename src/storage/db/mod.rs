@@ -1,12 +1,17 @@
-//! Wraps the database engine, sled 0.34.7, and works around its durability problems. Only this module opens sled.
+//! Wraps the database engine, sled 0.34.7, and works around its durability problems. Only this
+//! module opens sled.
 //!
-//! * sled uses `sync_file_range` as if it were an fsync, which it is not, and ignores some fsync errors.
-//!   `db::engine_sync` replaces that function, and remembers every error. (`flush_async` deadlocks and is never used.)
-//! * After a process was killed or a write failed, data may be readable without being durable. The files are therefore
-//!   written to disk again before sled opens them: a vote that was read must never be lost later.
-//! * sled fails to open if its auxiliary files are corrupted. They hold nothing essential, so they are quarantined.
-//! * If the data file is corrupted, sled may silently open without the newest writes. `storage::log::witness` detects that.
-//!   sled also overwrites those writes, so a start first verifies a copy of the database (`db::trial`).
+//! * sled uses `sync_file_range` as if it were an fsync, which it is not, and ignores some fsync
+//!   errors. `db::engine_sync` replaces that function, and remembers every error. (`flush_async`
+//!   deadlocks and is never used.)
+//! * After a process was killed or a write failed, data may be readable without being durable. The
+//!   files are therefore written to disk again before sled opens them: a vote that was read must
+//!   never be lost later.
+//! * sled fails to open if its auxiliary files are corrupted. They hold nothing essential, so they
+//!   are quarantined.
+//! * If the data file is corrupted, sled may silently open without the newest writes.
+//!   `storage::log::witness` detects that. sled also overwrites those writes, so a start first
+//!   verifies a copy of the database (`db::trial`).
 
 pub(crate) mod disk;
 pub(crate) mod engine;
@@ -61,17 +66,19 @@ pub(crate) struct Tables {
     db: Box<dyn Database>,
     /// Raft log entries by index.
     pub(crate) log: Table,
-    /// Metadata: the vote, the committed and purged log IDs, and the number of the current state table.
+    /// Metadata: the vote, the committed and purged log IDs, and the number of the current state
+    /// table.
     pub(crate) meta: Table,
 }
 
 impl DurableDb {
-    /// Opens or creates the database of `dir`. Call [`make_files_durable`] first, unless this process has closed the
-    /// database. Blocks.
+    /// Opens or creates the database of `dir`. Call [`make_files_durable`] first, unless this
+    /// process has closed the database. Blocks.
     ///
     /// # Errors
     ///
-    /// [`OpenError`] if the database can't be opened, even after sled's auxiliary files were quarantined.
+    /// [`OpenError`] if the database can't be opened, even after sled's auxiliary files were
+    /// quarantined.
     pub(crate) fn open(engine: Arc<dyn Engine>, dir: DataDir) -> Result<Self, OpenError> {
         let path = dir.database();
         let failed = |error: &dyn std::fmt::Display| OpenError::io(dir.path(), error);
@@ -86,7 +93,8 @@ impl DurableDb {
             dir,
         };
 
-        // sled's recovery may have written data. Sync it, so that nothing that is read from now on can be lost.
+        // sled's recovery may have written data. Sync it, so that nothing that is read from now on
+        // can be lost.
         let synced = opened
             .check_engine_sync()
             .and_then(|()| opened.barrier())
@@ -98,11 +106,12 @@ impl DurableDb {
         Ok(opened)
     }
 
-    /// Checks that sled syncs its writes through `db::engine_sync`. Makes a test write if this process hasn't seen such
-    /// a sync yet.
+    /// Checks that sled syncs its writes through `db::engine_sync`. Makes a test write if this
+    /// process hasn't seen such a sync yet.
     fn check_engine_sync(&self) -> Result<(), DbError> {
         if !self.engine.syncs_before_overwriting() {
-            // Force a write by creating a dummy table. If a crash leaves the table behind, the next start removes it.
+            // Force a write by creating a dummy table. If a crash leaves the table behind, the next
+            // start removes it.
             drop(self.tables.state(u64::MAX)?);
             self.tables.drop_state(u64::MAX)?;
             self.barrier()?;
@@ -143,7 +152,8 @@ impl DurableDb {
         Ok(bytes)
     }
 
-    /// Returns whether the open data file has been deleted, moved or replaced, so that a restart wouldn't find it. Blocks.
+    /// Returns whether the open data file has been deleted, moved or replaced, so that a restart
+    /// wouldn't find it. Blocks.
     pub(crate) fn is_data_file_lost(&self) -> io::Result<bool> {
         let open = self.file.metadata()?;
         match self.dir.database().join(DATA_FILE).metadata() {
@@ -155,8 +165,8 @@ impl DurableDb {
 
     /// Makes all previous writes durable. Blocks.
     ///
-    /// Never retry after an error: the content of the disk is unknown, because the kernel may have dropped the pages
-    /// that it failed to write.
+    /// Never retry after an error: the content of the disk is unknown, because the kernel may have
+    /// dropped the pages that it failed to write.
     pub(crate) fn barrier(&self) -> Result<(), DbError> {
         self.tables.db.sync()
     }
@@ -211,7 +221,8 @@ impl Tables {
     }
 }
 
-/// Creates the database's directory, and writes again what the page cache has but the disk lacks. Blocks.
+/// Creates the database's directory, and writes again what the page cache has but the disk lacks.
+/// Blocks.
 pub(crate) fn make_files_durable(dir: &DataDir) -> Result<(), OpenError> {
     let path = dir.database();
     dir::create_directory(&path)?;
@@ -233,9 +244,10 @@ fn open_original(engine: &dyn Engine, dir: &DataDir) -> Result<Box<dyn Database>
     })
 }
 
-/// Opens the database at `path`, which belongs to `dir`. If its files are corrupted, retries without the summary files,
-/// and then without the configuration file: sled rebuilds the summaries from the data file, and the configuration never
-/// changes. `remove` gets those files and the engine's error.
+/// Opens the database at `path`, which belongs to `dir`. If its files are corrupted, retries
+/// without the summary files, and then without the configuration file: sled rebuilds the summaries
+/// from the data file, and the configuration never changes. `remove` gets those files and the
+/// engine's error.
 fn open_or_repair(
     engine: &dyn Engine,
     dir: &DataDir,
@@ -279,8 +291,9 @@ fn files_with_prefix(path: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Waits until a previous sled instance in this process has released its file lock. Such an instance may have just been
-/// dropped, for example because its content was rejected. Other processes are kept out by the directory lock.
+/// Waits until a previous sled instance in this process has released its file lock. Such an
+/// instance may have just been dropped, for example because its content was rejected. Other
+/// processes are kept out by the directory lock.
 fn wait_until_unlocked(path: &Path) -> io::Result<()> {
     match File::open(path.join(DATA_FILE)) {
         Ok(file) => wait_for_engine(&file),
@@ -289,10 +302,12 @@ fn wait_until_unlocked(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Waits until the threads of a dropped sled instance have stopped writing to the data file and have unlocked it.
+/// Waits until the threads of a dropped sled instance have stopped writing to the data file and
+/// have unlocked it.
 fn wait_for_engine(data_file: &File) -> io::Result<()> {
     data_file.lock()?;
-    // Unlock explicitly. Closing the file is not enough if a child process has inherited the descriptor.
+    // Unlock explicitly. Closing the file is not enough if a child process has inherited the
+    // descriptor.
     data_file.unlock()
 }
 

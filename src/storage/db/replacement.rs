@@ -1,5 +1,5 @@
-//! A second database that is filled and then replaces the node's database. Used by `storage::repair::renewal` and
-//! `storage::repair::rebuild`.
+//! A second database that is filled and then replaces the node's database. Used by
+//! `storage::repair::renewal` and `storage::repair::rebuild`.
 
 use std::fs::File;
 use std::io;
@@ -53,8 +53,8 @@ impl ReplacementDb {
         self.tables.db.sync()
     }
 
-    /// Makes all writes durable, closes the database and returns its directory. None of its tables may be in use.
-    /// Blocks.
+    /// Makes all writes durable, closes the database and returns its directory. None of its tables
+    /// may be in use. Blocks.
     pub(crate) fn close(self) -> Result<PathBuf, DbError> {
         self.barrier()?;
 
@@ -78,8 +78,9 @@ impl ReplacementDb {
 }
 
 impl DurableDb {
-    /// Replaces this database with the closed database in the directory `other`, which must have the same content.
-    /// Calls `exchanged` after swapping the directories, and before opening the new database. Blocks.
+    /// Replaces this database with the closed database in the directory `other`, which must have
+    /// the same content. Calls `exchanged` after swapping the directories, and before opening the
+    /// new database. Blocks.
     ///
     /// If the swap fails, reopens the old database and returns it together with the error.
     ///

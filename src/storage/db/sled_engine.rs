@@ -12,11 +12,12 @@ use super::engine_sync::{self, DataFile};
 use crate::db::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
 use crate::error::DbError;
 
-/// Size of sled's page cache. It is small because the whole state is in memory anyway, and replication reads the newest
-/// entries.
+/// Size of sled's page cache. It is small because the whole state is in memory anyway, and
+/// replication reads the newest entries.
 const DB_CACHE_BYTES: u64 = 4 << 20;
 
-/// Interval at which sled's background thread flushes and reclaims space. No acknowledgement relies on these flushes.
+/// Interval at which sled's background thread flushes and reclaims space. No acknowledgement relies
+/// on these flushes.
 const DB_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Part of sled's error message for files that another version of sled wrote.

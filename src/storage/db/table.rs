@@ -1,7 +1,7 @@
 //! An ordered map in the database, with values of any length.
 //!
-//! sled must only get small values (see [`DB_VALUE_BYTES_MAX`]), so each value is split into parts, which one atomic
-//! batch writes:
+//! sled must only get small values (see [`DB_VALUE_BYTES_MAX`]), so each value is split into parts,
+//! which one atomic batch writes:
 //!
 //! ```text
 //! key   = length of the user's key (2, big endian) ‖ user's key ‖ number of the part (2, big endian)
@@ -57,7 +57,8 @@ impl Table {
         }
     }
 
-    /// Iterates over keys and values from `start` on. Keys sort by length first, so shorter keys are skipped.
+    /// Iterates over keys and values from `start` on. Keys sort by length first, so shorter keys
+    /// are skipped.
     pub(crate) fn scan(&self, start: &[u8]) -> Result<Scan, DbError> {
         let start = stored_key(start, 0)?;
         Ok(Scan {
@@ -74,7 +75,8 @@ impl Table {
         }
     }
 
-    /// Returns the last key, which is the greatest if all keys have the same length. `None` if the table is empty.
+    /// Returns the last key, which is the greatest if all keys have the same length. `None` if the
+    /// table is empty.
     pub(crate) fn last_key(&self) -> Result<Option<Vec<u8>>, DbError> {
         match self.tree.last_key()? {
             Some(stored) => Ok(Some(parse_key(&self.name, &stored)?.0.to_vec())),
@@ -94,8 +96,8 @@ impl Table {
         self.tree.apply_all(batch.changes)
     }
 
-    /// Applies the changes of `batch` one by one, so a crash may leave only some of them. An atomic batch would hold a
-    /// sled lock that blocks all databases of the process.
+    /// Applies the changes of `batch` one by one, so a crash may leave only some of them. An atomic
+    /// batch would hold a sled lock that blocks all databases of the process.
     pub(crate) fn apply_non_atomically(&self, batch: Batch) -> Result<(), DbError> {
         let mut changes = batch.changes.into_iter();
         changes.try_for_each(|change| self.tree.apply(change))
@@ -133,7 +135,8 @@ impl Batch {
         self.put_without_lookup(table.stored_part_count(key)?, key, value)
     }
 
-    /// Sets the value for `key` without reading the table. `known` is the part count of the existing value.
+    /// Sets the value for `key` without reading the table. `known` is the part count of the
+    /// existing value.
     pub(crate) fn put_without_lookup(
         &mut self,
         known: u16,

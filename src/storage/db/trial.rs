@@ -1,5 +1,6 @@
-//! Opens a copy of the database, so that the original stays unchanged if it turns out to be corrupted. While sled opens
-//! a file, it overwrites everything after the first place that it can't read.
+//! Opens a copy of the database, so that the original stays unchanged if it turns out to be
+//! corrupted. While sled opens a file, it overwrites everything after the first place that it can't
+//! read.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,8 +19,9 @@ use crate::repair::working_copy::ScratchDir;
 /// Free space that the copy must leave, because sled adds to a database while it opens it.
 const SPARE_BYTES: u64 = 8 << 20;
 
-/// Opens a temporary copy of the database of `dir`, and calls `read` with its tables. Opens the original instead if no
-/// copy can be made, because a node must also start on a nearly full disk. Blocks.
+/// Opens a temporary copy of the database of `dir`, and calls `read` with its tables. Opens the
+/// original instead if no copy can be made, because a node must also start on a nearly full disk.
+/// Blocks.
 ///
 /// # Errors
 ///
@@ -59,7 +61,8 @@ pub(crate) fn read_copy<T>(
         read(&tables.map_err(|error| OpenError::from_read_error(dir.path(), &error))?)
     });
 
-    // Wait for sled's threads only if it has worked: after a panic, they may never release the file.
+    // Wait for sled's threads only if it has worked: after a panic, they may never release the
+    // file.
     if result.is_ok() {
         wait_until_unlocked(&path).map_err(|error| OpenError::io(dir.path(), &error))?;
     }

@@ -1,4 +1,5 @@
-//! Files that record that a node has left its cluster. The log can't record this, because such a node receives no more entries.
+//! Files that record that a node has left its cluster. The log can't record this, because such a
+//! node receives no more entries.
 
 use std::path::Path;
 
@@ -11,7 +12,8 @@ pub enum Departure {
     Removed,
     /// A disaster recovery has continued the cluster without the node.
     Excluded,
-    /// The node has rejected a leader whose log diverges from its own, and has not followed a leader since.
+    /// The node has rejected a leader whose log diverges from its own, and has not followed a
+    /// leader since.
     RejectedLeader,
 }
 

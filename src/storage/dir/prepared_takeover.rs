@@ -1,4 +1,5 @@
-//! The file that tells a node to take over from a lost site at its next start. Until then, its database is unchanged.
+//! The file that tells a node to take over from a lost site at its next start. Until then, its
+//! database is unchanged.
 
 use std::collections::BTreeSet;
 use std::io;

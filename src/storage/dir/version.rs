@@ -6,8 +6,8 @@
 //!               keswick data 1, level 1
 //! ```
 //!
-//! When the first release is started on newer data, it prints the first line of the file. That line therefore names the
-//! required release.
+//! When the first release is started on newer data, it prints the first line of the file. That line
+//! therefore names the required release.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -27,8 +27,9 @@ const LEVEL_PREFIX: &str = "keswick data 1, level ";
 
 /// The `VERSION` file of an open data directory.
 ///
-/// The file is kept open, so that it can be written even if no file can be created, because the inodes are used up or
-/// the directory has another owner. All members write it at the same log entry, so a failure would stop the cluster.
+/// The file is kept open, so that it can be written even if no file can be created, because the
+/// inodes are used up or the directory has another owner. All members write it at the same log
+/// entry, so a failure would stop the cluster.
 #[derive(Debug)]
 pub(super) struct VersionFile {
     path: PathBuf,
@@ -42,8 +43,8 @@ impl VersionFile {
         Self { path, file }
     }
 
-    /// Durably records that the data needs the feature level `required`. The change is atomic, unless no file can be
-    /// created.
+    /// Durably records that the data needs the feature level `required`. The change is atomic,
+    /// unless no file can be created.
     pub(super) fn write(&self, required: &MinimumRelease) -> Result<(), DirError> {
         let content = file_content(required);
         // Ignore poisoning: no operation leaves the value half-updated.
@@ -109,7 +110,8 @@ pub(super) fn parse_level(text: &str) -> Result<Level, VersionError> {
 /// Why this program must not use a directory.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum VersionError {
-    /// The directory needs a newer release. Contains the first line of `VERSION`, which names that release.
+    /// The directory needs a newer release. Contains the first line of `VERSION`, which names that
+    /// release.
     Newer(String),
     /// The format of `VERSION` is unknown. Holds its first line.
     Unknown(String),

@@ -1,12 +1,13 @@
 //! In-memory summary of this node's log, used to detect a leader whose log diverges from it.
 //!
-//! openraft compares only log IDs. It assumes that a log ID identifies one entry, and that committed entries are the
-//! same on all nodes. Neither holds once a data directory is replaced by an older copy of itself. A majority of such
-//! nodes can elect a leader that lacks committed entries, or even one that leads a second time in the same term and
-//! reuses log IDs.
+//! openraft compares only log IDs. It assumes that a log ID identifies one entry, and that
+//! committed entries are the same on all nodes. Neither holds once a data directory is replaced by
+//! an older copy of itself. A majority of such nodes can elect a leader that lacks committed
+//! entries, or even one that leads a second time in the same term and reuses log IDs.
 //!
-//! Each entry therefore has an [`EntryFingerprint`], a hash of its random request IDs, which followers compare with the
-//! leader's. A Raft snapshot has no entries, so followers compare its [`LeaderHistory`] instead.
+//! Each entry therefore has an [`EntryFingerprint`], a hash of its random request IDs, which
+//! followers compare with the leader's. A Raft snapshot has no entries, so followers compare its
+//! [`LeaderHistory`] instead.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,16 +21,16 @@ use crate::log::leaders::LeaderHistory;
 use crate::log::table::next_index;
 use crate::types::{Entry, LogId, Vote};
 
-/// Maximum number of entry fingerprints that a node keeps in memory to compare its log with the leader's. This is more
-/// than the log normally holds between Raft snapshots.
+/// Maximum number of entry fingerprints that a node keeps in memory to compare its log with the
+/// leader's. This is more than the log normally holds between Raft snapshots.
 const HISTORY_FINGERPRINTS_MAX: usize = 16_384;
 
-/// Number of fingerprints that the leader sends with each append request. They cover the entries just before the new
-/// ones.
+/// Number of fingerprints that the leader sends with each append request. They cover the entries
+/// just before the new ones.
 const HISTORY_FINGERPRINTS_SENT: usize = 8;
 
-/// Hash that distinguishes two log entries with the same log ID. It is stable across releases, because it depends only
-/// on request IDs and node IDs, not on the encoding.
+/// Hash that distinguishes two log entries with the same log ID. It is stable across releases,
+/// because it depends only on request IDs and node IDs, not on the encoding.
 pub type EntryFingerprint = u64;
 
 /// Returns the fingerprint of an entry. All blank entries have the same one.
@@ -65,8 +66,9 @@ pub struct Contradiction {
     pub theirs: LogId,
 }
 
-/// Returns whether the snapshot state `later` could have evolved from this node's state `own`. Both states count key
-/// deletions, so the number of missing keys must not exceed the deletions in between.
+/// Returns whether the snapshot state `later` could have evolved from this node's state `own`. Both
+/// states count key deletions, so the number of missing keys must not exceed the deletions in
+/// between.
 pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
     let is_here = |state: &State| state.key_location() == KeyLocation::InCluster;
     if !is_here(own) || !is_here(later) {
@@ -76,7 +78,8 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
         return false;
     };
 
-    // Keys of an unfinished restore aren't visible yet, and are discarded if the restore is repeated.
+    // Keys of an unfinished restore aren't visible yet, and are discarded if the restore is
+    // repeated.
     if own.restore_in_progress().is_some() {
         return true;
     }
@@ -92,17 +95,18 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
     }
     gone += count_keys_with_lost_versions(own, later);
 
-    // A migration to another keystore and back replaces all key records, but counts as only a few deletions.
+    // A migration to another keystore and back replaces all key records, but counts as only a few
+    // deletions.
     gone <= deletions || (kept == 0 && deletions > 0)
 }
 
-/// Counts the keys that exist in both states but have lost a version in `later`. This is only possible if the key was
-/// deleted in between.
+/// Counts the keys that exist in both states but have lost a version in `later`. This is only
+/// possible if the key was deleted in between.
 fn count_keys_with_lost_versions(own: &State, later: &State) -> u64 {
     let id_of = |state: &State, name: &str| state.key(name).map(|key| key.request_id);
     let later_versions = own.versions_from("");
-    // Skip each key's first version. Its record only stores whether the version is usable, and is removed when it is
-    // enabled again.
+    // Skip each key's first version. Its record only stores whether the version is usable, and is
+    // removed when it is enabled again.
     let later_versions = later_versions.filter(|(_, number, _)| *number > FIRST_VERSION);
     let lacking = later_versions.filter(|(name, number, version)| {
         let known = later.version(name, *number).map(|known| known.request_id);
@@ -122,9 +126,11 @@ pub struct LogHistory(Arc<Mutex<HistoryState>>);
 struct HistoryState {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// Fingerprints of consecutive entries up to the last one, including some that were purged from the log.
+    /// Fingerprints of consecutive entries up to the last one, including some that were purged from
+    /// the log.
     marks: VecDeque<(LogId, EntryFingerprint)>,
-    /// History of the leaders that wrote the log, including the part that was compacted into Raft snapshots.
+    /// History of the leaders that wrote the log, including the part that was compacted into Raft
+    /// snapshots.
     leaders: LeaderHistory,
     /// Last log ID and leader history of the most recently accepted Raft snapshot.
     accepted: Option<(LogId, LeaderHistory)>,
@@ -156,7 +162,8 @@ impl LogHistory {
         self.lock_state().remove_from(index);
     }
 
-    /// Sets the leader history for the purged part of the log. Call this before recording the remaining entries.
+    /// Sets the leader history for the purged part of the log. Call this before recording the
+    /// remaining entries.
     pub(crate) fn set_purged_leaders(&self, leaders: LeaderHistory) {
         self.lock_state().leaders = leaders;
     }
@@ -196,12 +203,14 @@ impl LogHistory {
         self.lock_state().committed
     }
 
-    /// Returns the log ID and fingerprint of the entry at `index`, or `None` if this node doesn't remember the entry.
+    /// Returns the log ID and fingerprint of the entry at `index`, or `None` if this node doesn't
+    /// remember the entry.
     pub fn entry_at(&self, index: u64) -> Option<(LogId, EntryFingerprint)> {
         self.lock_state().entry_at(index).copied()
     }
 
-    /// Returns the fingerprints of the last few entries up to and including `last`. Empty if `last` is unknown.
+    /// Returns the fingerprints of the last few entries up to and including `last`. Empty if `last`
+    /// is unknown.
     pub fn fingerprints_up_to(&self, last: LogId) -> Vec<EntryFingerprint> {
         let known = self.lock_state();
         let Some(place) = known.position_of(last.index) else {
@@ -216,16 +225,17 @@ impl LogHistory {
         marks.map(|(_, mark)| *mark).collect()
     }
 
-    /// Checks an append request from the leader for conflicts with this node's log. `before` is the entry that precedes
-    /// `entries`. `marks` are the leader's fingerprints up to `before`, if it has them.
+    /// Checks an append request from the leader for conflicts with this node's log. `before` is the
+    /// entry that precedes `entries`. `marks` are the leader's fingerprints up to `before`, if it
+    /// has them.
     ///
-    /// Returns whether the comparison reached this node's last committed entry. Only then is the leader known to have
-    /// all committed entries.
+    /// Returns whether the comparison reached this node's last committed entry. Only then is the
+    /// leader known to have all committed entries.
     ///
     /// # Errors
     ///
-    /// [`Contradiction`] if this node would have to discard a committed entry, or if two different entries have the
-    /// same log ID.
+    /// [`Contradiction`] if this node would have to discard a committed entry, or if two different
+    /// entries have the same log ID.
     pub fn compare(
         &self,
         vote: &Vote,
@@ -257,9 +267,9 @@ impl LogHistory {
         Ok(known.can_append_after(before) && next_index(reached) >= next_index(known.committed))
     }
 
-    /// Checks a Raft snapshot from the leader for conflicts with this node's log. `last` is the snapshot's last entry,
-    /// and `leaders` is its leader history. `fits` is true if the snapshot could be a later version of this node's
-    /// state.
+    /// Checks a Raft snapshot from the leader for conflicts with this node's log. `last` is the
+    /// snapshot's last entry, and `leaders` is its leader history. `fits` is true if the snapshot
+    /// could be a later version of this node's state.
     ///
     /// # Errors
     ///
@@ -318,7 +328,8 @@ impl HistoryState {
         self.leaders.truncate_from(index);
     }
 
-    /// Returns whether this log contains the entry `before`, so that Raft would append new entries after it.
+    /// Returns whether this log contains the entry `before`, so that Raft would append new entries
+    /// after it.
     fn can_append_after(&self, before: Option<LogId>) -> bool {
         let Some(before) = before else {
             return true;
@@ -332,7 +343,8 @@ impl HistoryState {
     }
 
     fn compare(&self, theirs: LogId, mark: Option<EntryFingerprint>) -> Result<(), Contradiction> {
-        // An entry at or before the committed index can't be from a later leader than the committed entry.
+        // An entry at or before the committed index can't be from a later leader than the committed
+        // entry.
         if let Some(own) = self.committed
             && theirs.index <= own.index
             && theirs.leader_id > own.leader_id
@@ -353,8 +365,8 @@ impl HistoryState {
         }
     }
 
-    /// Checks that the leader and this node have the same fingerprint at `index`. The check is skipped if this node
-    /// lacks the leader's later entry `theirs`.
+    /// Checks that the leader and this node have the same fingerprint at `index`. The check is
+    /// skipped if this node lacks the leader's later entry `theirs`.
     fn compare_fingerprint(
         &self,
         index: u64,

@@ -1,18 +1,20 @@
 //! Tracks the log index at which each leader's entries begin.
 //!
-//! This shows whether two logs have the same history, even after their entries were compacted into Raft snapshots. It
-//! works because in Raft, the same entries precede a leader's first entry on every node.
+//! This shows whether two logs have the same history, even after their entries were compacted into
+//! Raft snapshots. It works because in Raft, the same entries precede a leader's first entry on
+//! every node.
 
 use openraft::CommittedLeaderId;
 use serde::{Deserialize, Serialize};
 
 use crate::types::{LogId, NodeId};
 
-/// Maximum number of past leaders that a node remembers for comparing its log with the current leader's.
+/// Maximum number of past leaders that a node remembers for comparing its log with the current
+/// leader's.
 const HISTORY_LEADERS_MAX: usize = 1024;
 
-/// ID of each leader's first entry, in log order. The list may start in the middle of a leader's entries; nothing is
-/// known about the log before that point.
+/// ID of each leader's first entry, in log order. The list may start in the middle of a leader's
+/// entries; nothing is known about the log before that point.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LeaderHistory(Vec<LogId>);
 
@@ -22,8 +24,8 @@ impl LeaderHistory {
         Self(vec![last])
     }
 
-    /// Creates the list from each leader's first entry. Returns `None` if `firsts` is too long or not strictly
-    /// ascending.
+    /// Creates the list from each leader's first entry. Returns `None` if `firsts` is too long or
+    /// not strictly ascending.
     pub fn new(firsts: Vec<LogId>) -> Option<Self> {
         let follow = |pair: &[LogId]| match pair {
             [one, next] => one.leader_id < next.leader_id && one.index < next.index,
@@ -66,8 +68,8 @@ impl LeaderHistory {
         }
     }
 
-    /// Returns whether this log contains an entry from another node's log, or `None` if that is unknown. `last` is the
-    /// end of this log, and `others` is the other log's leader history.
+    /// Returns whether this log contains an entry from another node's log, or `None` if that is
+    /// unknown. `last` is the end of this log, and `others` is the other log's leader history.
     pub(crate) fn contains_entry(&self, entry: LogId, others: &Self, last: LogId) -> Option<bool> {
         let oldest = self.0.first()?;
         let Some(place) = self.position_of(entry.leader_id) else {

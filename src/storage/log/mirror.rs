@@ -1,14 +1,17 @@
-//! The log mirror: a second copy of the Raft log and the vote, in files that don't depend on the database engine.
+//! The log mirror: a second copy of the Raft log and the vote, in files that don't depend on the
+//! database engine.
 //!
-//! One corrupted byte can make sled drop hundreds of log entries, or return wrong ones. At startup, the database's log
-//! is therefore compared with the mirror, and `storage::repair::rebuild` replaces a corrupted database from a Raft snapshot and
-//! the mirror.
+//! One corrupted byte can make sled drop hundreds of log entries, or return wrong ones. At startup,
+//! the database's log is therefore compared with the mirror, and `storage::repair::rebuild`
+//! replaces a corrupted database from a Raft snapshot and the mirror.
 //!
-//! A change is added to the mirror after it is durable in the database, and before it is acknowledged. The mirror is
-//! only synced when the storage is closed, so a power cut can remove its end. Each start writes a new mirror.
+//! A change is added to the mirror after it is durable in the database, and before it is
+//! acknowledged. The mirror is only synced when the storage is closed, so a power cut can remove
+//! its end. Each start writes a new mirror.
 //!
-//! The files are `<dir>/db/mirror-<number>`. They are in the database's directory, so that every release removes them
-//! when it replaces the database to erase old records. A file is a sequence of records:
+//! The files are `<dir>/db/mirror-<number>`. They are in the database's directory, so that every
+//! release removes them when it replaces the database to erase old records. A file is a sequence of
+//! records:
 //!
 //! ```text
 //! kind (1) ‖ length of the content (4, big endian) ‖ content ‖ first 16 bytes of the SHA-256 of all before
@@ -36,7 +39,8 @@ pub(crate) use record::MirrorRecords;
 /// Name prefix of the mirror's files. Their number is appended to it.
 const FILE_PREFIX: &str = "mirror-";
 
-/// Writes the mirror. A failed write doesn't stop the node: the mirror is then removed until the next start.
+/// Writes the mirror. A failed write doesn't stop the node: the mirror is then removed until the
+/// next start.
 pub(crate) struct LogMirror {
     /// Directory of the database.
     directory: PathBuf,
@@ -61,7 +65,8 @@ struct MirrorFile {
 }
 
 impl LogMirror {
-    /// Creates a mirror for the database in `directory`. It writes nothing until [`Self::rewrite`] is called.
+    /// Creates a mirror for the database in `directory`. It writes nothing until [`Self::rewrite`]
+    /// is called.
     pub(crate) fn new(directory: PathBuf, boot_id: Option<String>) -> Self {
         Self {
             directory,
@@ -70,7 +75,8 @@ impl LogMirror {
         }
     }
 
-    /// Replaces the mirror with `vote` and the entries of `log`, which are keys and values of the log table. Blocks.
+    /// Replaces the mirror with `vote` and the entries of `log`, which are keys and values of the
+    /// log table. Blocks.
     pub(crate) fn rewrite(
         &self,
         vote: Option<Vote>,
@@ -134,9 +140,9 @@ impl LogMirror {
         self.append(&records);
     }
 
-    /// Begins a new file, and removes the files that have no entries after index `end`, except for the newest of them.
-    /// That file continues the previous Raft snapshot, which may be the only intact one, or the only one in a copy of
-    /// the data directory that is being made. Blocks.
+    /// Begins a new file, and removes the files that have no entries after index `end`, except for
+    /// the newest of them. That file continues the previous Raft snapshot, which may be the only
+    /// intact one, or the only one in a copy of the data directory that is being made. Blocks.
     pub(crate) fn purge_up_to(&self, end: u64) {
         self.change(|files| {
             let mut next = self.create_file(files.current.number + 1)?;
@@ -157,7 +163,8 @@ impl LogMirror {
         });
     }
 
-    /// Makes the mirror durable, and marks it as complete even after a reboot. Later changes are ignored. Blocks.
+    /// Makes the mirror durable, and marks it as complete even after a reboot. Later changes are
+    /// ignored. Blocks.
     pub(crate) fn close(&self) {
         self.change(|files| {
             for earlier in &files.earlier {

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::types::Entry;
 
-/// Approximate cache size. A small cache is enough, because entries are replicated and applied soon after they are
-/// written.
+/// Approximate cache size. A small cache is enough, because entries are replicated and applied soon
+/// after they are written.
 const LOG_RECENT_BYTES: usize = 4 << 20;
 
 /// Cache of the newest Raft log entries, without gaps. Clones share the cache.
@@ -63,8 +63,8 @@ impl RecentEntries {
         }
     }
 
-    /// Returns the entries in `start..end`, stopping after the entry that exceeds `bytes_max`. Returns `None` if
-    /// `start` is not cached.
+    /// Returns the entries in `start..end`, stopping after the entry that exceeds `bytes_max`.
+    /// Returns `None` if `start` is not cached.
     pub(crate) fn read(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let recent = self.lock_cache();
         let first = recent.entries.front()?.index();

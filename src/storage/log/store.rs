@@ -1,8 +1,9 @@
 //! Implements openraft's storage of the log and the vote. `storage::log::table` defines the format.
 //!
-//! The disk thread (`storage::db::disk`) makes all changes in order. An entry or a vote is acknowledged only after an
-//! fsync. The log never has a gap: appending is one atomic batch, truncating removes the newest entries first, and
-//! purging writes the purged position and then removes the oldest entries first.
+//! The disk thread (`storage::db::disk`) makes all changes in order. An entry or a vote is
+//! acknowledged only after an fsync. The log never has a gap: appending is one atomic batch,
+//! truncating removes the newest entries first, and purging writes the purged position and then
+//! removes the oldest entries first.
 
 use std::fmt::Debug;
 use std::io;
@@ -40,7 +41,8 @@ use crate::state::store::AppliedWatch;
 use crate::state::writer::StateWriter;
 use crate::types::{Entry, LogId, NodeId, StorageError, TypeConfig, Vote};
 
-/// Number of purged log entries that one disk job deletes. That takes about a millisecond, so other writes barely wait.
+/// Number of purged log entries that one disk job deletes. That takes about a millisecond, so other
+/// writes barely wait.
 const LOG_FREE_BATCH: usize = 16;
 
 /// Pause between two batches that delete purged log entries.
@@ -57,7 +59,8 @@ pub struct LogStore {
     state: StateWriter,
     /// Whether to check that changes obey the invariants of Raft.
     strict: bool,
-    /// First log index that has not been purged (see [`LogPositions::purged`]). Shared with the readers.
+    /// First log index that has not been purged (see [`LogPositions::purged`]). Shared with the
+    /// readers.
     first: Arc<AtomicU64>,
     /// Task that deletes purged entries.
     removal: Option<JoinHandle<()>>,
@@ -109,8 +112,8 @@ impl LogStore {
         self.heads.vote.as_ref().is_some_and(led)
     }
 
-    /// Disables the invariant checks for openraft's test suite, which purges unapplied entries and appends out of
-    /// order. Raft itself never does that.
+    /// Disables the invariant checks for openraft's test suite, which purges unapplied entries and
+    /// appends out of order. Raft itself never does that.
     #[cfg(test)]
     pub(crate) fn lenient(self) -> Self {
         Self {
@@ -127,8 +130,8 @@ impl LogStore {
         }
     }
 
-    /// Returns a callback that updates the witness file and the log mirror once the database write is durable. Both are
-    /// used to detect data loss at startup.
+    /// Returns a callback that updates the witness file and the log mirror once the database write
+    /// is durable. Both are used to detect data loss at startup.
     fn durable_write_callback(
         &self,
         heads: LogPositions,
@@ -293,8 +296,8 @@ impl LogStore {
             return Ok(());
         }
 
-        // Raft requests the purge as soon as it starts installing a snapshot. Wait for the installation, or a crash
-        // could lose the entries from both the log and the state.
+        // Raft requests the purge as soon as it starts installing a snapshot. Wait for the
+        // installation, or a crash could lose the entries from both the log and the state.
         if self.strict {
             self.applied.wait(end.index).await?;
         }
@@ -307,8 +310,8 @@ impl LogStore {
         self.mark_purged(end).await?;
         self.disk.reached(Step::PurgeMarked);
 
-        // Delete the purged entries in the background, after those of earlier purges: Raft sends no heartbeats while it
-        // waits for this function.
+        // Delete the purged entries in the background, after those of earlier purges: Raft sends no
+        // heartbeats while it waits for this function.
         let disk = self.disk.clone();
         let before = self.removal.take();
         let removal = async move {
@@ -350,7 +353,8 @@ impl LogStore {
         self.disk
             .write(move |tables| {
                 disk.mirror().purge_up_to(end.index);
-                // The last log ID may decrease: the last entry may have been an uncommitted one of a later leader.
+                // The last log ID may decrease: the last entry may have been an uncommitted one of
+                // a later leader.
                 if covers_all {
                     witness.rewind(&heads.witness_record())?;
                 }
@@ -370,8 +374,8 @@ impl LogStore {
     }
 }
 
-/// Deletes the purged entries from `oldest` to `end` in small batches, so that other writes aren't delayed. On failure,
-/// the disk thread logs the error, and the next start deletes the rest.
+/// Deletes the purged entries from `oldest` to `end` in small batches, so that other writes aren't
+/// delayed. On failure, the disk thread logs the error, and the next start deletes the rest.
 async fn delete_purged_entries(disk: Disk, oldest: u64, end: u64) {
     let batch = u64::try_from(LOG_FREE_BATCH).unwrap_or(u64::MAX);
     for _ in 0..=end.saturating_sub(oldest) / batch {
@@ -485,8 +489,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         stored.map_err(RaftOperation::WriteVote.error_mapper())
     }
 
-    /// Returns the vote, marked as uncommitted if this node was the leader. Otherwise openraft would resume leading at
-    /// startup without an election, and would reuse log IDs if the disk is an older copy of itself.
+    /// Returns the vote, marked as uncommitted if this node was the leader. Otherwise openraft
+    /// would resume leading at startup without an election, and would reuse log IDs if the disk is
+    /// an older copy of itself.
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let mut vote = self.heads.vote;
         if let Some(vote) = vote.as_mut().filter(|_| self.was_leader()) {
@@ -495,8 +500,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(vote)
     }
 
-    /// Writes the committed log ID to the witness file, without an fsync. The write survives a killed process. After a
-    /// power loss, the last applied log ID is sufficient.
+    /// Writes the committed log ID to the witness file, without an fsync. The write survives a
+    /// killed process. After a power loss, the last applied log ID is sufficient.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let note = || {
             committed.map_or(Ok(()), |committed| {
@@ -542,7 +547,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-/// Returns the feature level and release needed to read `entry`, or `None` if every release can read it.
+/// Returns the feature level and release needed to read `entry`, or `None` if every release can
+/// read it.
 fn requirement_of(entry: &Entry) -> Option<MinimumRelease> {
     match &entry.payload {
         EntryPayload::Normal(command) => command.requirement(),
@@ -550,7 +556,8 @@ fn requirement_of(entry: &Entry) -> Option<MinimumRelease> {
     }
 }
 
-/// Returns the oldest root key epoch among the encrypted records in `entry`, or `None` if it has none.
+/// Returns the oldest root key epoch among the encrypted records in `entry`, or `None` if it has
+/// none.
 pub(crate) fn oldest_epoch(entry: &Entry) -> Option<Epoch> {
     match &entry.payload {
         EntryPayload::Normal(command) => command.oldest_epoch(),

@@ -1,6 +1,7 @@
 //! Storage format of the Raft log and its metadata, and the consistency checks at startup.
 //!
-//! Table `log`: index (8 bytes, big endian) → entry. Table `meta`, each value encoded with `state_machine::codec`:
+//! Table `log`: index (8 bytes, big endian) → entry. Table `meta`, each value encoded with
+//! `state_machine::codec`:
 //!
 //! * `vote`
 //! * `purged`
@@ -24,8 +25,8 @@ use crate::types::{Entry, LogId, Vote};
 /// Maximum number of log entries that one batch removes.
 const LOG_REMOVE_BATCH: usize = 256;
 
-/// Encoding version for log entries that need a feature level above 0. The exact level is stored in the entry's
-/// command.
+/// Encoding version for log entries that need a feature level above 0. The exact level is stored in
+/// the entry's command.
 const ENCODING_WITH_LEVEL: u8 = 2;
 
 pub(crate) const VOTE: &[u8] = b"vote";
@@ -53,9 +54,9 @@ impl LogPositions {
     }
 }
 
-/// Loads the vote and the log metadata, and fills `history` with the entries. Checks that the metadata, the entries and
-/// the witness file are consistent. `applied` is the last log ID in the stored state. Writes nothing: call
-/// [`finish_purge`] before using the log.
+/// Loads the vote and the log metadata, and fills `history` with the entries. Checks that the
+/// metadata, the entries and the witness file are consistent. `applied` is the last log ID in the
+/// stored state. Writes nothing: call [`finish_purge`] before using the log.
 pub(crate) fn load(
     tables: &Tables,
     applied: Option<LogId>,
@@ -77,7 +78,8 @@ pub(crate) fn load(
         )));
     }
 
-    // The node crashed after installing a Raft snapshot, but before purging the log that it replaces.
+    // The node crashed after installing a Raft snapshot, but before purging the log that it
+    // replaces.
     if next_index(applied) > next_index(newest).max(next_index(purged)) {
         purged = applied;
     }
@@ -107,7 +109,8 @@ pub(crate) fn load(
         last = Some(entry);
     }
 
-    // In a corrupted file, sled may find the last entry of a table although a scan doesn't reach it.
+    // In a corrupted file, sled may find the last entry of a table although a scan doesn't reach
+    // it.
     if next_index(last) < next_index(newest) {
         return Err(DbError::Damaged(format!(
             "log entries up to {} are missing, after {}",
@@ -125,7 +128,8 @@ pub(crate) fn load(
         )));
     }
 
-    // The witness file may have a later committed log ID. Use it only if that entry wasn't lost in a power failure.
+    // The witness file may have a later committed log ID. Use it only if that entry wasn't lost in
+    // a power failure.
     let seen = witness.committed().filter(|seen| {
         let seen = Some(*seen);
         let is_here = next_index(seen) <= next_index(applied)
@@ -162,7 +166,8 @@ pub(crate) fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
     Ok(Some(parse_entry(&key, &value)?.log_id))
 }
 
-/// Reads the part of the log that [`finish_purge`] reads. It can be corrupted even if all of its entries are deleted.
+/// Reads the part of the log that [`finish_purge`] reads. It can be corrupted even if all of its
+/// entries are deleted.
 pub(crate) fn check_purged_part(tables: &Tables, heads: LogPositions) -> Result<(), DbError> {
     for stored in tables.log.scan_all() {
         if parse_index(&stored?.0)? >= next_index(heads.purged) {
@@ -195,7 +200,8 @@ pub(crate) fn finish_purge(
     Ok(())
 }
 
-/// Checks that `entries` are consecutive and directly follow `last`. An empty log may start at any index.
+/// Checks that `entries` are consecutive and directly follow `last`. An empty log may start at any
+/// index.
 pub(crate) fn check_consecutive(last: Option<LogId>, entries: &[Entry]) -> Result<(), DbError> {
     let mut last = last;
     for entry in entries {
@@ -220,7 +226,8 @@ fn describe_gap(last: Option<LogId>, next: LogId) -> String {
     format!("entry {next} does not follow {last}")
 }
 
-/// Removes up to `at_most` of the oldest entries, but none after `end`. Returns whether it removed any.
+/// Removes up to `at_most` of the oldest entries, but none after `end`. Returns whether it removed
+/// any.
 pub(crate) fn remove_oldest(log: &Table, end: u64, at_most: usize) -> Result<bool, DbError> {
     let mut batch = Batch::default();
     let mut any = false;
@@ -262,8 +269,8 @@ pub(crate) fn parse_index(key: &[u8]) -> Result<u64, DbError> {
     index.map_err(|_| DbError::Damaged("an entry of the log has no index".to_owned()))
 }
 
-/// Encodes a log entry for the database. Entries that only need feature level 0 stay readable by releases that predate
-/// feature levels.
+/// Encodes a log entry for the database. Entries that only need feature level 0 stay readable by
+/// releases that predate feature levels.
 pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, DbError> {
     let encoded = match &entry.payload {
         EntryPayload::Normal(command) if command.level() > 0 => command

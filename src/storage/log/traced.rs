@@ -1,8 +1,9 @@
 //! Trace contexts of the traced proposals that pass through this node's log.
 //!
-//! A trace context can't be part of the log, whose bytes must be equal on all nodes and in all versions. This table
-//! keeps it by request ID instead, and the leader sends it to followers in the headers of the message that carries the
-//! entry (ADR 15). Proposals that are not in the table produce no spans.
+//! A trace context can't be part of the log, whose bytes must be equal on all nodes and in all
+//! versions. This table keeps it by request ID instead, and the leader sends it to followers in the
+//! headers of the message that carries the entry (ADR 15). Proposals that are not in the table
+//! produce no spans.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,14 +34,15 @@ struct Shared {
 #[derive(Default)]
 struct Table {
     proposals: HashMap<RequestId, TracedProposal>,
-    /// Request IDs, oldest first. IDs are kept after their proposal is applied, because lagging followers still need
-    /// the trace context.
+    /// Request IDs, oldest first. IDs are kept after their proposal is applied, because lagging
+    /// followers still need the trace context.
     order: VecDeque<RequestId>,
 }
 
 struct TracedProposal {
     place: TraceContext,
-    /// Span for the quorum wait. It starts when the entry is durable on this node and ends when the entry is applied.
+    /// Span for the quorum wait. It starts when the entry is durable on this node and ends when the
+    /// entry is applied.
     commit: Span,
 }
 
@@ -81,8 +83,8 @@ impl TracedProposals {
         places.collect()
     }
 
-    /// Starts a log append span for each traced proposal in `entries`. The spans end when the returned value is
-    /// finished or dropped.
+    /// Starts a log append span for each traced proposal in `entries`. The spans end when the
+    /// returned value is finished or dropped.
     pub(crate) fn start_append_spans(&self, entries: &[Entry]) -> AppendSpans {
         let open = |place| resume(Some(place), || entry_span!("raft.append"));
         let requests = self.contexts_of(entries).into_iter();
@@ -92,8 +94,8 @@ impl TracedProposals {
         }
     }
 
-    /// Ends the commit span and starts an apply span for each traced proposal in `entries`. Dropping the result ends
-    /// the apply spans.
+    /// Ends the commit span and starts an apply span for each traced proposal in `entries`.
+    /// Dropping the result ends the apply spans.
     pub(crate) fn start_apply_spans(&self, entries: &[Entry]) -> Vec<Span> {
         let requests = self.contexts_of(entries).into_iter();
         let spans = requests.map(|(id, place)| {
@@ -103,7 +105,8 @@ impl TracedProposals {
         spans.collect()
     }
 
-    /// Replaces the commit span of request `id`. Returns the previous span, or `None` if the request isn't traced.
+    /// Replaces the commit span of request `id`. Returns the previous span, or `None` if the
+    /// request isn't traced.
     fn replace_commit_span(&self, id: RequestId, span: Span) -> Option<Span> {
         let mut table = self.table();
         let traced = table.proposals.get_mut(&id)?;
@@ -123,8 +126,8 @@ pub(crate) struct AppendSpans {
 }
 
 impl AppendSpans {
-    /// Ends the append spans and starts the commit spans. Call this when the entries are durable, before notifying
-    /// Raft.
+    /// Ends the append spans and starts the commit spans. Call this when the entries are durable,
+    /// before notifying Raft.
     pub(crate) fn finish(self) {
         for (id, span) in self.spans {
             drop(span);

@@ -1,14 +1,17 @@
-//! The witness file, which records outside the database the vote and the last entry that the database must have.
+//! The witness file, which records outside the database the vote and the last entry that the
+//! database must have.
 //!
-//! sled treats corruption in its file as the end of the data and opens without the rest, or opens empty if the file is
-//! missing. A node that has lost its vote or acknowledged entries would break the guarantees of Raft, so it must not
-//! start.
+//! sled treats corruption in its file as the end of the data and opens without the rest, or opens
+//! empty if the file is missing. A node that has lost its vote or acknowledged entries would break
+//! the guarantees of Raft, so it must not start.
 //!
-//! The file is overwritten in place after each fsync of the log or the vote, but is only synced when the log gets
-//! shorter. On disk it may therefore lag behind the database, but is never ahead of it.
+//! The file is overwritten in place after each fsync of the log or the vote, but is only synced
+//! when the log gets shorter. On disk it may therefore lag behind the database, but is never ahead
+//! of it.
 //!
-//! The file also records the committed position, which would become durable in the database only with the next fsync.
-//! Without it, a node that was killed could treat committed entries as replaceable.
+//! The file also records the committed position, which would become durable in the database only
+//! with the next fsync. Without it, a node that was killed could treat committed entries as
+//! replaceable.
 //!
 //! ```text
 //! the promise: length of the content (2, big endian) ‖ content: `state_machine::codec` of `WitnessRecord`
@@ -30,7 +33,8 @@ use crate::dir::{self, DirError};
 use crate::error::DbError;
 use crate::types::{LogId, Vote};
 
-/// Size of each of the two parts of the file. Both fit in one sector, which a disk writes atomically.
+/// Size of each of the two parts of the file. Both fit in one sector, which a disk writes
+/// atomically.
 const PART_BYTES: usize = 256;
 
 const FILE_BYTES: usize = 2 * PART_BYTES;
@@ -88,14 +92,15 @@ impl WitnessFile {
         self.seen
     }
 
-    /// Durably lowers the requirement to `rest`, so that a database that has lost log entries can be opened.
+    /// Durably lowers the requirement to `rest`, so that a database that has lost log entries can
+    /// be opened.
     pub(crate) fn accept_loss(&mut self, rest: WitnessRecord) -> Result<(), DbError> {
         self.seen = rest;
         self.rewind(&rest)
     }
 
-    /// Checks that the database has not lost data. Its vote and last log ID must be at least as new as those in the
-    /// witness file.
+    /// Checks that the database has not lost data. Its vote and last log ID must be at least as new
+    /// as those in the witness file.
     pub(crate) fn check(&self, found: &WitnessRecord) -> Result<(), DbError> {
         if found.vote < self.seen.vote {
             return Err(DbError::Damaged(
@@ -111,8 +116,8 @@ impl WitnessFile {
         Ok(())
     }
 
-    /// Writes the vote and last log ID to the witness file, without syncing. Both must already be durable in the
-    /// database.
+    /// Writes the vote and last log ID to the witness file, without syncing. Both must already be
+    /// durable in the database.
     pub(crate) fn advance(&self, promise: &WitnessRecord) -> Result<(), DbError> {
         self.write(promise, 0)
     }
@@ -147,8 +152,8 @@ impl WitnessFile {
         written.map_err(DbError::io("write the integrity file 'witness'"))
     }
 
-    /// Writes and syncs a vote and last log ID that may be older than the current ones. Call this before truncating the
-    /// log.
+    /// Writes and syncs a vote and last log ID that may be older than the current ones. Call this
+    /// before truncating the log.
     pub(crate) fn rewind(&self, promise: &WitnessRecord) -> Result<(), DbError> {
         self.advance(promise)?;
         self.file
@@ -157,8 +162,8 @@ impl WitnessFile {
     }
 }
 
-/// Reads one half of the witness file, or returns `None` if it is empty or undecodable. This is not an error, because
-/// the witness file is only an extra safeguard.
+/// Reads one half of the witness file, or returns `None` if it is empty or undecodable. This is not
+/// an error, because the witness file is only an extra safeguard.
 fn read<T: DeserializeOwned>(file: &File, offset: usize) -> io::Result<Option<T>> {
     let mut bytes = [0; PART_BYTES];
     let mut filled = 0;

@@ -1,7 +1,8 @@
 //! Writes Raft snapshots for openraft, and retries until one is written.
 //!
-//! openraft stops after an error of the builder. All nodes make a snapshot at the same log entry, so a common cause such
-//! as wrong permissions would stop the whole cluster. A node doesn't need the snapshot to serve: its log only grows.
+//! openraft stops after an error of the builder. All nodes make a snapshot at the same log entry,
+//! so a common cause such as wrong permissions would stop the whole cluster. A node doesn't need
+//! the snapshot to serve: its log only grows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +57,8 @@ impl SnapshotBuilder {
             let pause = exponential_backoff(FIRST_RETRY_PAUSE, failures, RETRY_PAUSE_MAX);
             tokio::time::sleep(pause).await;
             failures = failures.saturating_add(1);
-            // Use the latest state, because the older one may have keys that were purged in the meantime.
+            // Use the latest state, because the older one may have keys that were purged in the
+            // meantime.
             self.applied = self.latest.load_full();
         }
     }

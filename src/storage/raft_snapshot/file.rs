@@ -6,7 +6,8 @@
 //! ‖ image of the state (`state_machine::image`), which ends with a digest of its own
 //! ```
 //!
-//! The digests detect corruption, not forgery: Raft snapshots come only from members, over mutual TLS.
+//! The digests detect corruption, not forgery: Raft snapshots come only from members, over mutual
+//! TLS.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -24,8 +25,8 @@ use crate::log::table::next_index;
 use crate::state::applied::AppliedState;
 use crate::types::SnapshotMeta;
 
-/// Bytes to write to a Raft snapshot between fsyncs. One large fsync at the end would stall the Raft log's fsyncs,
-/// which share the file system journal.
+/// Bytes to write to a Raft snapshot between fsyncs. One large fsync at the end would stall the
+/// Raft log's fsyncs, which share the file system journal.
 const SNAPSHOT_SYNC_BYTES: usize = 1 << 20;
 
 /// Maximum size of the metadata (log position and membership) of a Raft snapshot.
@@ -41,8 +42,8 @@ const DIGEST_BYTES: usize = 32;
 /// Size of the read and write buffers.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// A Raft snapshot on disk, either complete or still being received. Clones share the open file, which stays readable
-/// even after it is replaced.
+/// A Raft snapshot on disk, either complete or still being received. Clones share the open file,
+/// which stays readable even after it is replaced.
 #[derive(Clone, Debug)]
 pub struct RaftSnapshotFile(Arc<Inner>);
 
@@ -95,8 +96,8 @@ impl RaftSnapshotFile {
         self.0.bytes.load(Ordering::Acquire)
     }
 
-    /// Fills `buffer` from `offset` and returns the number of bytes read, which is smaller only at the end of the file.
-    /// Blocks.
+    /// Fills `buffer` from `offset` and returns the number of bytes read, which is smaller only at
+    /// the end of the file. Blocks.
     ///
     /// # Errors
     ///
@@ -136,17 +137,20 @@ impl RaftSnapshotFile {
         Ok(())
     }
 
-    /// Reads and verifies the whole file without changing the node's state. Blocks. Call this before passing a received
-    /// snapshot to Raft, which treats a corrupted one as a disk failure and stops.
+    /// Reads and verifies the whole file without changing the node's state. Blocks. Call this
+    /// before passing a received snapshot to Raft, which treats a corrupted one as a disk failure
+    /// and stops.
     ///
     /// # Errors
     ///
-    /// [`DbError::Image`] or [`DbError::SnapshotRefused`] if the file is corrupted or doesn't match `meta`.
+    /// [`DbError::Image`] or [`DbError::SnapshotRefused`] if the file is corrupted or doesn't match
+    /// `meta`.
     pub fn verify(&self, meta: &SnapshotMeta) -> Result<(), DbError> {
         self.load(meta).map(drop)
     }
 
-    /// Verifies the snapshot, and returns whether its contents could be a later version of this node's state.
+    /// Verifies the snapshot, and returns whether its contents could be a later version of this
+    /// node's state.
     ///
     /// # Errors
     ///
@@ -188,7 +192,8 @@ impl RaftSnapshotFile {
         Ok(image::read(&mut reader)?)
     }
 
-    /// Creates an empty temporary file. It is deleted when the last handle is dropped, unless `keep` is called.
+    /// Creates an empty temporary file. It is deleted when the last handle is dropped, unless
+    /// `keep` is called.
     pub(crate) fn create(path: PathBuf) -> io::Result<Self> {
         let file = OpenOptions::new()
             .read(true)

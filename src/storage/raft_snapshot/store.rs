@@ -1,8 +1,9 @@
-//! Stores Raft snapshots. A snapshot holds the state as of one log entry, and is sent to members that lack the earlier
-//! entries.
+//! Stores Raft snapshots. A snapshot holds the state as of one log entry, and is sent to members
+//! that lack the earlier entries.
 //!
-//! The files are named `<dir>/snapshots/<index + 1>-<term>-<node>.snap`, so they sort by log index. A file gets its
-//! final name once it is complete and synced (`storage::raft_snapshot::file`). Corrupted files are quarantined.
+//! The files are named `<dir>/snapshots/<index + 1>-<term>-<node>.snap`, so they sort by log index.
+//! A file gets its final name once it is complete and synced (`storage::raft_snapshot::file`).
+//! Corrupted files are quarantined.
 
 use std::fs::File;
 use std::io;
@@ -42,11 +43,11 @@ struct StoredSnapshot {
 }
 
 impl RaftSnapshotStore {
-    /// Opens the snapshot directory and selects the newest usable Raft snapshot. It must be intact, not ahead of the
-    /// applied state, and not older than the start of the log. Blocks.
+    /// Opens the snapshot directory and selects the newest usable Raft snapshot. It must be intact,
+    /// not ahead of the applied state, and not older than the start of the log. Blocks.
     ///
-    /// An interrupted installation or a power loss can leave a snapshot that is ahead of the state. Such a snapshot is
-    /// removed. The leader sends it again, or this node rebuilds it.
+    /// An interrupted installation or a power loss can leave a snapshot that is ahead of the state.
+    /// Such a snapshot is removed. The leader sends it again, or this node rebuilds it.
     pub(crate) fn open(
         dir: &DataDir,
         hooks: Arc<dyn DiskHooks>,
@@ -72,8 +73,8 @@ impl RaftSnapshotStore {
         current.as_ref().map(StoredSnapshot::snapshot)
     }
 
-    /// Removes all Raft snapshots older than the current one. Does nothing and returns `false` if the current snapshot
-    /// doesn't include the log entry `position`. Blocks.
+    /// Removes all Raft snapshots older than the current one. Does nothing and returns `false` if
+    /// the current snapshot doesn't include the log entry `position`. Blocks.
     pub(crate) fn remove_replaced(&self, position: Option<LogId>) -> Result<bool, DbError> {
         let current = self.current();
         let covers =
@@ -118,7 +119,8 @@ impl RaftSnapshotStore {
         self.create_temporary()
     }
 
-    /// Stores the verified Raft snapshot `file` under its final name, without making it the current one. Blocks.
+    /// Stores the verified Raft snapshot `file` under its final name, without making it the current
+    /// one. Blocks.
     pub(crate) fn adopt(
         &self,
         file: &RaftSnapshotFile,
@@ -207,7 +209,8 @@ impl RaftSnapshotStore {
         Ok(StoredSnapshot { meta, file })
     }
 
-    /// Makes `new` the current snapshot, unless a newer one was installed while `new` was being built.
+    /// Makes `new` the current snapshot, unless a newer one was installed while `new` was being
+    /// built.
     fn make_current(&self, new: &StoredSnapshot) {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let newest = current
@@ -243,7 +246,8 @@ impl StoredSnapshot {
     }
 }
 
-/// Returns the name of the Raft snapshot that ends at `last`. Names are the same on all nodes and sort by log index.
+/// Returns the name of the Raft snapshot that ends at `last`. Names are the same on all nodes and
+/// sort by log index.
 fn name_of(last: Option<LogId>) -> String {
     let leader = last.unwrap_or_default().leader_id;
     let next = next_index(last);
@@ -298,8 +302,8 @@ fn newest_usable(
     Ok(None)
 }
 
-/// Returns the state in the newest intact Raft snapshot of `dir`, or `None` if there is no such snapshot. Changes
-/// nothing. Blocks.
+/// Returns the state in the newest intact Raft snapshot of `dir`, or `None` if there is no such
+/// snapshot. Changes nothing. Blocks.
 pub(crate) fn newest_intact_state(dir: &DataDir) -> Option<AppliedState> {
     let files = list_newest_first(&dir.snapshots()).ok()?;
     files.iter().find_map(|file| {
@@ -342,8 +346,8 @@ fn all_files(path: &Path) -> Result<Vec<PathBuf>, DirError> {
 
 fn remove(file: &Path) -> Result<(), DirError> {
     match std::fs::remove_file(file) {
-        // Ignore a missing file, because an error would stop the node. A database rewrite and a new snapshot may both
-        // try to remove it.
+        // Ignore a missing file, because an error would stop the node. A database rewrite and a new
+        // snapshot may both try to remove it.
         Err(source) if source.kind() != io::ErrorKind::NotFound => Err(DirError::Io {
             action: "remove",
             path: file.to_owned(),

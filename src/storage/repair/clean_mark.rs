@@ -1,8 +1,9 @@
-//! Tracks when this node's disk was last cleaned. Cleaning erases purged keys and all records encrypted with an older
-//! root key.
+//! Tracks when this node's disk was last cleaned. Cleaning erases purged keys and all records
+//! encrypted with an older root key.
 //!
-//! Table `meta`: `clean` → [`LastCleanupRecord`], missing until the disk is first cleaned. `storage::repair::renewal` writes the
-//! mark into the new database, so that both take effect together.
+//! Table `meta`: `clean` → [`LastCleanupRecord`], missing until the disk is first cleaned.
+//! `storage::repair::renewal` writes the mark into the new database, so that both take effect
+//! together.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,15 +18,18 @@ use crate::log::table::{encode, get, put};
 
 const CLEAN_MARK_KEY: &[u8] = b"clean";
 
-/// Identifies the root key that was current at the last disk cleanup. The default value matches no root key.
+/// Identifies the root key that was current at the last disk cleanup. The default value matches no
+/// root key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LastCleanupRecord {
     pub(crate) epoch: Epoch,
-    /// ID of the root key. Distinguishes a restored cluster from the previous one, which used the same epochs.
+    /// ID of the root key. Distinguishes a restored cluster from the previous one, which used the
+    /// same epochs.
     pub(crate) key_id: [u8; 8],
     /// Number of key purges (permanent deletions) that had happened when the disk was cleaned.
     pub(crate) purges: u64,
-    /// Other files and directories that may still contain older records, relative to the data directory.
+    /// Other files and directories that may still contain older records, relative to the data
+    /// directory.
     pub(crate) left: Vec<String>,
 }
 
@@ -34,7 +38,8 @@ pub(crate) struct LastCleanupRecord {
 pub enum OldRecordLocation {
     /// The disk has no such records.
     Nowhere,
-    /// Old records may remain in these files and directories, which are kept because the operator may need them.
+    /// Old records may remain in these files and directories, which are kept because the operator
+    /// may need them.
     Left(Vec<PathBuf>),
     /// Old records may remain in the database, the Raft log or Raft snapshots.
     InDatabase,
@@ -69,8 +74,8 @@ impl DiskCleanupTracker {
         &self.directory
     }
 
-    /// Returns where the disk may still hold purged keys, or records encrypted with a root key older than `root`.
-    /// `purges` is the number of key purges so far.
+    /// Returns where the disk may still hold purged keys, or records encrypted with a root key
+    /// older than `root`. `purges` is the number of key purges so far.
     pub(crate) fn old_records(&self, root: &RootKeyInfo, purges: u64) -> OldRecordLocation {
         match &*self.mark() {
             None if root.epoch == FIRST_EPOCH && purges == 0 => OldRecordLocation::Nowhere,
@@ -97,8 +102,9 @@ impl DiskCleanupTracker {
         }
     }
 
-    /// Marks the disk as needing another cleanup if new log entries use an old root key. `oldest` is the oldest root
-    /// key epoch in those entries. This can happen on a node that was unreachable during a rotation.
+    /// Marks the disk as needing another cleanup if new log entries use an old root key. `oldest`
+    /// is the oldest root key epoch in those entries. This can happen on a node that was
+    /// unreachable during a rotation.
     pub(crate) fn reset_if_older_epoch(
         &self,
         tables: &Tables,

@@ -1,11 +1,12 @@
-//! Replaces a corrupted database with a new one, built from a Raft snapshot and the log mirror (`storage::log::mirror`).
+//! Replaces a corrupted database with a new one, built from a Raft snapshot and the log mirror
+//! (`storage::log::mirror`).
 //!
-//! A node does this by itself only if it provably loses nothing. With a vote or an acknowledged entry missing, it could
-//! vote twice or help to elect a leader that lacks a committed change. `kes cluster recover` accepts such a loss, and
-//! also uses what is still readable in the database.
+//! A node does this by itself only if it provably loses nothing. With a vote or an acknowledged
+//! entry missing, it could vote twice or help to elect a leader that lacks a committed change.
+//! `kes cluster recover` accepts such a loss, and also uses what is still readable in the database.
 //!
-//! The log ends at the first missing entry. Applying later entries could give a name to another key than the one that
-//! clients have used.
+//! The log ends at the first missing entry. Applying later entries could give a name to another key
+//! than the one that clients have used.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -42,7 +43,8 @@ impl IntactData {
     pub(crate) fn collect(dir: &DataDir, witness: &WitnessFile, boot_id: Option<&str>) -> Self {
         let mirror = MirrorContent::read(&dir.database(), boot_id);
         let mut data = Self {
-            // The witness file is never ahead of the database, so its vote is one that the node has cast.
+            // The witness file is never ahead of the database, so its vote is one that the node has
+            // cast.
             vote: latest_vote(mirror.vote, witness.record().vote),
             base: store::newest_intact_state(dir).unwrap_or_default(),
             entries: BTreeMap::new(),
@@ -94,7 +96,8 @@ impl IntactData {
         }
     }
 
-    /// Adds an entry, unless it is undecodable, or the same entry or one of a later leader is known at that index.
+    /// Adds an entry, unless it is undecodable, or the same entry or one of a later leader is known
+    /// at that index.
     fn add_entry(&mut self, index: u64, encoded: Vec<u8>) {
         let Ok(entry) = parse_entry(&index.to_be_bytes(), &encoded) else {
             return;
@@ -122,7 +125,8 @@ impl IntactData {
         last.or(self.base.last_applied)
     }
 
-    /// Describes what is or may be missing, or returns `None` if the data has everything that the node acknowledged.
+    /// Describes what is or may be missing, or returns `None` if the data has everything that the
+    /// node acknowledged.
     pub(crate) fn missing(&self) -> Option<String> {
         let last = self.last();
         let required = self.required.last;
@@ -141,8 +145,8 @@ impl IntactData {
         }
     }
 
-    /// Writes a new database, and durably replaces the database of `dir` with it. Returns the new path of the corrupted
-    /// database. A crash leaves one of the two in place. Blocks.
+    /// Writes a new database, and durably replaces the database of `dir` with it. Returns the new
+    /// path of the corrupted database. A crash leaves one of the two in place. Blocks.
     pub(crate) fn rebuild(
         &self,
         engine: Arc<dyn Engine>,

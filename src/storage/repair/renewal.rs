@@ -1,15 +1,18 @@
-//! Renewal: replaces the database of a running node with a new one that has the same content. sled writes changes to a
-//! new place in its file and keeps the old bytes until it needs the space, so only a new file is free of old data.
+//! Renewal: replaces the database of a running node with a new one that has the same content. sled
+//! writes changes to a new place in its file and keeps the old bytes until it needs the space, so
+//! only a new file is free of old data.
 //!
-//! 1. [`StorageHandle::begin_renewal`] writes the state from memory into a new database in `<dir>/recovery`, while the
-//!    node keeps working. Concurrent changes are recorded and copied later.
+//! 1. [`StorageHandle::begin_renewal`] writes the state from memory into a new database in
+//!    `<dir>/recovery`, while the node keeps working. Concurrent changes are recorded and copied
+//!    later.
 //! 2. Raft builds a snapshot and purges the applied part of the log.
-//! 3. [`Renewal::finish`] takes exclusive access, copies the small remainder, closes both databases and swaps their
-//!    directories.
+//! 3. [`Renewal::finish`] takes exclusive access, copies the small remainder, closes both databases
+//!    and swaps their directories.
 //! 4. The old database is removed.
 //!
-//! A crash before the swap leaves the old database in place. A crash after it leaves the new one, which has every
-//! acknowledged write. The next start removes the other database after reading the current one.
+//! A crash before the swap leaves the old database in place. A crash after it leaves the new one,
+//! which has every acknowledged write. The next start removes the other database after reading the
+//! current one.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -37,19 +40,20 @@ use crate::state::table::{change_record, position, put_position};
 use crate::state::writer::LastWrittenStateInfo;
 use crate::types::LogId;
 
-/// Bytes to read or write before the new database is reopened. Reopening frees memory, because sled caches every page
-/// it touches. The limit is much lower in debug builds, so that tests reach it.
+/// Bytes to read or write before the new database is reopened. Reopening frees memory, because sled
+/// caches every page it touches. The limit is much lower in debug builds, so that tests reach it.
 const RENEWAL_CACHE_BYTES: usize = if cfg!(debug_assertions) {
     8 << 10
 } else {
     64 << 20
 };
 
-/// Maximum log size to copy into the new database while writes are blocked. Copying this much takes a fraction of a
-/// second.
+/// Maximum log size to copy into the new database while writes are blocked. Copying this much takes
+/// a fraction of a second.
 const RENEWAL_LOG_BYTES_MAX: usize = 16 << 20;
 
-/// An error from renewing (rewriting) the database. The old database is unchanged, except after a storage failure.
+/// An error from renewing (rewriting) the database. The old database is unchanged, except after a
+/// storage failure.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
     /// There is no space for a second copy of the database.
@@ -71,16 +75,16 @@ pub enum RenewalError {
     Db(#[from] DbError),
 }
 
-/// A database renewal (rewrite) in progress. The new database has the applied state, but still lacks the log and the
-/// latest changes.
+/// A database renewal (rewrite) in progress. The new database has the applied state, but still
+/// lacks the log and the latest changes.
 pub struct Renewal {
     storage: StorageHandle,
     /// Root key that encrypts all records in the copied state.
     root: RootKeyInfo,
     /// Key purge (permanent deletion) count when copying began.
     purges: u64,
-    /// Last applied log entry when copying began. Raft snapshots and log entries up to this one may contain obsolete
-    /// records.
+    /// Last applied log entry when copying began. Raft snapshots and log entries up to this one may
+    /// contain obsolete records.
     begun_at: Option<LogId>,
     copy: StateCopy,
     changes: ChangeSubscription,
@@ -109,8 +113,8 @@ struct RemainingData {
 type SwapOutcome = (DurableDb, Result<Option<Renewal>, RenewalError>);
 
 impl StorageHandle {
-    /// Copies the state into a new database, without blocking other writes. After each batch, sleeps as long as the
-    /// batch took. Only one renewal may run at a time.
+    /// Copies the state into a new database, without blocking other writes. After each batch,
+    /// sleeps as long as the batch took. Only one renewal may run at a time.
     ///
     /// # Errors
     ///
@@ -124,7 +128,8 @@ impl StorageHandle {
         let begun = self
             .disk
             .read_on_state_thread("copy the state", move |tables| {
-                // No state write runs concurrently. Two generations mean that a Raft snapshot is being installed.
+                // No state write runs concurrently. Two generations mean that a Raft snapshot is
+                // being installed.
                 let is_installing = tables.state_generations().len() != 1;
                 Ok((!is_installing).then(|| (writer.stored(), later_changes.subscribe())))
             });
@@ -171,8 +176,8 @@ impl StorageHandle {
         })
     }
 
-    /// Checks that the disk has space for two more database copies. One is for the new database, and the other is the
-    /// reserve needed to keep accepting writes.
+    /// Checks that the disk has space for two more database copies. One is for the new database,
+    /// and the other is the reserve needed to keep accepting writes.
     fn check_free_space(&self) -> Result<(), RenewalError> {
         let figures = self.read_disk_stats()?;
         let copies = figures.database_bytes.saturating_mul(2);
@@ -188,10 +193,11 @@ impl StorageHandle {
 }
 
 impl Renewal {
-    /// Replaces the old database with the new one and removes the old one. Other disk operations wait during the swap.
+    /// Replaces the old database with the new one and removes the old one. Other disk operations
+    /// wait during the swap.
     ///
-    /// Returns `Some(self)` if it is too early, because the log or the newest Raft snapshot still has old records. Call
-    /// this again after Raft has purged the log.
+    /// Returns `Some(self)` if it is too early, because the log or the newest Raft snapshot still
+    /// has old records. Call this again after Raft has purged the log.
     ///
     /// # Errors
     ///
@@ -207,8 +213,8 @@ impl Renewal {
             return Ok(Some(renewal));
         }
 
-        // Swap on the state thread. Otherwise the swap could wait for a long state write, such as installing a Raft
-        // snapshot, and block the log and the vote in the meantime.
+        // Swap on the state thread. Otherwise the swap could wait for a long state write, such as
+        // installing a Raft snapshot, and block the log and the vote in the meantime.
         let disk = storage.disk.clone();
         let replaced = storage.disk.run_on_state_thread(move || {
             let started = Instant::now();
@@ -235,8 +241,9 @@ impl Renewal {
         Ok(None)
     }
 
-    /// Copies pending changes to the new database, so that the final swap blocks writes for less time. Returns `false`
-    /// and copies nothing if no Raft snapshot is free of obsolete records yet.
+    /// Copies pending changes to the new database, so that the final swap blocks writes for less
+    /// time. Returns `false` and copies nothing if no Raft snapshot is free of obsolete records
+    /// yet.
     fn copy_recorded_changes(mut self) -> Result<(Self, bool), RenewalError> {
         if !self.storage.images.remove_replaced(self.begun_at)? {
             return Ok((self, false));
@@ -245,8 +252,8 @@ impl Renewal {
         Ok((self, true))
     }
 
-    /// Completes the new database and swaps it with `db`. The outer error is fatal: it means that neither database is
-    /// usable.
+    /// Completes the new database and swaps it with `db`. The outer error is fatal: it means that
+    /// neither database is usable.
     fn swap_in(self, db: DurableDb) -> Result<SwapOutcome, DbError> {
         let rest = match self.collect_remaining_data(&db) {
             Ok(Some(rest)) => rest,
@@ -274,8 +281,8 @@ impl Renewal {
             storage.disk.reached(Step::RenewalExchanged);
         })?;
         if replaced.is_ok() {
-            // sled can silently lose its latest writes on open, so check the last applied log ID, which was written
-            // last. If the check fails, the old database still exists.
+            // sled can silently lose its latest writes on open, so check the last applied log ID,
+            // which was written last. If the check fails, the old database still exists.
             let applied = position(&db.tables().state(generation)?)?.last_applied;
             if (applied, db.tables().log.last_key()?) != expected {
                 return Err(incomplete_copy_error());
@@ -291,9 +298,11 @@ impl Renewal {
         Ok((db, replaced.map(|()| None).map_err(Into::into)))
     }
 
-    /// Reads the data that the new database still lacks. The caller must have exclusive access to `db`.
+    /// Reads the data that the new database still lacks. The caller must have exclusive access to
+    /// `db`.
     ///
-    /// Returns `None` if the log still contains obsolete records, or is too large to copy while writes are blocked.
+    /// Returns `None` if the log still contains obsolete records, or is too large to copy while
+    /// writes are blocked.
     fn collect_remaining_data(
         &self,
         db: &DurableDb,
@@ -341,7 +350,8 @@ impl Renewal {
 }
 
 impl StateCopy {
-    /// Writes the applied state to a new database. Verifies the result, because it will soon be the only copy.
+    /// Writes the applied state to a new database. Verifies the result, because it will soon be the
+    /// only copy.
     fn create(
         storage: &StorageHandle,
         generation: u64,
@@ -374,7 +384,8 @@ impl StateCopy {
                 copy = copy.write(std::mem::take(&mut records))?;
                 bytes = 0;
 
-                // Sleep as long as the batch took, so that the copy uses the disk at most half of the time.
+                // Sleep as long as the batch took, so that the copy uses the disk at most half of
+                // the time.
                 std::thread::sleep(started.elapsed());
                 storage.disk.ensure_writable()?;
                 if storage.is_nearly_full() {
@@ -388,9 +399,11 @@ impl StateCopy {
         Ok(copy)
     }
 
-    /// Writes a batch of records and syncs it. One large fsync at the end would stall the Raft log's fsyncs.
+    /// Writes a batch of records and syncs it. One large fsync at the end would stall the Raft
+    /// log's fsyncs.
     ///
-    /// The write is not atomic, because that would block all other writes. An incomplete copy is discarded anyway.
+    /// The write is not atomic, because that would block all other writes. An incomplete copy is
+    /// discarded anyway.
     fn write(mut self, records: Changes) -> Result<Self, DbError> {
         let table = self.db.tables().state(self.generation)?;
         let mut batch = Batch::default();
@@ -497,8 +510,8 @@ fn write_position(
     table.apply(batch)
 }
 
-/// Lists leftover copies that may contain obsolete records: databases replaced by this renewal or by a recovery, and
-/// quarantined Raft snapshots. Paths are relative to the data directory.
+/// Lists leftover copies that may contain obsolete records: databases replaced by this renewal or
+/// by a recovery, and quarantined Raft snapshots. Paths are relative to the data directory.
 fn other_copies(dir: &DataDir) -> Result<Vec<String>, DbError> {
     let failed = || DbError::io("list the data directory");
     let mut found = vec![COPY_DIR.to_owned()];

@@ -1,4 +1,5 @@
-//! Opens the database at startup. It is verified before anything is written to it, and rebuilt if it is corrupted.
+//! Opens the database at startup. It is verified before anything is written to it, and rebuilt if
+//! it is corrupted.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ const READ_ACTION: &str = "read the stored data";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnDataLoss {
     Refuse,
-    /// Continue with the data that is readable. The node must never rejoin its former cluster afterwards.
+    /// Continue with the data that is readable. The node must never rejoin its former cluster
+    /// afterwards.
     Continue,
 }
 
@@ -65,7 +67,8 @@ pub(crate) fn open(
              one has been read"
         );
     } else if let Err(error) = working_copy::remove_leftover(&dir) {
-        // Only warn: the leftover files may be owned by root, in which case this process can't remove them.
+        // Only warn: the leftover files may be owned by root, in which case this process can't
+        // remove them.
         tracing::warn!("{error}; delete this leftover of a recovery to free disk space");
     }
 
@@ -97,8 +100,8 @@ pub(crate) fn open(
     let loaded = loaded.map_err(|error| OpenError::from_read_error(&path, &error))?;
 
     if has_other {
-        // An interrupted database rewrite may have left a copy behind. It is safe to remove now that the current
-        // database is verified and durable.
+        // An interrupted database rewrite may have left a copy behind. It is safe to remove now
+        // that the current database is verified and durable.
         working_copy::remove_leftover(db.dir())?;
     }
 
@@ -148,10 +151,12 @@ fn verify(
     })
 }
 
-/// Rebuilds the database if `error` may be caused by corruption, and returns a description of what happened.
+/// Rebuilds the database if `error` may be caused by corruption, and returns a description of what
+/// happened.
 ///
-/// A corrupted database can return bytes that look like data of a newer release. Real data of such a release is in the
-/// log mirror or the Raft snapshot too, where it counts as missing. Such a database is only rebuilt without any loss.
+/// A corrupted database can return bytes that look like data of a newer release. Real data of such
+/// a release is in the log mirror or the Raft snapshot too, where it counts as missing. Such a
+/// database is only rebuilt without any loss.
 fn rebuild(
     mut error: OpenError,
     engine: &Arc<dyn Engine>,
@@ -200,7 +205,8 @@ fn rebuild(
     Ok(damage)
 }
 
-/// Checks that the database ends like its verified copy. It doesn't if the disk returns other bytes at each read.
+/// Checks that the database ends like its verified copy. It doesn't if the disk returns other bytes
+/// at each read.
 fn check_same_content(
     tables: &Tables,
     stored: &UndecodedState,

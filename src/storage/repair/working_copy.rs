@@ -1,14 +1,16 @@
-//! A working copy of a node's data, which is modified separately and then replaces the original atomically. Even
-//! opening a database writes to it, and the node must never start with half-finished changes.
+//! A working copy of a node's data, which is modified separately and then replaces the original
+//! atomically. Even opening a database writes to it, and the node must never start with
+//! half-finished changes.
 //!
 //! ```text
 //! <dir>/recovery/           the copy, a data directory of its own
 //! <dir>/before-recovery/    the database that it, or `storage::repair::rebuild`, has replaced
 //! ```
 //!
-//! While a node runs, `<dir>/recovery/` holds the new database of `storage::repair::renewal`, and after the swap the old one.
-//! If a crash has left such a database, the working copy is in `<dir>/recovery/copy/`. A start makes its temporary
-//! copies below `<dir>/recovery/` too, because every release removes that directory.
+//! While a node runs, `<dir>/recovery/` holds the new database of `storage::repair::renewal`, and
+//! after the swap the old one. If a crash has left such a database, the working copy is in
+//! `<dir>/recovery/copy/`. A start makes its temporary copies below `<dir>/recovery/` too, because
+//! every release removes that directory.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -44,15 +46,15 @@ impl DataDirCopy {
     ///
     /// # Errors
     ///
-    /// [`DirError`] if the directory is in use or can't be copied. If `path` is not a data directory, nothing is
-    /// created.
+    /// [`DirError`] if the directory is in use or can't be copied. If `path` is not a data
+    /// directory, nothing is created.
     pub fn create(path: &Path) -> Result<Self, DirError> {
         Self::create_if(path, || DataDir::check(path))
     }
 
-    /// Copies the data directory like [`Self::create`], even if its `VERSION` or `node.json` is corrupted. The copy
-    /// then gets new files, and must be discarded after its data was read. Also returns the error of the corrupted
-    /// file.
+    /// Copies the data directory like [`Self::create`], even if its `VERSION` or `node.json` is
+    /// corrupted. The copy then gets new files, and must be discarded after its data was read. Also
+    /// returns the error of the corrupted file.
     ///
     /// # Errors
     ///
@@ -91,7 +93,8 @@ impl DataDirCopy {
 
         let written = latest_modified_time(&path.join(DATABASE));
         if let Err(error) = copy_data(path, &copy) {
-            // Remove the partial copy: it may have filled the disk, and the node needs space to start.
+            // Remove the partial copy: it may have filled the disk, and the node needs space to
+            // start.
             let _ = remove_directory(&copy);
             return Err(error);
         }
@@ -109,8 +112,9 @@ impl DataDirCopy {
         &self.path
     }
 
-    /// Returns the path of a second database that an interrupted renewal (database rewrite) has left, or `None` if
-    /// there is none. The second database may be intact if the current one is corrupted.
+    /// Returns the path of a second database that an interrupted renewal (database rewrite) has
+    /// left, or `None` if there is none. The second database may be intact if the current one is
+    /// corrupted.
     pub fn renewal_database(&self) -> Option<PathBuf> {
         has_renewal_database(&self.original).then(|| self.original.join(COPY_DIR))
     }
@@ -148,24 +152,28 @@ impl DataDirCopy {
         chown_like(&self.original.join(IDENTITY), &file)
     }
 
-    /// Durably replaces the original with the copy, which must be closed. Returns the new path of the replaced
-    /// database. A crash at any point leaves one of the two databases intact and in place.
+    /// Durably replaces the original with the copy, which must be closed. Returns the new path of
+    /// the replaced database. A crash at any point leaves one of the two databases intact and in
+    /// place.
     ///
     /// # Errors
     ///
     /// [`DirError::Io`] if a file operation fails.
     pub fn replace_original(self) -> Result<PathBuf, DirError> {
         let place = &self.original;
-        // Use the owner of `node.json`, because the directory itself may be a mount point owned by root.
+        // Use the owner of `node.json`, because the directory itself may be a mount point owned by
+        // root.
         chown_like(&place.join(IDENTITY), &self.path)?;
 
         // Replace `VERSION` first, because the new database may be too new for older programs.
         move_small_file(&self.path.join(VERSION), &place.join(VERSION))?;
         let kept = replace_database(place, &self.path.join(DATABASE))?;
-        // Replace the witness file last. This is safe because the new database also satisfies the old witness file.
+        // Replace the witness file last. This is safe because the new database also satisfies the
+        // old witness file.
         move_small_file(&self.path.join(WITNESS), &place.join(WITNESS))?;
 
-        // The node belongs to the cluster in the new database. After a crash at this point, the recovery must be repeated.
+        // The node belongs to the cluster in the new database. After a crash at this point, the
+        // recovery must be repeated.
         for departure in Departure::ALL {
             departure.store_in(place, false)?;
         }
@@ -177,7 +185,8 @@ impl DataDirCopy {
     }
 }
 
-/// An empty directory below `<dir>/recovery/`, which is removed with its content when this value is dropped.
+/// An empty directory below `<dir>/recovery/`, which is removed with its content when this value is
+/// dropped.
 pub(crate) struct ScratchDir(PathBuf);
 
 impl ScratchDir {
@@ -197,14 +206,16 @@ impl ScratchDir {
 
 impl Drop for ScratchDir {
     fn drop(&mut self) {
-        // Ignore the errors: the parent may have other content, and the next start removes leftovers.
+        // Ignore the errors: the parent may have other content, and the next start removes
+        // leftovers.
         let _ = remove_directory(&self.0);
         let _ = std::fs::remove_dir(parent_of(&self.0));
     }
 }
 
-/// Durably replaces the database of the data directory `place` with the closed database in the directory `new`. Returns
-/// the new path of the replaced database. A crash at any point leaves one of the two intact and in place.
+/// Durably replaces the database of the data directory `place` with the closed database in the
+/// directory `new`. Returns the new path of the replaced database. A crash at any point leaves one
+/// of the two intact and in place.
 pub(crate) fn replace_database(place: &Path, new: &Path) -> Result<PathBuf, DirError> {
     let mut kept = place.join(REPLACED_DIR);
     let mut number = 1;
@@ -230,21 +241,22 @@ pub(crate) fn remove_leftover(dir: &DataDir) -> Result<(), DirError> {
     remove_directory(&dir.path().join(COPY_DIR))
 }
 
-/// Returns whether `recovery/` contains a database left by an interrupted renewal (database rewrite), as opposed to a
-/// recovery. That database may be the only intact copy.
+/// Returns whether `recovery/` contains a database left by an interrupted renewal (database
+/// rewrite), as opposed to a recovery. That database may be the only intact copy.
 pub(crate) fn has_renewal_database(place: &Path) -> bool {
     // `db` is a file in a sled database, but a directory in a data directory.
     place.join(COPY_DIR).join(DATABASE).is_file()
 }
 
-/// Swaps two directories atomically. They should have the same parent, so that one fsync makes the swap durable.
+/// Swaps two directories atomically. They should have the same parent, so that one fsync makes the
+/// swap durable.
 pub(crate) fn exchange(one: &Path, other: &Path) -> Result<(), DirError> {
     let exchanged = rustix::fs::renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE);
     exchanged.map_err(|error| to_dir_error("exchange", one)(error.into()))
 }
 
-/// Checks that the database directory can be swapped, before time is spent writing a new database. Rejects symlinks,
-/// because the link target would stay on disk.
+/// Checks that the database directory can be swapped, before time is spent writing a new database.
+/// Rejects symlinks, because the link target would stay on disk.
 pub(crate) fn check_exchange(dir: &DataDir) -> Result<(), DirError> {
     let database = dir.database();
     let found = std::fs::symlink_metadata(&database).map_err(to_dir_error("read", &database))?;
@@ -269,7 +281,8 @@ fn move_small_file(from: &Path, to: &Path) -> Result<(), DirError> {
     chown_like(from, to)
 }
 
-/// Recursively gives `path` the same owner as `model`. This lets the node's user read files created by root.
+/// Recursively gives `path` the same owner as `model`. This lets the node's user read files created
+/// by root.
 fn chown_like(model: &Path, path: &Path) -> Result<(), DirError> {
     let look = |path: &Path| std::fs::symlink_metadata(path).map_err(to_dir_error("read", path));
     let owner = look(model)?;

@@ -21,16 +21,19 @@ pub struct AppliedState {
     pub last_applied: Option<LogId>,
     /// Raft membership as of the last applied entry.
     pub membership: StoredMembership,
-    /// Tracks which log entries changed permissions. This covers policies, assignments, and their visibility during a
-    /// restore.
+    /// Tracks which log entries changed permissions. This covers policies, assignments, and their
+    /// visibility during a restore.
     ///
-    /// Not persisted, so everything counts as changed after a restart or after installing a Raft snapshot.
+    /// Not persisted, so everything counts as changed after a restart or after installing a Raft
+    /// snapshot.
     pub policies: PolicyChanges,
-    /// Tracks which log entries changed key versions, ignoring each key's first version. Not persisted.
+    /// Tracks which log entries changed key versions, ignoring each key's first version. Not
+    /// persisted.
     pub versions: VersionChanges,
 }
 
-/// The database records that applied log entries have changed. Each has its new value, or `None` if it was deleted.
+/// The database records that applied log entries have changed. Each has its new value, or `None` if
+/// it was deleted.
 #[derive(Default)]
 pub(crate) struct RecordChanges {
     records: BTreeMap<RecordId, Option<Vec<u8>>>,
@@ -112,7 +115,8 @@ impl RecordChanges {
         records.map(|(id, value)| (id.to_bytes(), value)).collect()
     }
 
-    /// Returns whether the changes fill a database batch and should be written before more are added.
+    /// Returns whether the changes fill a database batch and should be written before more are
+    /// added.
     pub(crate) fn is_full_batch(&self) -> bool {
         self.bytes >= DB_BATCH_BYTES
     }

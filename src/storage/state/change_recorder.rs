@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Encoded records by ID. `None` marks a removed record.
 pub(crate) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// Records changes to the stored state while a subscriber (`ChangeSubscription`) exists. Shared by all clones.
+/// Records changes to the stored state while a subscriber (`ChangeSubscription`) exists. Shared by
+/// all clones.
 #[derive(Clone, Default)]
 pub(crate) struct ChangeRecorder(Arc<Mutex<Option<Changes>>>);
 

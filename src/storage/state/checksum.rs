@@ -1,5 +1,5 @@
-//! Incremental checksum of the stored state, updated in constant time per change. It shows whether the state is
-//! complete and up to date, without needing the log.
+//! Incremental checksum of the stored state, updated in constant time per change. It shows whether
+//! the state is complete and up to date, without needing the log.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -25,8 +25,8 @@ impl StateChecksum {
     }
 }
 
-/// Hashes a record with SHA-256, truncated to 128 bits. The input is the ID length (8 bytes, big endian), the ID and
-/// the value. Detects corruption, not tampering.
+/// Hashes a record with SHA-256, truncated to 128 bits. The input is the ID length (8 bytes, big
+/// endian), the ID and the value. Detects corruption, not tampering.
 fn digest(id: &[u8], value: &[u8]) -> u128 {
     let mut hash = Sha256::new();
     hash.update((id.len() as u64).to_be_bytes());

@@ -1,6 +1,7 @@
 //! Stores many small records in one buffer.
 
-/// Records and their IDs, concatenated in one buffer. Unlike one allocation per record, this doesn't fragment the heap.
+/// Records and their IDs, concatenated in one buffer. Unlike one allocation per record, this
+/// doesn't fragment the heap.
 #[derive(Default)]
 pub(crate) struct PackedRecords {
     bytes: Vec<u8>,

@@ -1,5 +1,5 @@
-//! Implements openraft's state machine. Entries are applied in memory, where all readers find the state.
-//! `storage::state::writer` persists it.
+//! Implements openraft's state machine. Entries are applied in memory, where all readers find the
+//! state. `storage::state::writer` persists it.
 
 use std::sync::Arc;
 
@@ -144,7 +144,8 @@ impl StateStore {
         }
     }
 
-    /// Disables the check for consecutive entries. openraft's test suite skips entries, which Raft itself never does.
+    /// Disables the check for consecutive entries. openraft's test suite skips entries, which Raft
+    /// itself never does.
     #[cfg(test)]
     pub(crate) fn lenient(self) -> Self {
         Self {
@@ -174,8 +175,8 @@ impl StateStore {
         self.publisher.policies.subscribe()
     }
 
-    /// Applies log entries. Never returns if an entry requires a newer release, because waiting for an upgrade is safer
-    /// than skipping the entry or letting Raft fail.
+    /// Applies log entries. Never returns if an entry requires a newer release, because waiting for
+    /// an upgrade is safer than skipping the entry or letting Raft fail.
     async fn apply_or_halt(&self, mut entries: Vec<Entry>) -> Result<Vec<Reply>, DbError> {
         let newer = entries.iter().enumerate().find_map(newer_command);
         let Some((place, required)) = newer else {
@@ -210,8 +211,8 @@ impl StateStore {
             applied = done;
             replies.extend(some);
 
-            // Queue the changes before publishing the state, so that a later `store` call persists everything that
-            // readers can see.
+            // Queue the changes before publishing the state, so that a later `store` call persists
+            // everything that readers can see.
             self.writer.add(changes, &applied).await?;
             consume_budget().await;
         }
@@ -336,7 +337,8 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     }
 }
 
-/// Returns whether a log entry is cheap to apply regardless of the state's size. Creating or deleting a key is cheap.
+/// Returns whether a log entry is cheap to apply regardless of the state's size. Creating or
+/// deleting a key is cheap.
 fn is_cheap_to_apply(entry: &Entry) -> bool {
     let is_short =
         |proposal: &Proposal| matches!(proposal.op, Op::CreateKey { .. } | Op::DeleteKey { .. });
@@ -349,7 +351,8 @@ fn is_cheap_to_apply(entry: &Entry) -> bool {
     }
 }
 
-/// Returns the entry's position and the release it requires, or `None` if this release supports its commands.
+/// Returns the entry's position and the release it requires, or `None` if this release supports its
+/// commands.
 fn newer_command((place, entry): (usize, &Entry)) -> Option<(usize, MinimumRelease)> {
     match &entry.payload {
         EntryPayload::Normal(LoggedCommand::Newer(newer)) => {

@@ -1,5 +1,5 @@
-//! Storage format of the applied state, and the checks made when it is read. `storage::state::writer` decides which
-//! table is written, and when.
+//! Storage format of the applied state, and the checks made when it is read.
+//! `storage::state::writer` decides which table is written, and when.
 
 use keswick_state_machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
 use openraft::EntryPayload;
@@ -18,8 +18,8 @@ use crate::types::{LogId, StoredMembership};
 /// Key in the `meta` table that stores the generation number of the active state table.
 pub(crate) const GENERATION: &[u8] = b"generation";
 
-/// Table key under which the `Position` is stored. It can't collide with a record ID, which never starts with a zero
-/// byte.
+/// Table key under which the `Position` is stored. It can't collide with a record ID, which never
+/// starts with a zero byte.
 const POSITION: &[u8] = &[0];
 
 /// Metadata stored with the state: last applied log ID, membership and checksum.
@@ -87,7 +87,8 @@ impl UndecodedState {
         self.position.last_applied
     }
 
-    /// Returns whether the active state table of `tables` has the same log position and checksum as this state.
+    /// Returns whether the active state table of `tables` has the same log position and checksum as
+    /// this state.
     pub(crate) fn is_position_of(&self, tables: &Tables) -> Result<bool, DbError> {
         Ok(position(&tables.state(self.generation)?)? == self.position)
     }
@@ -102,8 +103,8 @@ impl UndecodedState {
 
     /// Decodes the stored state and replays the log up to `committed`.
     ///
-    /// The stored state can lag behind the log after a crash. Replaying ensures that it is current even before Raft
-    /// starts.
+    /// The stored state can lag behind the log after a crash. Replaying ensures that it is current
+    /// even before Raft starts.
     pub(crate) fn load_up_to(
         self,
         committed: Option<LogId>,

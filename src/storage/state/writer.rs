@@ -1,15 +1,16 @@
 //! Persists the applied state, so that a start doesn't have to replay the whole log.
 //!
-//! Each generation of the state has a table `state-<n>`: record ID → record (both defined in `machine`), and the
-//! position under key 0. `meta/generation` names the current generation. Each batch holds the changes of some entries
-//! together with the position after them, so the table is always consistent.
+//! Each generation of the state has a table `state-<n>`: record ID → record (both defined in
+//! `machine`), and the position under key 0. `meta/generation` names the current generation. Each
+//! batch holds the changes of some entries together with the position after them, so the table is
+//! always consistent.
 //!
-//! The table may lag behind, because the log has the later entries: they are purged only after [`StateWriter::store`]
-//! and an fsync. Requests therefore don't wait for this table, and all changes within [`STATE_WRITE_PAUSE`] are written
-//! as one batch.
+//! The table may lag behind, because the log has the later entries: they are purged only after
+//! [`StateWriter::store`] and an fsync. Requests therefore don't wait for this table, and all
+//! changes within [`STATE_WRITE_PAUSE`] are written as one batch.
 //!
-//! A Raft snapshot is installed into a new generation, which a single write then makes current. A crash leaves either
-//! the old or the new state, never a mixture.
+//! A Raft snapshot is installed into a new generation, which a single write then makes current. A
+//! crash leaves either the old or the new state, never a mixture.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -24,8 +25,8 @@ use crate::log::table::{encode, next_index, put};
 use crate::state::applied::{AppliedState, RecordChanges};
 use crate::state::table::{GENERATION, LoadedState, store_all, store_changes};
 
-/// Maximum delay between applying a Raft log entry and writing the state machine to disk. After a crash, the unwritten
-/// entries are applied again.
+/// Maximum delay between applying a Raft log entry and writing the state machine to disk. After a
+/// crash, the unwritten entries are applied again.
 const STATE_WRITE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Writes the applied state to the database. Clones share the writer.
@@ -59,13 +60,14 @@ impl StateWriter {
         }))
     }
 
-    /// Returns the state last written to the database. All writes run on the state thread, so the result can't go stale
-    /// for a caller on that thread.
+    /// Returns the state last written to the database. All writes run on the state thread, so the
+    /// result can't go stale for a caller on that thread.
     pub(crate) fn stored(&self) -> LastWrittenStateInfo {
         self.0.stored().clone()
     }
 
-    /// Queues state changes for a background write. If the queue then holds a full batch, writes it before returning.
+    /// Queues state changes for a background write. If the queue then holds a full batch, writes it
+    /// before returning.
     pub(crate) async fn add(
         &self,
         changes: RecordChanges,
@@ -82,7 +84,8 @@ impl StateWriter {
             task::spawn(async move {
                 tokio::time::sleep(STATE_WRITE_PAUSE).await;
                 if let Some(shared) = shared.upgrade() {
-                    // Ignore the error: the storage has already logged it and marked itself as failed.
+                    // Ignore the error: the storage has already logged it and marked itself as
+                    // failed.
                     let _ = Self(shared).store().await;
                 }
             });
@@ -104,7 +107,8 @@ impl StateWriter {
         disk.write_on_state_thread("store the state", store).await
     }
 
-    /// Waits until all changes up to log entry `index` are in the database. They must already be queued.
+    /// Waits until all changes up to log entry `index` are in the database. They must already be
+    /// queued.
     ///
     /// Raft blocks on this call, so it avoids waiting behind other disk work where possible.
     pub(crate) async fn store_up_to(&self, index: u64) -> Result<(), DbError> {
@@ -115,8 +119,8 @@ impl StateWriter {
         }
     }
 
-    /// Durably writes the whole state to a new table and makes that table active. Returns the old table's generation
-    /// number.
+    /// Durably writes the whole state to a new table and makes that table active. Returns the old
+    /// table's generation number.
     pub(crate) async fn replace_all(&self, applied: &AppliedState) -> Result<u64, DbError> {
         let disk = &self.0.disk;
         // Flush pending changes to the old table, which stays active until the switch.
@@ -155,7 +159,8 @@ impl StateWriter {
 }
 
 impl Shared {
-    /// Queues state changes. Returns two flags: whether the queue was empty, and whether it now holds a full batch.
+    /// Queues state changes. Returns two flags: whether the queue was empty, and whether it now
+    /// holds a full batch.
     fn add(&self, changes: RecordChanges, applied: &AppliedState) -> (bool, bool) {
         let mut waiting = self.lock_pending();
         let earlier = waiting.take();
@@ -178,8 +183,8 @@ impl Shared {
         let records = changes.into_records();
         store_changes(&table, &records, &applied)?;
 
-        // Forward the changes to a database renewal only after they are stored. Otherwise the new database could be
-        // ahead of its log position and apply them twice.
+        // Forward the changes to a database renewal only after they are stored. Otherwise the new
+        // database could be ahead of its log position and apply them twice.
         for (id, value) in &records {
             self.disk
                 .change_recorder()

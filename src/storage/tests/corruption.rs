@@ -18,7 +18,8 @@ impl DiskHooks for AfterReboot {
     }
 }
 
-/// Opens a storage at `path`, and fills it with votes, replaced entries, a Raft snapshot and a purged log.
+/// Opens a storage at `path`, and fills it with votes, replaced entries, a Raft snapshot and a
+/// purged log.
 async fn filled_storage(path: &Path) -> Storage {
     let mut storage = open(path);
     storage.log.save_vote(&Vote::new(1, 4)).await.expect("vote");

@@ -1,6 +1,6 @@
-//! Simulates a crash at every step by copying the data directory. Each copy must open with everything that was
-//! acknowledged until then. A simulated power loss also drops some unsynced data. `cluster-tests/rigs/crash/power-cut.sh` tests a
-//! power loss at every system call.
+//! Simulates a crash at every step by copying the data directory. Each copy must open with
+//! everything that was acknowledged until then. A simulated power loss also drops some unsynced
+//! data. `cluster-tests/rigs/crash/power-cut.sh` tests a power loss at every system call.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -121,7 +121,8 @@ fn is_synced(step: Step) -> bool {
             | Step::PurgeSynced
             | Step::InstallTreeSynced
             | Step::InstallFlipSynced
-            // At these steps, the data file belongs to the new database, which was synced when it was closed.
+            // At these steps, the data file belongs to the new database, which was synced when it
+            // was closed.
             | Step::RenewalExchanged
             | Step::RenewalOldRemoved
     )
@@ -268,7 +269,8 @@ async fn a_loss_of_power_at_any_step_of_the_log_loses_nothing_acknowledged() {
     check_all(&crashes, &states, &STEPS_OF_THE_LOG).await;
 }
 
-/// Shows that the simulated power loss can lose data. Otherwise the previous test would prove nothing.
+/// Shows that the simulated power loss can lose data. Otherwise the previous test would prove
+/// nothing.
 #[tokio::test]
 async fn without_fsyncs_a_loss_of_power_loses_what_was_acknowledged() {
     let folder = tempfile::tempdir().expect("folder");
@@ -331,7 +333,8 @@ const STEPS_OF_A_RENEWAL: [Step; 4] = [
     Step::RenewalOldRemoved,
 ];
 
-/// Renews the database while entries arrive, then continues with the new one. Returns the state after each entry.
+/// Renews the database while entries arrive, then continues with the new one. Returns the state
+/// after each entry.
 async fn renew_a_database(crashes: &Arc<CrashHooks>) -> BTreeMap<u64, State> {
     let mut storage = crashes.open();
     storage.log.save_vote(&Vote::new(1, 1)).await.expect("vote");
@@ -343,8 +346,8 @@ async fn renew_a_database(crashes: &Arc<CrashHooks>) -> BTreeMap<u64, State> {
     storage.log.purge(log_id(1, 39)).await.expect("purge");
     crashes.commit(&mut storage, entries(1, 40..45)).await;
     crashes.append(&mut storage, entries(1, 45..50)).await;
-    // Finish the purge first: the test hooks copy the directory at each step, and the renewal would remove files during
-    // a copy.
+    // Finish the purge first: the test hooks copy the directory at each step, and the renewal would
+    // remove files during a copy.
     storage.log.wait_for_purged_deletion().await;
     let unfinished = renewal.finish().await.expect("renewed");
     assert!(unfinished.is_none(), "something is in the way");
@@ -371,7 +374,8 @@ async fn a_loss_of_power_at_any_step_of_a_renewal_leaves_one_whole_database() {
     check_all(&crashes, &states, &STEPS_OF_A_RENEWAL).await;
 }
 
-/// Installs a Raft snapshot at index 99 over a shorter or diverging log, with a crash at every step.
+/// Installs a Raft snapshot at index 99 over a shorter or diverging log, with a crash at every
+/// step.
 async fn crash_at_any_step_of_an_installation(own: Vec<Entry>, uncommitted: Vec<Entry>) {
     let folder = tempfile::tempdir().expect("folder");
     let mut leader = open(&folder.path().join("leader"));

@@ -45,8 +45,8 @@ impl DiskHooks for FailingDisk {
     }
 }
 
-/// Checks that nothing is acknowledged after a failure, even if the disk recovers, and that a restart finds what was
-/// acknowledged before.
+/// Checks that nothing is acknowledged after a failure, even if the disk recovers, and that a
+/// restart finds what was acknowledged before.
 async fn nothing_is_acknowledged_after(breaks: impl FnOnce(&FailingDisk)) {
     let folder = tempfile::tempdir().expect("folder");
     let broken = Arc::new(FailingDisk::default());
@@ -234,7 +234,8 @@ async fn the_same_directory_is_not_opened_twice() {
     open(folder.path());
 }
 
-/// After a failed write, the page cache may have data that the disk lacks, so a start must read from the disk itself.
+/// After a failed write, the page cache may have data that the disk lacks, so a start must read
+/// from the disk itself.
 #[tokio::test]
 #[ignore = "needs a target directory on a disk whose reads the kernel counts"]
 async fn a_start_compares_the_database_with_the_disk() {

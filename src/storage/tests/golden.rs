@@ -1,5 +1,5 @@
-//! Checks that data on existing disks stays readable, including openraft's types, which are part of the format. Only
-//! add to `testdata/encodings.json`; never change or remove its entries.
+//! Checks that data on existing disks stays readable, including openraft's types, which are part of
+//! the format. Only add to `testdata/encodings.json`; never change or remove its entries.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

@@ -73,7 +73,8 @@ fn key(sealed_bytes: usize) -> KeyRecord {
     }
 }
 
-/// Returns the entry at `index` of a log that initializes a cluster, then creates keys and deletes some.
+/// Returns the entry at `index` of a log that initializes a cluster, then creates keys and deletes
+/// some.
 fn entry(term: u64, index: u64) -> Entry {
     let payload = match index {
         0 => EntryPayload::Membership(Membership::new(vec![BTreeSet::from([1, 2, 3])], ())),

@@ -11,7 +11,8 @@ use crate::repair::working_copy::{COPY_DIR, REPLACED_DIR};
 /// Fill byte of the ciphertexts that must disappear from the disk.
 const OLD_FILL_BYTE: u8 = 0xa7;
 
-/// Returns a key under the root key `epoch` whose ciphertext repeats `filling`, so that it can be found on disk.
+/// Returns a key under the root key `epoch` whose ciphertext repeats `filling`, so that it can be
+/// found on disk.
 fn marked_key(epoch: u8, filling: u8) -> KeyRecord {
     let mut sealed = vec![filling; 100];
     sealed[..5].copy_from_slice(&[1, 0, 0, 0, epoch]);
@@ -54,7 +55,8 @@ fn files_with_old_records(path: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Initializes a cluster, creates and deletes keys, and rotates the root key. The last entry has index 8.
+/// Initializes a cluster, creates and deletes keys, and rotates the root key. The last entry has
+/// index 8.
 async fn rotate(storage: &mut Storage) {
     let name = "old".to_owned();
     let root = RootKeyInfo {
@@ -303,7 +305,8 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
     *held.0.lock().expect("lock") = Some(gate);
     let Storage { log, state, .. } = &mut storage;
     let voting = async {
-        // Store many votes, so that the renewal has reached the blocked state thread before the last one.
+        // Store many votes, so that the renewal has reached the blocked state thread before the
+        // last one.
         for term in 1..=500 {
             log.save_vote(&Vote::new(term, 1)).await.expect("vote");
         }

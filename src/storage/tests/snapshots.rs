@@ -1,4 +1,5 @@
-//! Tests of Raft snapshots: corrupted ones, mismatched ones, and installation concurrent with log operations.
+//! Tests of Raft snapshots: corrupted ones, mismatched ones, and installation concurrent with log
+//! operations.
 
 use std::sync::Mutex;
 use std::time::Duration;

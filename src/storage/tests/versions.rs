@@ -1,4 +1,5 @@
-//! Checks that data from a newer version of this program is rejected by its version number, and left unchanged.
+//! Checks that data from a newer version of this program is rejected by its version number, and
+//! left unchanged.
 
 use keswick_state_machine::MinimumRelease;
 use keswick_state_machine::codec::VERSION;
@@ -12,8 +13,8 @@ use crate::log::table::{PURGED, VOTE};
 
 const NEWER: u8 = 99;
 
-/// Modifies the database directly, bypassing the storage. Removes the log mirror, from which a start would undo the
-/// change.
+/// Modifies the database directly, bypassing the storage. Removes the log mirror, from which a
+/// start would undo the change.
 fn edit(path: &Path, change: impl FnOnce(&Tables) -> Result<(), DbError>) {
     corruption::remove_mirror(path);
     let dir = DataDir::open(path).expect("directory");

@@ -12,9 +12,10 @@ use super::{Console, ErrorLog, EventLayer, TracingState};
 
 /// Runs `run` with its events and spans going to `subscriber`.
 ///
-/// `tracing` caches for each callsite whether it is enabled. With only one subscriber registered, it asks the first
-/// thread that reaches the callsite. That may be another test's thread without a subscriber, which would disable
-/// the callsite. This function therefore keeps extra subscribers registered.
+/// `tracing` caches for each callsite whether it is enabled. With only one subscriber registered,
+/// it asks the first thread that reaches the callsite. That may be another test's thread without a
+/// subscriber, which would disable the callsite. This function therefore keeps extra subscribers
+/// registered.
 pub fn run_with_subscriber<T>(
     subscriber: impl Subscriber + Send + Sync + 'static,
     run: impl FnOnce() -> T,

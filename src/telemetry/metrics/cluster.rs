@@ -44,7 +44,8 @@ pub struct ClusterStats {
     pub backups: Option<SnapshotStats>,
     /// Whether the cluster stores the keys itself, and uses no external keystore.
     pub stores_keys: bool,
-    /// Time until this node stops serving keys. `None` if it has a quorum, or needs none to serve keys.
+    /// Time until this node stops serving keys. `None` if it has a quorum, or needs none to serve
+    /// keys.
     pub reads_left: Option<Duration>,
     /// For each other site, the seconds for which it has lacked a log entry of this node.
     pub site_lags: Vec<(String, u64)>,
@@ -57,7 +58,8 @@ pub struct ClusterStats {
 /// Statistics of the scheduled snapshot files.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotStats {
-    /// Seconds since any responding member wrote a file, or since the schedule began if there is no file.
+    /// Seconds since any responding member wrote a file, or since the schedule began if there is no
+    /// file.
     pub age: u64,
     /// Configured seconds between two files.
     pub interval: u64,

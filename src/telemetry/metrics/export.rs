@@ -1,5 +1,5 @@
-//! Periodically sends metrics to an OpenTelemetry receiver. A background task does so, with at most one export in
-//! flight.
+//! Periodically sends metrics to an OpenTelemetry receiver. A background task does so, with at most
+//! one export in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,12 +34,13 @@ pub struct MetricExport {
 impl MetricExport {
     /// Starts the export task on `runtime`.
     ///
-    /// The task calls `take` for each metrics snapshot, and counts export outcomes in `metrics`. `started_at` is the
-    /// start time for cumulative counters.
+    /// The task calls `take` for each metrics snapshot, and counts export outcomes in `metrics`.
+    /// `started_at` is the start time for cumulative counters.
     ///
     /// # Errors
     ///
-    /// [`ExportSettingsError`] if the settings are invalid. Doesn't check that the receiver is reachable.
+    /// [`ExportSettingsError`] if the settings are invalid. Doesn't check that the receiver is
+    /// reachable.
     pub fn start(
         settings: MetricExportSettings,
         metrics: Arc<Metrics>,

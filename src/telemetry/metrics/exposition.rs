@@ -1,7 +1,8 @@
 //! Chooses the exposition format of the metrics from the `Accept` header.
 //!
-//! The MinIO KES client sends no `Accept` header, and rejects an unknown family with several metrics. Clients without
-//! that header therefore get only the families without labels, plus those of MinIO KES. All other clients get all families.
+//! The MinIO KES client sends no `Accept` header, and rejects an unknown family with several
+//! metrics. Clients without that header therefore get only the families without labels, plus those
+//! of MinIO KES. All other clients get all families.
 
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
@@ -27,7 +28,8 @@ const KNOWN_WITH_LABELS: [&str; 3] = [
 ];
 
 impl Format {
-    /// Returns the supported format with the highest `q` value in the `Accept` header. On a tie, the first wins.
+    /// Returns the supported format with the highest `q` value in the `Accept` header. On a tie,
+    /// the first wins.
     pub fn negotiate(accept: Option<&str>) -> Self {
         let Some(accept) = accept.filter(|accept| !accept.is_empty()) else {
             return Self::Basic;
@@ -87,7 +89,8 @@ impl MetricsSnapshot {
     }
 }
 
-/// Parses a media range into a format and its `q` value. Returns `None` unless the range names a format exactly.
+/// Parses a media range into a format and its `q` value. Returns `None` unless the range names a
+/// format exactly.
 fn parse_range(range: &str) -> Option<(Format, f64)> {
     let mut parts = range.split(';').map(str::trim);
     let media = parts.next()?;

@@ -100,7 +100,8 @@ impl Histogram {
         self.observe(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// Returns a copy of the histogram. A concurrent observation may be missing from the buckets or from the sum.
+    /// Returns a copy of the histogram. A concurrent observation may be missing from the buckets or
+    /// from the sum.
     pub fn view(&self) -> HistogramView {
         let count = |bucket: &AtomicU64| bucket.load(Ordering::Relaxed);
         HistogramView {

@@ -1,5 +1,5 @@
-//! Counts uses per key name. Disabled by default, because key names may reveal more than readers of metrics should
-//! know.
+//! Counts uses per key name. Disabled by default, because key names may reveal more than readers of
+//! metrics should know.
 //!
 //! Hot path: one comparison if disabled, and a lookup in a lock-free map if enabled.
 
@@ -9,7 +9,8 @@ use papaya::HashMap;
 
 use super::prometheus_model::MetricFamilyBuilder;
 
-/// Label for all keys that don't get their own counter because the limit is reached. It is not a valid key name.
+/// Label for all keys that don't get their own counter because the limit is reached. It is not a
+/// valid key name.
 const OTHER_KEYS_LABEL: &str = "<other>";
 
 /// Use counters by key name.
@@ -32,12 +33,14 @@ impl KeyUseCounters {
         }
     }
 
-    /// Sets how many keys get their own counter. Existing counters are kept, but 0 disables all counting.
+    /// Sets how many keys get their own counter. Existing counters are kept, but 0 disables all
+    /// counting.
     pub(super) fn set_max(&self, max: usize) {
         self.max.store(max, Ordering::Relaxed);
     }
 
-    /// Counts a use of the key `name`. The key must exist, so that clients can't fill the slots with invented names.
+    /// Counts a use of the key `name`. The key must exist, so that clients can't fill the slots
+    /// with invented names.
     pub(super) fn count_use(&self, name: &str) {
         let max = self.max.load(Ordering::Relaxed);
         if max == 0 {

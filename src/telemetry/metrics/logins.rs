@@ -15,7 +15,8 @@ impl LoginCounters {
         *counts.entry((mount.to_owned(), result)).or_default() += 1;
     }
 
-    /// Adds the metrics of `mounts`, which are given by their name and whether their issuer is available.
+    /// Adds the metrics of `mounts`, which are given by their name and whether their issuer is
+    /// available.
     pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder, mounts: &[(String, bool)]) {
         let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         families.counters(

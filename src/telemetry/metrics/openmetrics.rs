@@ -1,8 +1,8 @@
 //! Encodes metrics as OpenMetrics 1.0.0
 //! (<https://github.com/prometheus/OpenMetrics/blob/v1.0.0/specification/OpenMetrics.md>).
 //!
-//! The name of an OpenMetrics counter must end in `_total`. The counters of MinIO KES lack that suffix, and dashboards
-//! query them by name, so they keep their names and get the type `unknown`.
+//! The name of an OpenMetrics counter must end in `_total`. The counters of MinIO KES lack that
+//! suffix, and dashboards query them by name, so they keep their names and get the type `unknown`.
 
 use std::fmt::Write;
 
@@ -109,8 +109,8 @@ fn write_escaped(text: &mut String, value: &str) {
     }
 }
 
-/// Formats a bucket bound in canonical OpenMetrics form. Values below 1e-4 use an exponent with at least two digits,
-/// and all others use a decimal point.
+/// Formats a bucket bound in canonical OpenMetrics form. Values below 1e-4 use an exponent with at
+/// least two digits, and all others use a decimal point.
 fn format_bound(bound: f64) -> String {
     if bound > 0.0 && bound < 1e-4 {
         let text = format!("{bound:e}");

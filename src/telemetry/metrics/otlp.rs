@@ -1,4 +1,5 @@
-//! Converts metrics to OTLP messages, with the same names, labels and values as in the Prometheus format.
+//! Converts metrics to OTLP messages, with the same names, labels and values as in the Prometheus
+//! format.
 //!
 //! Format: <https://opentelemetry.io/docs/specs/otel/metrics/data-model/>.
 
@@ -51,7 +52,8 @@ pub(super) fn export_request(
     }
 }
 
-/// Converts a metric family. Returns `None` for summaries and untyped metrics, which this node doesn't have.
+/// Converts a metric family. Returns `None` for summaries and untyped metrics, which this node
+/// doesn't have.
 fn metric(family: &MetricFamily, span: TimeRange) -> Option<Metric> {
     let metrics = family.get_metric().iter();
     let temporality = AggregationTemporality::Cumulative.into();
@@ -100,7 +102,8 @@ fn number(metric: &proto::Metric, value: f64, span: TimeRange) -> NumberDataPoin
     }
 }
 
-/// Converts a histogram. OTLP bucket counts are not cumulative, and include one for values above the last bound.
+/// Converts a histogram. OTLP bucket counts are not cumulative, and include one for values above
+/// the last bound.
 fn histogram(metric: &proto::Metric, span: TimeRange) -> HistogramDataPoint {
     let histogram = metric.get_histogram();
     let count = histogram.get_sample_count();

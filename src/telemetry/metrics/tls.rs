@@ -84,7 +84,8 @@ impl TlsMetrics {
         Some(self.expiry.load(Ordering::Relaxed)).filter(|expiry| *expiry != NO_TIME)
     }
 
-    /// Adds the TLS metrics. `others` are the names and expiry times of the node's other certificates.
+    /// Adds the TLS metrics. `others` are the names and expiry times of the node's other
+    /// certificates.
     pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder, others: &[(&str, i64)]) {
         families.gauge(
             "kes_connections_open",

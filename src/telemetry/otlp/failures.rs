@@ -1,4 +1,5 @@
-//! Rate-limits the log messages about failed exports, so that an unreachable receiver doesn't flood the error log.
+//! Rate-limits the log messages about failed exports, so that an unreachable receiver doesn't flood
+//! the error log.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use tokio::time::Instant;
 /// Minimum interval between log messages about failed trace or metric exports.
 const EXPORT_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Rate limiter for log messages about failed exports. Logs the first failure, then at most one per interval.
+/// Rate limiter for log messages about failed exports. Logs the first failure, then at most one per
+/// interval.
 pub(crate) struct ExportFailureLog {
     what: &'static str,
     warnings: LogThrottle,
@@ -41,8 +43,8 @@ impl ExportFailureLog {
         }
     }
 
-    /// Records a successful export. Logs the recovery only after a whole interval without failures, because the
-    /// receiver may be flapping.
+    /// Records a successful export. Logs the recovery only after a whole interval without failures,
+    /// because the receiver may be flapping.
     pub(crate) fn record_success(&mut self) {
         if self.last.is_some_and(has_log_interval_elapsed) {
             tracing::info!("{} are exported again", self.what);

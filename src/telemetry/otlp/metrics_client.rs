@@ -1,5 +1,5 @@
-//! OTLP client for metrics. The exporter of `opentelemetry-otlp` can't be used, because it only accepts metrics that
-//! the OpenTelemetry SDK has measured.
+//! OTLP client for metrics. The exporter of `opentelemetry-otlp` can't be used, because it only
+//! accepts metrics that the OpenTelemetry SDK has measured.
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
@@ -105,7 +105,8 @@ impl MetricsClient {
             body.extend_from_slice(&piece);
         }
 
-        // Tolerate a body that can't be decoded: some receivers accept the metrics but don't respond with protobuf.
+        // Tolerate a body that can't be decoded: some receivers accept the metrics but don't
+        // respond with protobuf.
         Ok(ExportMetricsServiceResponse::decode(&*body).unwrap_or_default())
     }
 }

@@ -14,11 +14,12 @@ pub enum Protocol {
     Http,
 }
 
-/// Connection settings of an OTLP receiver, and the attributes that identify this process. Doesn't implement `Debug`,
-/// because the headers may contain a password.
+/// Connection settings of an OTLP receiver, and the attributes that identify this process. Doesn't
+/// implement `Debug`, because the headers may contain a password.
 #[derive(Clone)]
 pub struct ExportSettings {
-    /// URL of the receiver: without a path for gRPC, with the full path for HTTP. The caller must have validated it.
+    /// URL of the receiver: without a path for gRPC, with the full path for HTTP. The caller must
+    /// have validated it.
     pub endpoint: String,
     /// Transport protocol.
     pub protocol: Protocol,

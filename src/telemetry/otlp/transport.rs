@@ -22,7 +22,8 @@ pub(crate) fn headers(settings: &ExportSettings) -> Result<HeaderMap, String> {
     headers.collect()
 }
 
-/// Builds a client with `build`, and builds it again when the file with the trusted CA certificates has changed.
+/// Builds a client with `build`, and builds it again when the file with the trusted CA certificates
+/// has changed.
 pub(crate) fn renewing_client<T: Clone + 'static>(
     settings: &ExportSettings,
     build: fn(&ExportSettings) -> Result<T, String>,

@@ -1,6 +1,7 @@
 //! Exports finished spans through a bounded queue and a background task.
 //!
-//! Spans are dropped and counted if the queue is full, or if the receiver doesn't accept them in time.
+//! Spans are dropped and counted if the queue is full, or if the receiver doesn't accept them in
+//! time.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::limits::EXPORT_FLUSH_TIMEOUT;
 use crate::metrics::{Counter, MetricFamilyBuilder};
 use crate::otlp::ExportFailureLog;
 
-/// Maximum number of spans queued for export, about a kilobyte each. Further spans are dropped and counted.
+/// Maximum number of spans queued for export, about a kilobyte each. Further spans are dropped and
+/// counted.
 const TRACE_QUEUE_SPANS: usize = 4096;
 
 /// Maximum number of spans per export.
@@ -105,8 +107,8 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Starts the export task on `runtime`, with `limit` as the per-export timeout. Does nothing if the queue already
-    /// has a task.
+    /// Starts the export task on `runtime`, with `limit` as the per-export timeout. Does nothing if
+    /// the queue already has a task.
     pub(super) fn start(
         queue: &Queue,
         exporter: Exporter,
@@ -188,8 +190,8 @@ impl Export {
         }
     }
 
-    /// Collects spans until the batch is full or the first span has waited `TRACE_BATCH_DELAY`. Cancel-safe: collected
-    /// spans stay in the batch.
+    /// Collects spans until the batch is full or the first span has waited `TRACE_BATCH_DELAY`.
+    /// Cancel-safe: collected spans stay in the batch.
     async fn fill(&mut self) {
         if self.batch.is_empty() {
             let received = self.spans.recv_many(&mut self.batch, TRACE_BATCH_SPANS);

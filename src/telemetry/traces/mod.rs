@@ -1,11 +1,13 @@
-//! Distributed tracing: one tree of spans per sampled request, across nodes, exported to an OpenTelemetry receiver.
+//! Distributed tracing: one tree of spans per sampled request, across nodes, exported to an
+//! OpenTelemetry receiver.
 //!
-//! Only `tracing` spans with the target [`SPAN_TARGET`] are recorded. Sampling is decided before the first span of a
-//! request is built ([`TracingState::begin`]), and `child_span!` builds no spans for unsampled requests. While tracing is
-//! off, all span callsites are disabled and cost only the load of a flag.
+//! Only `tracing` spans with the target [`SPAN_TARGET`] are recorded. Sampling is decided before
+//! the first span of a request is built ([`TracingState::begin`]), and `child_span!` builds no
+//! spans for unsampled requests. While tracing is off, all span callsites are disabled and cost
+//! only the load of a flag.
 //!
-//! Finished spans go into a bounded queue, from which a background task (`export`) sends them. Requests never wait for
-//! the export.
+//! Finished spans go into a bounded queue, from which a background task (`export`) sends them.
+//! Requests never wait for the export.
 
 mod context;
 mod export;
@@ -35,8 +37,8 @@ pub use sampling::Sampling;
 /// `tracing` target of all spans.
 pub const SPAN_TARGET: &str = "keswick::span";
 
-/// Creates a child of the current span, or a disabled span if the current span is not recorded. Takes the same
-/// arguments as `tracing::info_span!`, without the target.
+/// Creates a child of the current span, or a disabled span if the current span is not recorded.
+/// Takes the same arguments as `tracing::info_span!`, without the target.
 #[macro_export]
 macro_rules! child_span {
     ($($arguments:tt)*) => {
@@ -51,7 +53,8 @@ macro_rules! child_span {
 }
 pub use child_span;
 
-/// Creates a span without a parent, which [`TracingState::begin`] or `resume` then attaches to its trace.
+/// Creates a span without a parent, which [`TracingState::begin`] or `resume` then attaches to its
+/// trace.
 #[macro_export]
 macro_rules! entry_span {
     ($($arguments:tt)*) => {
@@ -112,12 +115,13 @@ impl Default for TracingState {
 }
 
 impl TracingState {
-    /// Turns tracing on for the lifetime of the process, with the export running on `runtime`. A second call has no
-    /// effect.
+    /// Turns tracing on for the lifetime of the process, with the export running on `runtime`. A
+    /// second call has no effect.
     ///
     /// # Errors
     ///
-    /// [`ExportSettingsError`] if the settings are invalid. Doesn't check that the receiver is reachable.
+    /// [`ExportSettingsError`] if the settings are invalid. Doesn't check that the receiver is
+    /// reachable.
     pub fn start(
         &self,
         settings: TraceSettings,
@@ -142,8 +146,8 @@ impl TracingState {
         Ok(())
     }
 
-    /// Returns whether tracing is running with these settings. Pass `None` to check that tracing is off. Settings can't
-    /// change once tracing has started.
+    /// Returns whether tracing is running with these settings. Pass `None` to check that tracing is
+    /// off. Settings can't change once tracing has started.
     pub fn runs_with(&self, settings: Option<&TraceSettings>) -> bool {
         self.0.running.get().map(|running| &running.settings) == settings
     }
@@ -155,8 +159,8 @@ impl TracingState {
         self.0.running.get().is_some()
     }
 
-    /// Starts the span for a client request. The closure `open` creates the span, which is then attached to the
-    /// request's trace. Returns a disabled span if the request is not sampled.
+    /// Starts the span for a client request. The closure `open` creates the span, which is then
+    /// attached to the request's trace. Returns a disabled span if the request is not sampled.
     pub fn begin(&self, trace: &RequestTrace, open: impl FnOnce() -> Span) -> Span {
         match self.0.running.get() {
             Some(running) if running.settings.sampling.should_sample(trace) => {
@@ -206,8 +210,8 @@ impl TracingState {
 
 /// Continues a trace from another node or an earlier step.
 ///
-/// The closure `open` creates the span, and `place` is its parent context. Returns a disabled span if tracing is off,
-/// or if the parent is missing or not sampled.
+/// The closure `open` creates the span, and `place` is its parent context. Returns a disabled span
+/// if tracing is off, or if the parent is missing or not sampled.
 pub fn resume(place: Option<TraceContext>, open: impl FnOnce() -> Span) -> Span {
     match place.filter(|place| place.is_sampled) {
         Some(place) if is_enabled() => context::start(open(), place.trace, Some(place)),
@@ -220,7 +224,8 @@ pub fn is_enabled() -> bool {
     tracing::span_enabled!(target: SPAN_TARGET, tracing::Level::INFO)
 }
 
-/// Returns the trace context of the current span for outgoing calls, or `None` if the span is not recorded.
+/// Returns the trace context of the current span for outgoing calls, or `None` if the span is not
+/// recorded.
 pub fn current_trace_context() -> Option<TraceContext> {
     is_enabled().then(|| context_of(&Span::current())).flatten()
 }

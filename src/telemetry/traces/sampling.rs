@@ -14,16 +14,16 @@ pub struct Sampling {
 /// Exclusive upper bound for the values that `rank` returns.
 const RANKS: u64 = 1 << 63;
 
-/// Maps a trace ID to the number that decides sampling. This matches OpenTelemetry's `TraceIdRatioBased` sampler, so
-/// services with the same ratio sample the same traces.
+/// Maps a trace ID to the number that decides sampling. This matches OpenTelemetry's
+/// `TraceIdRatioBased` sampler, so services with the same ratio sample the same traces.
 fn rank(trace: TraceId) -> u64 {
     let [.., a, b, c, d, e, f, g, h] = trace.to_bytes();
     u64::from_be_bytes([a, b, c, d, e, f, g, h]) >> 1
 }
 
 impl Sampling {
-    /// Creates a rule that samples the fraction `ratio` of requests. With `follows_caller`, the caller's decision takes
-    /// precedence. Returns `None` unless `ratio` is between 0 and 1.
+    /// Creates a rule that samples the fraction `ratio` of requests. With `follows_caller`, the
+    /// caller's decision takes precedence. Returns `None` unless `ratio` is between 0 and 1.
     pub fn new(ratio: f64, follows_caller: bool) -> Option<Self> {
         if !(0.0..=1.0).contains(&ratio) {
             return None;

@@ -11,7 +11,8 @@ pub struct FormerData {
     pub applied: u64,
     /// Former data directories that have no snapshot, and so were not compared.
     pub unsaved: Vec<String>,
-    /// The snapshots that `kes cluster site rejoin` has saved. During a takeover, also the newest scheduled one in a directory.
+    /// The snapshots that `kes cluster site rejoin` has saved. During a takeover, also the newest
+    /// scheduled one in a directory.
     pub snapshots: Vec<FormerSnapshot>,
 }
 

@@ -49,9 +49,11 @@ pub struct ConfiguredSecrets {
     pub root_keys: Vec<String>,
     /// IDs of the join secrets, in their configured order.
     pub join_secrets: Vec<String>,
-    /// Message that names the unseal services which have not wrapped the active root key, if there are any.
+    /// Message that names the unseal services which have not wrapped the active root key, if there
+    /// are any.
     pub unable_services: Option<String>,
-    /// Message that names the services which have wrapped that key and are not configured, if there are any.
+    /// Message that names the services which have wrapped that key and are not configured, if there
+    /// are any.
     pub unconfigured_services: Option<String>,
     /// Message about a root key with several lines, if there is one.
     pub repetition: Option<String>,

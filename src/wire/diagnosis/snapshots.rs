@@ -4,7 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// State of the scheduled snapshots, as one node sees it. Times are Unix times on that node's clock.
+/// State of the scheduled snapshots, as one node sees it. Times are Unix times on that node's
+/// clock.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -23,8 +24,8 @@ pub struct ScheduledSnapshots {
     pub cleanup_error: Option<String>,
     /// Whether the listing has failed or is known to be incomplete.
     pub files_are_unknown: bool,
-    /// ID of the cluster whose files are listed. It lags behind a restore for a moment. `None` if the node runs a release that
-    /// doesn't report it.
+    /// ID of the cluster whose files are listed. It lags behind a restore for a moment. `None` if
+    /// the node runs a release that doesn't report it.
     pub cluster_id: Option<String>,
     /// Number of files in the directory that have keys which the cluster lacked.
     pub files_with_lost_keys: usize,
@@ -36,7 +37,8 @@ pub struct ScheduledSnapshots {
     pub files: Vec<SnapshotFile>,
     /// Number of entries that were truncated from `files`.
     pub more_files: usize,
-    /// Set if the object store encrypts the latest snapshot with a key that may come from this cluster.
+    /// Set if the object store encrypts the latest snapshot with a key that may come from this
+    /// cluster.
     pub bucket_encryption: Option<BucketEncryption>,
 }
 
@@ -103,7 +105,8 @@ impl SnapshotState {
 #[serde(default)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SnapshotFile {
-    /// Name of the file. In a directory, it ends with `.lost-keys` or `.unverified` if the node never removes the file.
+    /// Name of the file. In a directory, it ends with `.lost-keys` or `.unverified` if the node
+    /// never removes the file.
     pub name: String,
     /// Unix time in the name of the file.
     pub time: i64,
@@ -114,7 +117,8 @@ pub struct SnapshotFile {
 }
 
 impl ScheduledSnapshots {
-    /// Returns the seconds since the latest file was written, or since the schedule began if there is no file.
+    /// Returns the seconds since the latest file was written, or since the schedule began if there
+    /// is no file.
     pub fn age(&self, now: i64) -> u64 {
         u64::try_from(now.saturating_sub(self.latest.unwrap_or(self.since))).unwrap_or(0)
     }

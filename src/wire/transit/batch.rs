@@ -24,7 +24,8 @@ pub struct BatchItem {
 }
 
 impl BatchItem {
-    /// Returns the length of the reference in a response. Valid JSON needs at least as many bytes for it in the request.
+    /// Returns the length of the reference in a response. Valid JSON needs at least as many bytes
+    /// for it in the request.
     pub(super) fn escaped_reference_bytes(&self) -> usize {
         let lengths = self.reference.bytes().map(|byte| match byte {
             b'"' | b'\\' | b'\x08' | b'\x0c' | b'\n' | b'\r' | b'\t' => 2,
@@ -43,7 +44,8 @@ impl<'de> Members<'de> for BatchItem {
         }
 
         if is_field(name, "plaintext") {
-            // As in Vault, `null` is an empty plaintext in a request for a single item, but not in a batch.
+            // As in Vault, `null` is an empty plaintext in a request for a single item, but not in
+            // a batch.
             self.request.plaintext = None;
             if let Some(text) = object::nullable_text(map)? {
                 self.request.set_plaintext(&text, PLAINTEXT_FAULT);
@@ -69,7 +71,8 @@ pub enum BatchResult {
     Valid(bool),
     /// The error message for an invalid item.
     Error(String),
-    /// The error message for an item that can't be decrypted. As in Vault, the result also has an empty plaintext.
+    /// The error message for an item that can't be decrypted. As in Vault, the result also has an
+    /// empty plaintext.
     DecryptionError(String),
 }
 

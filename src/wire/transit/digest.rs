@@ -17,7 +17,8 @@ const HMAC_FAULTS: [&str; 4] = [
     "unable to decode verification HMAC as base64",
 ];
 
-/// Fields that would change the result, and that this server can't honour, with their error messages.
+/// Fields that would change the result, and that this server can't honour, with their error
+/// messages.
 const UNSUPPORTED_FIELDS: [(&str, &str); 3] = [
     ("signature", "provide one of 'signature' or 'hmac'"),
     (
@@ -90,7 +91,8 @@ impl<'de> Members<'de> for DigestItem {
     }
 }
 
-/// Reads a field that both a request and an item of a batch can have. Returns `false` for other fields.
+/// Reads a field that both a request and an item of a batch can have. Returns `false` for other
+/// fields.
 fn read_item_field<'de, A: MapAccess<'de>>(
     item: &mut TransitRequest,
     name: &[u8],
@@ -115,7 +117,8 @@ fn read_item_field<'de, A: MapAccess<'de>>(
     Ok(true)
 }
 
-/// Reads the name of an algorithm or format, and shortens it, because an error message repeats it. `None` stands for `null`.
+/// Reads the name of an algorithm or format, and shortens it, because an error message repeats it.
+/// `None` stands for `null`.
 pub(super) fn short_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<String>, A::Error> {
     const BYTES_MAX: usize = 64;
     let text = object::nullable_text(map)?;
@@ -123,7 +126,8 @@ pub(super) fn short_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<S
         .map(|text| String::from_utf8_lossy(text.get(..BYTES_MAX).unwrap_or(&text)).into_owned()))
 }
 
-/// Encodes a response with one `field`, whose `value` is secret and needs no escaping. `request` is the request ID.
+/// Encodes a response with one `field`, whose `value` is secret and needs no escaping. `request` is
+/// the request ID.
 pub fn secret_text_response(request: &impl Display, field: &str, value: &str) -> Vec<u8> {
     encode_envelope(request, field.len() + value.len() + 16, |text| {
         // Writing to a String cannot fail.

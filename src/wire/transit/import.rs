@@ -1,4 +1,5 @@
-//! Requests about keys from Vault: their import, and their use through the KES API by edge servers and the command line.
+//! Requests about keys from Vault: their import, and their use through the KES API by edge servers
+//! and the command line.
 
 use std::fmt;
 
@@ -32,10 +33,12 @@ pub fn parse_mounts(body: &[u8]) -> Result<Vec<String>, serde_json::Error> {
 /// Query of `/v1/key/import/` for a [`BackupRequest`] that imports the key.
 pub const IMPORT_BACKUP_QUERY: &str = "vault=import";
 
-/// Query of `/v1/key/import/` for a [`BackupRequest`] that only compares the backup with the existing key.
+/// Query of `/v1/key/import/` for a [`BackupRequest`] that only compares the backup with the
+/// existing key.
 pub const COMPARE_BACKUP_QUERY: &str = "vault=compare";
 
-/// Like [`COMPARE_BACKUP_QUERY`], for a signing key. Older servers reject it, because they could not import the key.
+/// Like [`COMPARE_BACKUP_QUERY`], for a signing key. Older servers reject it, because they could
+/// not import the key.
 pub const COMPARE_SIGNING_BACKUP_QUERY: &str = "vault=compare-signing";
 
 /// Request body with the backup of a transit key.
@@ -47,9 +50,11 @@ pub struct BackupRequest {
     pub allow_convergent: bool,
     /// Whether an RSA key may be imported, although it won't decrypt.
     pub allow_sign_only: bool,
-    /// Whether the source protects the key from deletion. Used only in a comparison without a backup.
+    /// Whether the source protects the key from deletion. Used only in a comparison without a
+    /// backup.
     pub is_protected: bool,
-    /// Whether the source has versions that it no longer decrypts with. Used only in a comparison without a backup.
+    /// Whether the source has versions that it no longer decrypts with. Used only in a comparison
+    /// without a backup.
     pub has_retired_versions: bool,
 }
 
@@ -102,12 +107,15 @@ impl<'de> Members<'de> for BackupRequest {
     }
 }
 
-/// The parts of a transit request that the body of the equivalent KES request lacks. Only keys from Vault need them.
+/// The parts of a transit request that the body of the equivalent KES request lacks. Only keys from
+/// Vault need them.
 ///
-/// They are sent as the query `transit=VERSION,CONTEXT_BYTES`, which MinIO KES and older releases ignore.
+/// They are sent as the query `transit=VERSION,CONTEXT_BYTES`, which MinIO KES and older releases
+/// ignore.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct TransitQuery {
-    /// The version in the prefix of the ciphertext, or the requested version of an HMAC. 0 if the request names none.
+    /// The version in the prefix of the ciphertext, or the requested version of an HMAC. 0 if the
+    /// request names none.
     pub version: u32,
     /// Length of the field `context`, which the KES context combines with `associated_data`.
     pub context_bytes: u32,
@@ -130,8 +138,8 @@ impl fmt::Display for TransitQuery {
     }
 }
 
-/// Response header with the version of an HMAC that was requested with a [`TransitQuery`]. It is 0 if the requested version
-/// gives no HMACs.
+/// Response header with the version of an HMAC that was requested with a [`TransitQuery`]. It is 0
+/// if the requested version gives no HMACs.
 pub const HMAC_VERSION_HEADER: &str = "kes-hmac-version";
 
 /// Origin of a key that was imported from Vault or OpenBao.

@@ -10,7 +10,8 @@ use super::weak::{boolean_field, list_field, seconds_field, unsigned_field};
 ///
 /// # Errors
 ///
-/// A message for the client if the body is not a JSON object. If a field is invalid, the message names it.
+/// A message for the client if the body is not a JSON object. If a field is invalid, the message
+/// names it.
 pub fn parse_settings<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, String> {
     if body.trim_ascii().is_empty() {
         return Ok(T::default());

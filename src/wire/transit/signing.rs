@@ -24,7 +24,8 @@ const SIGNATURE_FAULTS: [&str; 4] = [
 /// Request body of `sign` and `verify`.
 #[derive(Default)]
 pub struct SigningRequest {
-    /// The `input` as the plaintext, the `signature` as the ciphertext, the key version and the batch.
+    /// The `input` as the plaintext, the `signature` as the ciphertext, the key version and the
+    /// batch.
     pub data: TransitRequest,
     /// The options that the client has chosen, in the form of the KES API.
     pub options: SignatureRequest,
@@ -84,7 +85,8 @@ impl<'de> Members<'de> for SigningRequest {
     }
 }
 
-/// Reads a number, a boolean or a string as shortened text. `None` stands for `null` and the empty string.
+/// Reads a number, a boolean or a string as shortened text. `None` stands for `null` and the empty
+/// string.
 fn scalar_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<String>, A::Error> {
     Ok(match map.next_value::<&RawValue>()?.get() {
         "null" | "\"\"" => None,
@@ -108,7 +110,8 @@ impl<'de> Members<'de> for Item {
     }
 }
 
-/// Reads a field that both a request and an item of a batch can have. Returns `false` for other fields.
+/// Reads a field that both a request and an item of a batch can have. Returns `false` for other
+/// fields.
 fn read_item_field<'de, A: MapAccess<'de>>(
     item: &mut TransitRequest,
     has_hmac: &mut bool,

@@ -9,7 +9,8 @@ use serde_json::Value;
 
 const SECONDS_PER_DAY: u64 = 24 * 3600;
 
-/// Converts a number or a decimal text. Returns `None` for other values. `null` and the empty text are 0.
+/// Converts a number or a decimal text. Returns `None` for other values. `null` and the empty text
+/// are 0.
 pub fn unsigned(value: &Value) -> Option<u64> {
     match value {
         Value::Null => Some(0),
@@ -18,8 +19,8 @@ pub fn unsigned(value: &Value) -> Option<u64> {
     }
 }
 
-/// A number as [`unsigned`] converts it, or `None` for any other value. Arrays and objects are skipped without being
-/// stored, so a field of this type takes no memory in a large request.
+/// A number as [`unsigned`] converts it, or `None` for any other value. Arrays and objects are
+/// skipped without being stored, so a field of this type takes no memory in a large request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unsigned(pub Option<u64>);
 
@@ -74,8 +75,9 @@ fn parse_unsigned(text: &str) -> Option<u64> {
     }
 }
 
-/// Converts a duration to seconds: a number of seconds, a number of days such as `90d`, or a Go duration such as `1h30m`.
-/// Returns `None` for other values, and for a fraction of a second, because the result 0 would mean "no limit".
+/// Converts a duration to seconds: a number of seconds, a number of days such as `90d`, or a Go
+/// duration such as `1h30m`. Returns `None` for other values, and for a fraction of a second,
+/// because the result 0 would mean "no limit".
 pub fn seconds(value: &Value) -> Option<u64> {
     unsigned(value).or_else(|| {
         let text = value.as_str()?;
@@ -89,7 +91,8 @@ pub fn seconds(value: &Value) -> Option<u64> {
     })
 }
 
-/// Converts a boolean, a number, or a text that Go's `strconv.ParseBool` accepts. Returns `None` for other values.
+/// Converts a boolean, a number, or a text that Go's `strconv.ParseBool` accepts. Returns `None`
+/// for other values.
 pub fn boolean(value: &Value) -> Option<bool> {
     match value {
         Value::Bool(value) => Some(*value),
@@ -135,7 +138,8 @@ pub(super) fn seconds_field<'de, D: Deserializer<'de>>(value: D) -> Result<Optio
     )
 }
 
-/// Deserializes a field with a list of texts or one comma-separated text, for use with `deserialize_with`.
+/// Deserializes a field with a list of texts or one comma-separated text, for use with
+/// `deserialize_with`.
 pub(super) fn list_field<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<String>, D::Error> {
     let list = |value: &Value| match value {
         Value::String(text) => Some(text.split_terminator(',').map(str::to_owned).collect()),

@@ -1,5 +1,5 @@
-//! Compresses rotated audit files and deletes the oldest ones when there are too many. Runs in a low-priority
-//! background thread.
+//! Compresses rotated audit files and deletes the oldest ones when there are too many. Runs in a
+//! low-priority background thread.
 
 use std::ffi::OsString;
 use std::fs::{DirEntry, File};
@@ -17,8 +17,8 @@ use crate::audit::settings::FileSettings;
 /// zstd compression level. Level 1 is fast and compresses almost as well as level 2.
 const COMPRESSION_LEVEL: i32 = 1;
 
-/// Input size per zstd frame. Compressing whole frames takes 20% less time than streaming, and the output is barely
-/// larger.
+/// Input size per zstd frame. Compressing whole frames takes 20% less time than streaming, and the
+/// output is barely larger.
 const FRAME_BYTES: u64 = 128 << 10;
 
 /// Compresses and deletes rotated audit files.
@@ -48,8 +48,8 @@ impl RotatedFileArchiver {
         }
     }
 
-    /// Starts compressing and deleting rotated files in the background. Does nothing if a cleanup is already running;
-    /// the next cleanup handles any remaining files.
+    /// Starts compressing and deleting rotated files in the background. Does nothing if a cleanup
+    /// is already running; the next cleanup handles any remaining files.
     pub(in crate::audit) fn start_cleanup(&self) {
         if self.is_busy.swap(true, Ordering::Relaxed) {
             return;
@@ -114,7 +114,8 @@ fn remove_oldest(path: &Path, keep_files: usize, keep_bytes: u64) -> io::Result<
     Ok(())
 }
 
-/// Lists the files of the audit log in `directory`, oldest first. The name of the head file identifies the log.
+/// Lists the files of the audit log in `directory`, oldest first. The name of the head file
+/// identifies the log.
 ///
 /// # Errors
 ///
@@ -146,8 +147,8 @@ pub(in crate::audit) fn rotated_paths(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Returns the highest number in the names of the rotated files of the audit log at `path`, or `None` if there are no
-/// such files.
+/// Returns the highest number in the names of the rotated files of the audit log at `path`, or
+/// `None` if there are no such files.
 pub(in crate::audit) fn highest_rotated_number(path: &Path) -> io::Result<Option<u64>> {
     let number = |(entry, _): &(DirEntry, bool)| -> Option<u64> {
         let name = entry.file_name();
@@ -173,7 +174,8 @@ fn rotated_files(path: &Path) -> io::Result<Vec<RotatedFile>> {
     Ok(files)
 }
 
-/// Returns the directory entry of each rotated file of the audit log at `path`, and whether the file is compressed.
+/// Returns the directory entry of each rotated file of the audit log at `path`, and whether the
+/// file is compressed.
 fn rotated_entries(path: &Path) -> io::Result<Vec<(DirEntry, bool)>> {
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -193,7 +195,8 @@ fn rotated_entries(path: &Path) -> io::Result<Vec<(DirEntry, bool)>> {
     Ok(files)
 }
 
-/// Returns whether the rotated file `name` is compressed, or `None` if `name` is not a rotated file.
+/// Returns whether the rotated file `name` is compressed, or `None` if `name` is not a rotated
+/// file.
 fn rotated_file_is_compressed(name: &OsString, prefix: &OsString) -> Option<bool> {
     let number = name.to_str()?.strip_prefix(prefix.to_str()?)?;
     let (number, is_compressed) = match number.strip_suffix(".zst") {

@@ -7,12 +7,13 @@ use super::recovery::{self, FileEnding};
 use crate::audit::error::AuditLogError;
 use crate::audit::settings::AuditLogSettings;
 
-/// Reads the signing key and the audit log as the server does at startup. Doesn't check whether new files can be
-/// created.
+/// Reads the signing key and the audit log as the server does at startup. Doesn't check whether new
+/// files can be created.
 ///
 /// # Errors
 ///
-/// The [`AuditLogError`] that would make startup fail or, if it is transient, keep the audit log unwritable.
+/// The [`AuditLogError`] that would make startup fail or, if it is transient, keep the audit log
+/// unwritable.
 pub fn check(settings: &AuditLogSettings) -> Result<(), AuditLogError> {
     let log = &settings.file.path;
     let Some((_, key)) = key::find(&settings.key, log)? else {
@@ -21,7 +22,8 @@ pub fn check(settings: &AuditLogSettings) -> Result<(), AuditLogError> {
 
     let found = recovery::inspect_log(log, &key.public_key())?;
     match found.file.map(|file| file.end) {
-        // An unclosed log file must be writable, because the server appends to it. Any other log file is only renamed.
+        // An unclosed log file must be writable, because the server appends to it. Any other log
+        // file is only renamed.
         Some(FileEnding::Open | FileEnding::Torn(_)) => {
             let opened = OpenOptions::new().append(true).open(log);
             opened

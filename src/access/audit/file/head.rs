@@ -1,8 +1,9 @@
-//! The head file, a small file next to the audit log. It identifies the last log line so that truncation can be
-//! detected.
+//! The head file, a small file next to the audit log. It identifies the last log line so that
+//! truncation can be detected.
 //!
-//! The head file is updated only after that line is on disk. A crash between the two writes leaves the head file behind
-//! the log, which is harmless. If the head file is ahead of the log, records were lost.
+//! The head file is updated only after that line is on disk. A crash between the two writes leaves
+//! the head file behind the log, which is harmless. If the head file is ahead of the log, records
+//! were lost.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -28,7 +29,8 @@ pub(in crate::audit) fn head_path(path: &Path) -> PathBuf {
 }
 
 impl Head {
-    /// Parses a head file. Returns `None` if it is malformed or its signature doesn't match `public_key`.
+    /// Parses a head file. Returns `None` if it is malformed or its signature doesn't match
+    /// `public_key`.
     pub(in crate::audit) fn parse(text: &[u8], public_key: &[u8; 32]) -> Option<Self> {
         let line = text.strip_suffix(b"\n")?;
         if !line.starts_with(b"{\"type\":\"head\",") || !is_line_signed_by(line, public_key) {
@@ -49,7 +51,8 @@ impl Head {
     }
 }
 
-/// Atomically replaces the head file of the audit log at `path`. Syncs it to disk if `is_synced` is set.
+/// Atomically replaces the head file of the audit log at `path`. Syncs it to disk if `is_synced` is
+/// set.
 pub(in crate::audit) fn replace(path: &Path, line: &[u8], is_synced: bool) -> io::Result<()> {
     let target = head_path(path);
     atomic_file::replace(&target, &with_suffix(&target, ".new"), 0o640, |file| {

@@ -14,7 +14,8 @@ use crate::audit::error::AuditLogError;
 
 /// The audit log's signing key file, in PKCS#8 PEM format and accessible only to its owner.
 ///
-/// A deleted key file is recreated, because the server needs it to resume the audit log after a restart.
+/// A deleted key file is recreated, because the server needs it to resume the audit log after a
+/// restart.
 pub(in crate::audit) struct KeyFile {
     path: PathBuf,
     text: SecretBytes,
@@ -25,12 +26,13 @@ pub(in crate::audit) struct KeyFile {
 }
 
 impl KeyFile {
-    /// Loads the signing key from `path`. Generates a new key if there is no key file and no audit log yet.
+    /// Loads the signing key from `path`. Generates a new key if there is no key file and no audit
+    /// log yet.
     ///
     /// # Errors
     ///
-    /// [`AuditLogError`] if the key is invalid, can't be read or created, or is accessible to all users. Also fails
-    /// if an audit log exists but the key is missing.
+    /// [`AuditLogError`] if the key is invalid, can't be read or created, or is accessible to all
+    /// users. Also fails if an audit log exists but the key is missing.
     pub(in crate::audit) fn open(
         path: &Path,
         log: &Path,
@@ -59,8 +61,8 @@ impl KeyFile {
 
     /// Rewrites the key file if it is missing.
     pub(in crate::audit) fn rewrite_if_missing(&mut self) {
-        // If the directory's device or inode has changed, the volume is probably unmounted and the key file still
-        // exists on it.
+        // If the directory's device or inode has changed, the volume is probably unmounted and the
+        // key file still exists on it.
         let is_gone = matches!(
             self.path.symlink_metadata(),
             Err(error) if error.kind() == ErrorKind::NotFound
@@ -137,7 +139,8 @@ fn read(path: &Path) -> Result<(SecretBytes, SigningKey), AuditLogError> {
     Ok((text, key))
 }
 
-/// Removes the permissions of the group from the key file. Kubernetes adds them to all files of a volume with `fsGroup`.
+/// Removes the permissions of the group from the key file. Kubernetes adds them to all files of a
+/// volume with `fsGroup`.
 fn remove_group_access(path: &Path) {
     let Some(mode) = path
         .metadata()
@@ -159,8 +162,8 @@ fn remove_group_access(path: &Path) {
     }
 }
 
-/// Returns the device and inode of the directory that contains `path`. They change if a volume is mounted or unmounted
-/// there.
+/// Returns the device and inode of the directory that contains `path`. They change if a volume is
+/// mounted or unmounted there.
 fn directory_inode(path: &Path) -> Option<(u64, u64)> {
     let found = parent_of(path).metadata().ok()?;
     Some((found.dev(), found.ino()))

@@ -1,4 +1,5 @@
-//! Chooses and locks the file of a server's audit log, so that two servers never write to the same one.
+//! Chooses and locks the file of a server's audit log, so that two servers never write to the same
+//! one.
 
 use std::fs::{File, TryLockError};
 use std::os::unix::fs::MetadataExt as _;
@@ -22,8 +23,9 @@ pub struct LogLocation {
 }
 
 impl LogLocation {
-    /// Locks the log of `settings`. If another server has it, changes `settings` to a file with the node's name. A node
-    /// that has such a file keeps it, so that the order in which servers start doesn't matter.
+    /// Locks the log of `settings`. If another server has it, changes `settings` to a file with the
+    /// node's name. A node that has such a file keeps it, so that the order in which servers start
+    /// doesn't matter.
     pub fn lock(settings: &mut AuditLogSettings) -> Self {
         let configured = settings.file.path.clone();
         let own = with_suffix(&configured, &format!("{NODE_SEPARATOR}{}", settings.node));
@@ -64,7 +66,8 @@ impl LogLocation {
         })
     }
 
-    /// Returns the other logs of servers with the same configured path that were written at or after the Unix time `since`. Blocks.
+    /// Returns the other logs of servers with the same configured path that were written at or
+    /// after the Unix time `since`. Blocks.
     pub fn other_logs(&self, since: Option<i64>) -> Vec<PathBuf> {
         let configured = self
             .configured

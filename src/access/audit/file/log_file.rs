@@ -1,6 +1,7 @@
 //! Appends batches of lines to the current audit log file, signs them, and rotates the file.
 //!
-//! Batches are all-or-nothing: a partial write is truncated before the next write. All functions in this module block.
+//! Batches are all-or-nothing: a partial write is truncated before the next write. All functions in
+//! this module block.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -33,18 +34,20 @@ pub(in crate::audit) struct LogFile {
     open: Option<OpenFile>,
     /// Reason for starting the next log file, which is recorded in that file's header.
     reason: &'static str,
-    /// Audit log damage or unclean shutdown detected at startup. The next batch reports it in a `recovered` line.
+    /// Audit log damage or unclean shutdown detected at startup. The next batch reports it in a
+    /// `recovered` line.
     finding: Option<RecoveryFinding>,
     buffer: Vec<u8>,
     /// Whether any written lines still need a sync or a head file update.
     is_dirty: bool,
-    /// Set if a finished log file still has to be renamed for rotation. Holds the sequence number of that file's
-    /// header.
+    /// Set if a finished log file still has to be renamed for rotation. Holds the sequence number
+    /// of that file's header.
     aside: Option<u64>,
-    /// Identifies the last log file that was moved away: device, inode and header sequence number. The file may
-    /// reappear, for example if it was only hidden by a mount.
+    /// Identifies the last log file that was moved away: device, inode and header sequence number.
+    /// The file may reappear, for example if it was only hidden by a mount.
     moved: Option<((u64, u64), u64)>,
-    /// Whether another process has changed, replaced or deleted the file since [`Self::take_foreign_change`].
+    /// Whether another process has changed, replaced or deleted the file since
+    /// [`Self::take_foreign_change`].
     has_foreign_change: bool,
     syslog: Option<Syslog>,
     archive: RotatedFileArchiver,
@@ -143,8 +146,8 @@ impl LogFile {
             return Ok(());
         };
 
-        // If the node crashed after creating the log file but before writing the head file, the log contains only a
-        // header.
+        // If the node crashed after creating the log file but before writing the head file, the log
+        // contains only a header.
         let is_new = found.head == HeadFileState::Missing && found.place.next == file.first + 1;
         let is_well = found.missing.is_none() && (found.head == HeadFileState::Agrees || is_new);
 
@@ -190,7 +193,8 @@ impl LogFile {
         self.chain.public_key()
     }
 
-    /// Returns whether another process has changed, replaced or deleted the file since the last call.
+    /// Returns whether another process has changed, replaced or deleted the file since the last
+    /// call.
     pub(in crate::audit) fn take_foreign_change(&mut self) -> bool {
         std::mem::take(&mut self.has_foreign_change)
     }
@@ -200,8 +204,8 @@ impl LogFile {
         self.is_dirty
     }
 
-    /// Appends the lines that the `lines` callback produces, rotating the file first if necessary. On failure, none of
-    /// the lines are appended.
+    /// Appends the lines that the `lines` callback produces, rotating the file first if necessary.
+    /// On failure, none of the lines are appended.
     pub(in crate::audit) fn write(
         &mut self,
         lines: impl FnOnce(&mut Chain, &mut Vec<u8>),
@@ -249,8 +253,8 @@ impl LogFile {
         let first = open.first;
         let synced = open.file.sync_data();
         if synced.is_err() {
-            // After a failed sync, it is unknown which data the kernel has discarded. Start a new file instead of
-            // retrying.
+            // After a failed sync, it is unknown which data the kernel has discarded. Start a new
+            // file instead of retrying.
             self.abandon_file("sync failed");
             self.aside = Some(first);
         }
@@ -258,14 +262,14 @@ impl LogFile {
         synced
     }
 
-    /// Preallocates disk space for the audit records of in-flight requests. Returns `false` if space can't be
-    /// preallocated.
+    /// Preallocates disk space for the audit records of in-flight requests. Returns `false` if
+    /// space can't be preallocated.
     pub(in crate::audit) fn reserve(&mut self, mode: Mode) -> io::Result<bool> {
         self.ensure_space(0, mode)
     }
 
-    /// Checks that writing `next` more bytes leaves enough disk space for the cluster storage (`settings.neighbor`).
-    /// Without cluster storage, the audit log may fill the disk.
+    /// Checks that writing `next` more bytes leaves enough disk space for the cluster storage
+    /// (`settings.neighbor`). Without cluster storage, the audit log may fill the disk.
     pub(in crate::audit) fn check_free_space(&mut self, next: u64) -> io::Result<()> {
         if self.settings.neighbor.is_none() {
             return Ok(());
@@ -310,8 +314,8 @@ impl LogFile {
         Ok(())
     }
 
-    /// Ensures that a usable log file is open. Starts a new file if the current one is too large or too old, or if
-    /// another process has moved, deleted or modified it.
+    /// Ensures that a usable log file is open. Starts a new file if the current one is too large or
+    /// too old, or if another process has moved, deleted or modified it.
     fn prepare(&mut self) -> io::Result<()> {
         if let Some(open) = &self.open {
             let due = open.bytes >= self.settings.rotate_bytes
@@ -321,7 +325,8 @@ impl LogFile {
                     let first = open.first;
                     self.end_file("rotated")?;
 
-                    // The `close` line has been written, so nothing may be appended even if the head file update fails.
+                    // The `close` line has been written, so nothing may be appended even if the
+                    // head file update fails.
                     let synced = self.sync_sealed();
                     if self.open.is_some() {
                         self.abandon_file("rotated");
@@ -336,8 +341,8 @@ impl LogFile {
                         "audit log renamed by another process; starting a new file"
                     );
                     self.moved = Some((open.inode, open.first));
-                    // The moved file is intact, so try to close it cleanly. Ignore the error: the next file's header
-                    // also records why the file was replaced.
+                    // The moved file is intact, so try to close it cleanly. Ignore the error: the
+                    // next file's header also records why the file was replaced.
                     let _ = self
                         .end_file("moved away")
                         .and_then(|()| self.sync_sealed());
@@ -375,8 +380,8 @@ impl LogFile {
         }
 
         if let Some(first) = self.aside {
-            // Update the head file first. Until the next file has a header, only the head file records where the chain
-            // continues.
+            // Update the head file first. Until the next file has a header, only the head file
+            // records where the chain continues.
             self.sync_sealed()?;
             self.rename_to_rotated(first)?;
             self.aside = None;
@@ -401,7 +406,8 @@ impl LogFile {
         self.reason = reason;
     }
 
-    /// Checks whether the audit log's path still refers to the open file, and whether that file is unmodified.
+    /// Checks whether the audit log's path still refers to the open file, and whether that file is
+    /// unmodified.
     fn check_path(&self) -> io::Result<PathState> {
         let Some(open) = &self.open else {
             return Ok(PathState::Own);
@@ -469,7 +475,8 @@ impl LogFile {
         })
     }
 
-    /// Appends a header if the log file is new, and a `recovered` line if the audit log was unclean at startup.
+    /// Appends a header if the log file is new, and a `recovered` line if the audit log was unclean
+    /// at startup.
     fn preamble(&mut self, buffer: &mut Vec<u8>) {
         let is_new = self.open.as_ref().is_none_or(|open| open.bytes == 0);
         if is_new {
@@ -519,7 +526,8 @@ impl LogFile {
         Ok(())
     }
 
-    /// Appends the `close` line to the open file, even if it was renamed, and releases its preallocated space.
+    /// Appends the `close` line to the open file, even if it was renamed, and releases its
+    /// preallocated space.
     fn end_file(&mut self, reason: &str) -> io::Result<()> {
         if self.open.as_ref().is_none_or(|open| open.bytes == 0) {
             return Ok(());
@@ -557,8 +565,9 @@ impl LogFile {
 
     /// Renames the current audit log file to its rotated name.
     fn rename_to_rotated(&self, first: u64) -> io::Result<()> {
-        // Sequence numbers restart with a new hash chain. Number its files after those of the former chain, which they
-        // would otherwise overwrite. The cleanup also deletes the lowest numbers first.
+        // Sequence numbers restart with a new hash chain. Number its files after those of the
+        // former chain, which they would otherwise overwrite. The cleanup also deletes the lowest
+        // numbers first.
         let highest = highest_rotated_number(&self.settings.path)?;
         let number = highest.map_or(first, |highest| first.max(highest.saturating_add(1)));
 
@@ -585,7 +594,8 @@ enum PathState {
     Changed,
 }
 
-/// Returns the path for a rotated log file. The suffix is zero-padded, so that file names sort by age.
+/// Returns the path for a rotated log file. The suffix is zero-padded, so that file names sort by
+/// age.
 pub(in crate::audit) fn rotated_name(path: &Path, number: u64) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{number:016}"));
@@ -613,8 +623,8 @@ mod tests {
     use crate::audit::tests::{TestLog, write};
     use crate::audit::verify::Problem;
 
-    /// Simulates two crashes during rotation. The first occurs between the `close` line and the head file update, the
-    /// second before the new file's header is written.
+    /// Simulates two crashes during rotation. The first occurs between the `close` line and the
+    /// head file update, the second before the new file's header is written.
     #[test]
     fn the_chain_continues_after_a_kill_at_any_step_of_a_rotation() {
         let log = TestLog::new();

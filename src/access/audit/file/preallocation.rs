@@ -1,5 +1,5 @@
-//! Preallocates disk space for audit records. Most responses are sent before their audit record is written, so a full
-//! disk would otherwise lose records.
+//! Preallocates disk space for audit records. Most responses are sent before their audit record is
+//! written, so a full disk would otherwise lose records.
 
 use std::fs::File;
 use std::io;
@@ -12,8 +12,8 @@ use rustix::fs::fstatvfs;
 
 use crate::audit::settings::Mode;
 
-/// Minimum preallocated space past the end of the audit log file. It must fit all buffered records whose responses were
-/// sent without waiting for the write.
+/// Minimum preallocated space past the end of the audit log file. It must fit all buffered records
+/// whose responses were sent without waiting for the write.
 const AUDIT_PREALLOCATED_BYTES_MIN: u64 = 12 << 20;
 
 /// Bytes that are preallocated at a time.
@@ -27,10 +27,11 @@ pub(in crate::audit) struct Preallocation {
 }
 
 impl Preallocation {
-    /// Ensures that there is disk space for writing `next` bytes at offset `used`, plus a reserve. Also leaves enough
-    /// free space for the cluster storage in the `neighbor` directory.
+    /// Ensures that there is disk space for writing `next` bytes at offset `used`, plus a reserve.
+    /// Also leaves enough free space for the cluster storage in the `neighbor` directory.
     ///
-    /// Returns whether the space was preallocated. Preallocation needs required mode and file system support.
+    /// Returns whether the space was preallocated. Preallocation needs required mode and file
+    /// system support.
     pub(in crate::audit) fn ensure(
         &mut self,
         file: &File,
@@ -61,15 +62,15 @@ impl Preallocation {
     }
 }
 
-/// Returns the free disk space that the cluster storage in `directory` needs to keep running: its current size plus
-/// `DISK_FREE_BYTES_MIN`.
+/// Returns the free disk space that the cluster storage in `directory` needs to keep running: its
+/// current size plus `DISK_FREE_BYTES_MIN`.
 fn space_needed_by(directory: Option<&Path>) -> u64 {
     let bytes = |directory: &Path| DISK_FREE_BYTES_MIN.saturating_add(bytes_in(directory, 1));
     directory.map_or(0, bytes)
 }
 
-/// Returns the total size of the files in `directory`, descending at most `levels` subdirectories deep. Unreadable
-/// entries count as zero.
+/// Returns the total size of the files in `directory`, descending at most `levels` subdirectories
+/// deep. Unreadable entries count as zero.
 fn bytes_in(directory: &Path, levels: u32) -> u64 {
     let Ok(entries) = std::fs::read_dir(directory) else {
         return 0;

@@ -1,4 +1,5 @@
-//! Inspects an existing audit log at startup to find the end of its hash chain and detect an unclean shutdown.
+//! Inspects an existing audit log at startup to find the end of its hash chain and detect an
+//! unclean shutdown.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
@@ -17,7 +18,8 @@ pub(in crate::audit) struct ExistingLog {
     pub(in crate::audit) place: ChainPosition,
     /// The current log file, or `None` if it is missing or has no complete header.
     pub(in crate::audit) file: Option<ExistingFile>,
-    /// Inclusive range of sequence numbers that are missing from the audit log, according to the head file.
+    /// Inclusive range of sequence numbers that are missing from the audit log, according to the
+    /// head file.
     pub(in crate::audit) missing: Option<(u64, u64)>,
     /// Result of comparing the head file with the audit log.
     pub(in crate::audit) head: HeadFileState,
@@ -32,7 +34,8 @@ pub(in crate::audit) enum HeadFileState {
     Missing,
     /// The head file is malformed or signed with another key.
     Invalid,
-    /// The head file belongs to another hash chain, or its hash doesn't match the corresponding log line.
+    /// The head file belongs to another hash chain, or its hash doesn't match the corresponding log
+    /// line.
     Contradicts,
 }
 
@@ -126,7 +129,8 @@ struct Scan {
     contradicts: bool,
 }
 
-/// Follows a file's hash chain from the header to the last valid line. Returns `None` if the file has no complete line.
+/// Follows a file's hash chain from the header to the last valid line. Returns `None` if the file
+/// has no complete line.
 fn scan(
     path: &Path,
     file: File,

@@ -1,4 +1,5 @@
-//! The hash chain of the audit log. Every line contains the hash of the previous line, and some lines are signed.
+//! The hash chain of the audit log. Every line contains the hash of the previous line, and some
+//! lines are signed.
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::signature::SigningKey;
@@ -60,7 +61,8 @@ impl Chain {
         self.key.public_key()
     }
 
-    /// Appends the audit log line for a request. `text` holds the preformatted fields, except for `answer`.
+    /// Appends the audit log line for a request. `text` holds the preformatted fields, except for
+    /// `answer`.
     pub(in crate::audit) fn request(
         &mut self,
         out: &mut Vec<u8>,
@@ -107,7 +109,8 @@ impl Chain {
         });
     }
 
-    /// Appends a signed line of the given type. The `fields` callback writes the type-specific fields.
+    /// Appends a signed line of the given type. The `fields` callback writes the type-specific
+    /// fields.
     pub(in crate::audit) fn append_signed(
         &mut self,
         out: &mut Vec<u8>,
@@ -124,8 +127,8 @@ impl Chain {
         self.place.unsealed = 0;
     }
 
-    /// Builds and signs the contents of the head file, which records where the audit log ends. The result has no
-    /// trailing newline.
+    /// Builds and signs the contents of the head file, which records where the audit log ends. The
+    /// result has no trailing newline.
     pub(in crate::audit) fn head(&mut self, seq: u64, last: &Hash, file: &str) -> Vec<u8> {
         let mut out = b"{\"type\":\"head\"".to_vec();
         line::hex_field(&mut out, "chain", &self.id);
@@ -144,7 +147,8 @@ impl Chain {
         out.push(b'"');
     }
 
-    /// Signs the line that starts at offset `from` and appends the signature field. Doesn't append a newline.
+    /// Signs the line that starts at offset `from` and appends the signature field. Doesn't append
+    /// a newline.
     fn sign(&self, out: &mut Vec<u8>, from: usize) {
         let line = out.get(from..).unwrap_or_default();
         let signature = self.key.sign(&[SIGNED_CONTEXT, line].concat());

@@ -1,13 +1,13 @@
-//! Parses the fields that all audit log lines share: position in the hash chain, type, and optional signature. Accepts
-//! only the exact format that [`super::line`] writes.
+//! Parses the fields that all audit log lines share: position in the hash chain, type, and optional
+//! signature. Accepts only the exact format that [`super::line`] writes.
 
 use keswick_crypto::signature::{SIGNATURE_BYTES, is_signed_by};
 use sha2::{Digest, Sha256};
 
 use super::line::{Hash, LineType, SIGNATURE_FIELD, from_hex};
 
-/// Domain separation prefix for signatures. The signed message is this prefix followed by the line up to its signature
-/// field.
+/// Domain separation prefix for signatures. The signed message is this prefix followed by the line
+/// up to its signature field.
 pub(in crate::audit) const SIGNED_CONTEXT: &[u8] = b"keswick audit log v1\n";
 
 /// An audit log line with a well-formed prefix: sequence number, previous hash and line type.
@@ -87,8 +87,8 @@ pub(in crate::audit) fn is_line_signed_by(line: &[u8], public_key: &[u8; 32]) ->
         && is_signed_by(public_key, &[SIGNED_CONTEXT, signed].concat(), &signature)
 }
 
-/// Returns whether `text` contains the start of another audit log line, which means that a newline was overwritten.
-/// JSON strings can't cause a false match, because their quotes are escaped.
+/// Returns whether `text` contains the start of another audit log line, which means that a newline
+/// was overwritten. JSON strings can't cause a false match, because their quotes are escaped.
 fn contains_another_line(text: &[u8]) -> bool {
     let braces = text.iter().enumerate().filter(|(_, byte)| **byte == b'{');
     let mut rests = braces.filter_map(|(at, _)| text.get(at..));

@@ -1,7 +1,7 @@
 //! Formats the lines of the audit log. `src/docs/reference/audit-format.md` specifies the format.
 //!
-//! Hot path: formatting a request record allocates nothing beyond the buffer. The request's thread writes the record's
-//! fields, and the writer thread adds the fields of the hash chain.
+//! Hot path: formatting a request record allocates nothing beyond the buffer. The request's thread
+//! writes the record's fields, and the writer thread adds the fields of the hash chain.
 
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -18,7 +18,8 @@ pub(in crate::audit) type Hash = [u8; 32];
 /// Text that precedes the signature in a signed line.
 pub(in crate::audit) const SIGNATURE_FIELD: &str = ",\"sig\":\"";
 
-/// Maximum path length in a record. A longer path is truncated, and the record includes its full length.
+/// Maximum path length in a record. A longer path is truncated, and the record includes its full
+/// length.
 const PATH_BYTES: usize = 512;
 
 /// Maximum number of items of a list in a record.
@@ -135,7 +136,8 @@ pub(in crate::audit) fn request(
     out.push(b'"');
 }
 
-/// Finishes a request line with the optional `answer` field and the closing brace. Doesn't append a newline.
+/// Finishes a request line with the optional `answer` field and the closing brace. Doesn't append a
+/// newline.
 pub(in crate::audit) fn end_request(out: &mut Vec<u8>, answer: ResponseDelivery) {
     out.extend_from_slice(match answer {
         ResponseDelivery::Sent => b"}",
@@ -149,7 +151,8 @@ fn client_text(out: &mut Vec<u8>, text: &str) {
     string(out, &redact_keys(truncate(text, PATH_BYTES)));
 }
 
-/// Appends the field `name`. A list that is too long is truncated, and followed by a field with its full length.
+/// Appends the field `name`. A list that is too long is truncated, and followed by a field with its
+/// full length.
 fn detail_field(out: &mut Vec<u8>, name: &str, detail: &Detail) {
     field(out, name);
     match detail {
@@ -205,8 +208,9 @@ pub(in crate::audit) fn hex(out: &mut Vec<u8>, bytes: &[u8]) {
     let _ = hex::encode_to_slice(bytes, &mut out[start..]);
 }
 
-/// Decodes lowercase hexadecimal into `out`. Returns `None` if the length is wrong or `digits` contains any other
-/// character. Uppercase is rejected so that each record has exactly one encoding.
+/// Decodes lowercase hexadecimal into `out`. Returns `None` if the length is wrong or `digits`
+/// contains any other character. Uppercase is rejected so that each record has exactly one
+/// encoding.
 pub(in crate::audit) fn from_hex(digits: &[u8], out: &mut [u8]) -> Option<()> {
     if digits.iter().any(u8::is_ascii_uppercase) {
         return None;
@@ -248,7 +252,8 @@ fn address(out: &mut Vec<u8>, address: IpAddr) {
 /// Appends `text` as a JSON string.
 pub(in crate::audit) fn string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
-    // Most strings need no escaping. This `fold` has no early exit, so it can check many bytes at a time.
+    // Most strings need no escaping. This `fold` has no early exit, so it can check many bytes at a
+    // time.
     let bytes = text.as_bytes().iter();
     match bytes.fold(false, |has, byte| has | may_need_escaping(byte)) {
         true => escape(out, text),
@@ -281,7 +286,8 @@ fn as_u64(value: usize) -> u64 {
     u64::try_from(value).unwrap_or(u64::MAX)
 }
 
-/// Formats timestamps. Caches the text of the current second, so that the date is computed only once per second.
+/// Formats timestamps. Caches the text of the current second, so that the date is computed only
+/// once per second.
 #[derive(Default)]
 pub(in crate::audit) struct TimestampFormatter {
     second: Option<i64>,

@@ -12,7 +12,8 @@ use super::{LineStart, time_text};
 /// Maximum number of gaps, and of notes, that are reported for one log.
 const REMARKS_MAX: usize = 100;
 
-/// Seconds between a stop and a start from which they get a note. The server may have run without its log.
+/// Seconds between a stop and a start from which they get a note. The server may have run without
+/// its log.
 const LONG_STOP_SECONDS: i64 = 10 * 60;
 
 /// Finds the record of `kes cluster remove`.
@@ -159,7 +160,8 @@ impl Continuity {
         }
     }
 
-    /// Returns the last part of the result. `head` is the number of a record that the log must reach.
+    /// Returns the last part of the result. `head` is the number of a record that the log must
+    /// reach.
     pub(super) fn finish(&mut self, head: Option<u64>) -> SearchPart {
         let Self {
             until,

@@ -41,12 +41,13 @@ pub(super) struct Matcher<'a> {
     key: Option<Finder<'static>>,
     /// Find the start and the end of the members that describe an activity.
     bounds: [Finder<'static>; 2],
-    /// The count for each text of these members, or `None` if it doesn't match. Most records repeat such a text, which is
-    /// then not parsed again.
+    /// The count for each text of these members, or `None` if it doesn't match. Most records repeat
+    /// such a text, which is then not parsed again.
     known: HashMap<Vec<u8>, Option<ActivityCount>>,
     records: Vec<String>,
     bytes: usize,
-    /// Whether a record of an older release, which names no policy, might be one of the wanted client.
+    /// Whether a record of an older release, which names no policy, might be one of the wanted
+    /// client.
     has_unnamed_clients: bool,
 }
 

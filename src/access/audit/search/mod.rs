@@ -1,6 +1,7 @@
 //! Searches an audit log for requests, and reports what the log lacks. Signatures are not verified.
 //!
-//! The memory that a search needs doesn't depend on the number of records, and the log may be written in the meantime.
+//! The memory that a search needs doesn't depend on the number of records, and the log may be
+//! written in the meantime.
 
 mod continuity;
 mod matching;
@@ -77,7 +78,8 @@ fn time_text(seconds: i64) -> String {
         .collect()
 }
 
-/// Returns the logs in the directory `path`, or the log to which the file `path` belongs. Each is named by its current file.
+/// Returns the logs in the directory `path`, or the log to which the file `path` belongs. Each is
+/// named by its current file.
 ///
 /// # Errors
 ///
@@ -123,7 +125,8 @@ fn first_time(file: &Path) -> Option<String> {
     )
 }
 
-/// Searches the log whose current file is `log`, and passes the result to `send` in parts until that returns false. Blocks.
+/// Searches the log whose current file is `log`, and passes the result to `send` in parts until
+/// that returns false. Blocks.
 pub fn search(log: &Path, query: &AuditQuery, send: impl FnMut(SearchPart) -> bool) {
     let mut search = Search {
         continuity: Continuity::new(query),
@@ -138,7 +141,8 @@ pub fn search(log: &Path, query: &AuditQuery, send: impl FnMut(SearchPart) -> bo
 struct Search<'a, F> {
     continuity: Continuity,
     matcher: Matcher<'a>,
-    /// Number and time of the first line of each file. A file has two names while it is rotated or compressed.
+    /// Number and time of the first line of each file. A file has two names while it is rotated or
+    /// compressed.
     first_lines: HashSet<(u64, String)>,
     send: F,
     sent_at: Instant,
@@ -146,7 +150,8 @@ struct Search<'a, F> {
 
 impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
     fn read_log(&mut self, log: &Path) -> ControlFlow<()> {
-        // In this order, the files reach the head even if the server writes and rotates in the meantime.
+        // In this order, the files reach the head even if the server writes and rotates in the
+        // meantime.
         let head = head_number(log);
         let current = Source::open(log);
         let rotated = rotated_paths(log).unwrap_or_else(|error| {
@@ -210,7 +215,8 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
                         || !self.continuity.overlaps(start.time, start.time)
                         || self.matcher.add(start, line.text).is_some()
                 }
-                // The server is writing this line. If it is damaged instead, the next file or the head shows the gap.
+                // The server is writing this line. If it is damaged instead, the next file or the
+                // head shows the gap.
                 None if !line.is_ended => break,
                 None => false,
             };
@@ -238,7 +244,8 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
     }
 }
 
-/// Returns the number of the record that the head file of `log` names, or `None` if that file is missing or damaged.
+/// Returns the number of the record that the head file of `log` names, or `None` if that file is
+/// missing or damaged.
 fn head_number(log: &Path) -> Option<u64> {
     let mut head = Source::open(&with_suffix(log, ".head")).ok()?;
     serde_json::from_slice::<serde_json::Value>(head.next().ok()??.text).ok()?["seq"].as_u64()

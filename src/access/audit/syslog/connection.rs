@@ -21,7 +21,8 @@ use crate::audit::settings::SyslogTarget;
 /// How long to wait for a "connection refused" error after sending a UDP datagram.
 const REFUSAL_TIME: Duration = Duration::from_millis(250);
 
-/// Maximum bytes per write, equal to one TLS record. The server can't read a TLS record until it is complete.
+/// Maximum bytes per write, equal to one TLS record. The server can't read a TLS record until it is
+/// complete.
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// Idle time after which TCP keepalive probes the server's host.
@@ -65,10 +66,11 @@ impl Connection {
         })
     }
 
-    /// Sends at least one line and advances `lines` past what was sent. Each line is prefixed with the syslog header
-    /// `head`.
+    /// Sends at least one line and advances `lines` past what was sent. Each line is prefixed with
+    /// the syslog header `head`.
     ///
-    /// After a `WouldBlock` or `Interrupted` error, call this again with the same arguments to resume the write.
+    /// After a `WouldBlock` or `Interrupted` error, call this again with the same arguments to
+    /// resume the write.
     pub(super) fn send(&mut self, head: &[u8], lines: &mut &[u8]) -> io::Result<()> {
         let (line, rest) = split_line(lines);
         match self {
@@ -81,7 +83,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns whether the server has closed the connection. Data written after that is lost without an error.
+    /// Returns whether the server has closed the connection. Data written after that is lost
+    /// without an error.
     pub(super) fn is_closed_by_server(&mut self) -> io::Result<bool> {
         match self {
             Self::Unix(_) | Self::Udp(_) => Ok(false),
@@ -139,8 +142,8 @@ impl Udp {
             return Ok(());
         }
 
-        // Wait for a "connection refused" error after the first datagram. Otherwise, with no listener on the port,
-        // every other send would appear to succeed.
+        // Wait for a "connection refused" error after the first datagram. Otherwise, with no
+        // listener on the port, every other send would appear to succeed.
         match self.socket.recv(&mut [0]) {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Err(error),
             _ => {
@@ -253,7 +256,8 @@ impl Stream {
         is_ended
     }
 
-    /// Reads and discards data from the server. Returns whether the server has closed the connection.
+    /// Reads and discards data from the server. Returns whether the server has closed the
+    /// connection.
     fn read(&mut self) -> io::Result<bool> {
         let mut ignored = [0; 1024];
         for _ in 0..READS_MAX {
@@ -288,7 +292,8 @@ impl Stream {
             let _ = session.write_tls(&mut self.socket);
         }
 
-        // Read first: closing a socket with unread data resets the connection, which can discard sent data.
+        // Read first: closing a socket with unread data resets the connection, which can discard
+        // sent data.
         if self.socket.shutdown(std::net::Shutdown::Write).is_ok() {
             let _ = self.read();
         }
@@ -317,12 +322,14 @@ fn tls_session(address: &str, ca: Option<&Path>) -> io::Result<ClientConnection>
 
     let mut session =
         ClientConnection::new(Arc::new(tls_config(ca)?), name).map_err(io::Error::other)?;
-    // Remove rustls's buffer limit, which a long line can exceed. Only one chunk is buffered at a time anyway.
+    // Remove rustls's buffer limit, which a long line can exceed. Only one chunk is buffered at a
+    // time anyway.
     session.set_buffer_limit(None);
     Ok(session)
 }
 
-/// Returns a TLS configuration that trusts the certificates in the file `ca`, or the system's root certificates.
+/// Returns a TLS configuration that trusts the certificates in the file `ca`, or the system's root
+/// certificates.
 fn tls_config(ca: Option<&Path>) -> io::Result<ClientConfig> {
     let roots = match ca {
         // Treat the file as secret, because it may also contain a private key.

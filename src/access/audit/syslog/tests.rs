@@ -1,4 +1,5 @@
-//! Tests against real sockets: the server receives exactly the lines of the file, and lost lines are counted.
+//! Tests against real sockets: the server receives exactly the lines of the file, and lost lines
+//! are counted.
 
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -24,7 +25,8 @@ const LIMIT: Duration = Duration::from_secs(30);
 const FAILURE_MESSAGE: &str = "failed to send audit records to the syslog server";
 const RECOVERY_MESSAGE: &str = "syslog server reachable again; resuming audit records";
 
-/// Returns a loopback address that is unique to this process, so that no other test takes it while the server is down.
+/// Returns a loopback address that is unique to this process, so that no other test takes it while
+/// the server is down.
 fn address(number: u8) -> String {
     let [_, _, high, low] = std::process::id().to_be_bytes();
     format!("127.{high}.{low}.{number}:1514")
@@ -290,8 +292,8 @@ fn no_line_is_lost_when_the_server_closes_an_idle_connection() {
     );
 }
 
-/// Tests a server that is down at first, starts, stops, and starts again. Returns the numbers of the lines that it
-/// missed.
+/// Tests a server that is down at first, starts, stops, and starts again. Returns the numbers of
+/// the lines that it missed.
 fn assert_queued_during_outage<S>(
     target: SyslogTarget,
     serve: impl Fn() -> S,

@@ -9,15 +9,19 @@ use crate::audit::format::line::Hash;
 
 /// Evidence about a break in the hash chain, gathered from the lines after the break.
 struct BreakEvidence {
-    /// Whether the line after the break contains the hash of the offending line. `None` if there is no further line.
+    /// Whether the line after the break contains the hash of the offending line. `None` if there is
+    /// no further line.
     is_confirmed: Option<bool>,
-    /// Whether the first signature at or after the break is valid. `None` if there is no such signature.
+    /// Whether the first signature at or after the break is valid. `None` if there is no such
+    /// signature.
     is_signed: Option<bool>,
-    /// Location of the audit record that was expected at the break, if it appears later in the file.
+    /// Location of the audit record that was expected at the break, if it appears later in the
+    /// file.
     expected_at: Option<Position>,
 }
 
-/// Builds the verification failure for a line whose sequence number or previous hash doesn't match the last valid line.
+/// Builds the verification failure for a line whose sequence number or previous hash doesn't match
+/// the last valid line.
 pub(super) fn broken_link(
     last: &ValidLine,
     at: &Position,

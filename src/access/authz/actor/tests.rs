@@ -134,7 +134,8 @@ fn unstarted_actor(set: PolicySet) -> AuthzActor {
     }
 }
 
-/// A change must not rebuild all policies. Otherwise 1000 changes would take 1000 times as long as building the set.
+/// A change must not rebuild all policies. Otherwise 1000 changes would take 1000 times as long as
+/// building the set.
 #[test]
 fn a_change_does_not_rebuild_all_policies() {
     let began = thread_cpu_time();

@@ -1,8 +1,8 @@
 //! Verifies client certificates.
 //!
-//! A client's identity is derived from its public key. By default, the certificate's issuer, validity and purpose
-//! therefore don't matter, and even X.509 version 1 is accepted. The handshake signature is always verified against the
-//! key in the first certificate.
+//! A client's identity is derived from its public key. By default, the certificate's issuer,
+//! validity and purpose therefore don't matter, and even X.509 version 1 is accepted. The handshake
+//! signature is always verified against the key in the first certificate.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ tokio::task_local! {
     static REJECTED: Cell<Option<CertificateDer<'static>>>;
 }
 
-/// Runs `handshake`, and also returns the client's certificate if it was rejected. The errors of rustls don't include it.
+/// Runs `handshake`, and also returns the client's certificate if it was rejected. The errors of
+/// rustls don't include it.
 pub(in crate::ingress) async fn with_rejected_certificate<T>(
     handshake: impl Future<Output = T>,
 ) -> (T, Option<CertificateDer<'static>>) {
@@ -52,8 +53,8 @@ impl ClientCertVerifier for ClientVerifier {
         self.required
     }
 
-    /// Returns an empty list of CA hints. A Go client doesn't send its static certificate if there are hints that omit
-    /// its issuer.
+    /// Returns an empty list of CA hints. A Go client doesn't send its static certificate if there
+    /// are hints that omit its issuer.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

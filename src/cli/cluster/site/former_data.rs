@@ -16,8 +16,9 @@ use crate::wait::{NotYet, wait_until};
 /// Time within which the members must catch up, and compare their old data.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Returns the facts of the responding members by name, once their comparisons include all changes up to `status`. With
-/// `only`, waits just for that member, which must also have compared the given files.
+/// Returns the facts of the responding members by name, once their comparisons include all changes
+/// up to `status`. With `only`, waits just for that member, which must also have compared the given
+/// files.
 pub(super) async fn compared_facts(
     client: &Client,
     status: &ClusterStatus,

@@ -1,6 +1,7 @@
 //! `kes cluster site`, which moves the voters between two sites.
 //!
-//! Each command derives its steps from the current state, so it can be repeated after an interruption.
+//! Each command derives its steps from the current state, so it can be repeated after an
+//! interruption.
 
 pub(crate) mod args;
 mod former_data;
@@ -31,7 +32,8 @@ pub(super) async fn run(command: &SiteCommand) -> Result<(), Failure> {
 }
 
 impl PlanFlags {
-    /// Prints the `steps` of a plan, and returns whether to carry them out. Asks `question` unless a flag has decided.
+    /// Prints the `steps` of a plan, and returns whether to carry them out. Asks `question` unless
+    /// a flag has decided.
     async fn confirm(&self, steps: &[String], question: &str) -> Result<bool, Failure> {
         let steps = (1..)
             .zip(steps)
@@ -55,7 +57,8 @@ fn print_line(line: &str) -> Result<(), Failure> {
     Output::detect().print(&format!("{line}\n"))
 }
 
-/// Returns the status of the cluster. Fails without a quorum, because the status may then be outdated.
+/// Returns the status of the cluster. Fails without a quorum, because the status may then be
+/// outdated.
 async fn current_status(client: &Client) -> Result<ClusterStatus, Failure> {
     let status = client.cluster_status().await;
     let status = status.or_failure("failed to get the members of the cluster: ")?;
@@ -69,7 +72,8 @@ async fn current_status(client: &Client) -> Result<ClusterStatus, Failure> {
     }
 }
 
-/// Returns the members, or none after an error. Waits briefly for the site of a new voter, which the leader records with a delay.
+/// Returns the members, or none after an error. Waits briefly for the site of a new voter, which
+/// the leader records with a delay.
 pub(super) async fn members_with_sites(client: &Client) -> Vec<MemberStatus> {
     let deadline = Instant::now() + Duration::from_secs(5);
     loop {
@@ -87,7 +91,8 @@ pub(super) async fn members_with_sites(client: &Client) -> Vec<MemberStatus> {
     }
 }
 
-/// Returns the error for a member that was silent during a forced takeover, and has newer data than the new leader.
+/// Returns the error for a member that was silent during a forced takeover, and has newer data than
+/// the new leader.
 fn rejected_leader(member: &MemberStatus) -> Failure {
     Failure::Refused(format!(
         "{} rejects the leader, and may have keys that the cluster lacks; {}",
@@ -96,7 +101,8 @@ fn rejected_leader(member: &MemberStatus) -> Failure {
     ))
 }
 
-/// Returns what to do about a `member` that rejects the leader. After a takeover, such a member is always a learner.
+/// Returns what to do about a `member` that rejects the leader. After a takeover, such a member is
+/// always a learner.
 pub(super) fn advice_after_rejection(member: &MemberStatus) -> &'static str {
     match member.voter || member.site.is_empty() {
         true => "see 'An old disk' in repair/recovery.md",

@@ -1,4 +1,5 @@
-//! `kes cluster site rejoin`: keeps the data of a node that a takeover has left behind, and adds the node again as a learner.
+//! `kes cluster site rejoin`: keeps the data of a node that a takeover has left behind, and adds
+//! the node again as a learner.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -108,7 +109,8 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     }
 
     let is_running = !is_member && set_data_aside(&client, &node).await?;
-    // A failure to read the old data must not keep the node out of the cluster, so it is reported last.
+    // A failure to read the old data must not keep the node out of the cluster, so it is reported
+    // last.
     let saved = save_former_data(path, &node).await;
 
     if is_member {
@@ -144,7 +146,8 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     }
 }
 
-/// Moves the node's data directory aside. Returns `true` instead if the node is running, as it is if this command is repeated.
+/// Moves the node's data directory aside. Returns `true` instead if the node is running, as it is
+/// if this command is repeated.
 async fn set_data_aside(client: &Client, node: &ClusterConfig) -> Result<bool, Failure> {
     let is_running = reset::is_in_use(&node.path);
     if !is_running {
@@ -237,7 +240,8 @@ async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result
     })
 }
 
-/// Prints how the snapshot `files` of the member `name` differ from the cluster, and what to do about that.
+/// Prints how the snapshot `files` of the member `name` differ from the cluster, and what to do
+/// about that.
 async fn compare(
     client: &Client,
     status: &ClusterStatus,
@@ -306,7 +310,8 @@ async fn compare(
     Ok(())
 }
 
-/// Tells the operator what to do about each kind of difference between the snapshot `file` and the cluster.
+/// Tells the operator what to do about each kind of difference between the snapshot `file` and the
+/// cluster.
 fn next_steps(compared: &MergeSummary, file: &Path, can_restore: bool) -> Vec<String> {
     let restore = format!(
         "The deleted keys were in use in the old data, and a merge leaves them deleted. Check \

@@ -1,4 +1,5 @@
-//! `kes cluster site switch`: promotes the members of a site, transfers leadership there, and demotes all other members.
+//! `kes cluster site switch`: promotes the members of a site, transfers leadership there, and
+//! demotes all other members.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use crate::failure::Failure;
 use crate::terminal::output::quote;
 use crate::wait::{NotYet, wait_until};
 
-/// Time within which each step must succeed. A step is repeated during an election or another membership change.
+/// Time within which each step must succeed. A step is repeated during an election or another
+/// membership change.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3 * 60);
 
 /// One request of a switch, with the name of the member.
@@ -67,7 +69,8 @@ pub(super) async fn run(args: &SwitchArgs) -> Result<(), Failure> {
     print_line(&format!("Site {site} has all voters."))
 }
 
-/// Performs the step that the current status calls for, and returns it. Returns `None` if the switch is complete.
+/// Performs the step that the current status calls for, and returns it. Returns `None` if the
+/// switch is complete.
 async fn perform_next_step(client: &Client, site: &str) -> Result<Option<Step>, NotYet> {
     let status = client.cluster_status().await?;
     if !has_quorum(&status) {
@@ -86,7 +89,8 @@ async fn perform_next_step(client: &Client, site: &str) -> Result<Option<Step>, 
     };
     match performed {
         Ok(()) => Ok(Some(step)),
-        // The leader may have changed since the status, or an interrupted step may still be in progress.
+        // The leader may have changed since the status, or an interrupted step may still be in
+        // progress.
         Err(error @ ClientError::Api { status: 409, .. }) => {
             Err(NotYet::Pending(format!("failed to {step}: {error}")))
         }

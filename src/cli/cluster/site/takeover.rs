@@ -1,4 +1,5 @@
-//! `kes cluster site take-over` and `end-takeover`, which continue a cluster at its second site after the first one was lost.
+//! `kes cluster site take-over` and `end-takeover`, which continue a cluster at its second site
+//! after the first one was lost.
 
 use std::collections::BTreeSet;
 
@@ -102,7 +103,8 @@ fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
     ))
 }
 
-/// Returns the steps of a takeover by `node`. `own_site` has the IDs of the other members of its site.
+/// Returns the steps of a takeover by `node`. `own_site` has the IDs of the other members of its
+/// site.
 fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
     let names = |are_kept: bool| {
         let members = node
@@ -213,7 +215,8 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
     print_line("The takeover has ended.")
 }
 
-/// Prints how the members' old data differs from the cluster. Returns the reasons why the takeover should not end yet.
+/// Prints how the members' old data differs from the cluster. Returns the reasons why the takeover
+/// should not end yet.
 async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String>, Failure> {
     let members = compared_facts(client, status, None).await?;
     let has_rejoined = |name: &String| status.takeover_excluded.contains(name);

@@ -1,4 +1,5 @@
-//! Copies one key from a transit engine, and proves that the copy decrypts, or has the same public keys.
+//! Copies one key from a transit engine, and proves that the copy decrypts, or has the same public
+//! keys.
 
 use keswick_base::name::is_valid_key_name;
 use keswick_client::{Client, ClientError};
@@ -44,7 +45,8 @@ impl From<RemoteError> for CopyError {
 impl From<ClientError> for CopyError {
     fn from(error: ClientError) -> Self {
         match error.status() {
-            // An older server takes the request for the import of a single secret, and misses the cipher.
+            // An older server takes the request for the import of a single secret, and misses the
+            // cipher.
             Some(406) => Self::Server("the server is too old to import keys from Vault".to_owned()),
             _ if error.is_refusal() => Self::Key(format!("cluster: {error}")),
             _ => Self::Server(format!("cluster: {error}")),
@@ -60,8 +62,8 @@ pub(super) struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Copies the key `name`, or compares it with its earlier copy. Returns the result for the report, and what the key
-    /// can do only at the source.
+    /// Copies the key `name`, or compares it with its earlier copy. Returns the result for the
+    /// report, and what the key can do only at the source.
     pub(super) async fn copy(&self, name: &str) -> Result<(&'static str, &'static str), CopyError> {
         let info = self.check_settings(name).await?;
         let losses = match SigningKeyType::parse(&info.kind) {
@@ -103,8 +105,9 @@ impl Copier<'_> {
         };
 
         if !info.allows_backup() {
-            // Look for obstacles in the cluster before the step that can't be undone. An earlier copy would have left the key
-            // exportable, so an imported key with this name is another key.
+            // Look for obstacles in the cluster before the step that can't be undone. An earlier
+            // copy would have left the key exportable, so an imported key with this name is another
+            // key.
             let settings = BackupRequest {
                 is_protected: !info.deletion_allowed,
                 has_retired_versions: info.has_retired_versions(),
@@ -150,7 +153,8 @@ impl Copier<'_> {
         let ciphertexts = self.test_ciphertexts(name, &key, &info).await?;
         if !exists {
             match self.cluster.import_backup(name, &request).await {
-                // A retry of this request, or an interrupted run, may have created the key in the meantime.
+                // A retry of this request, or an interrupted run, may have created the key in the
+                // meantime.
                 Err(error) if error.is_api(400, KEY_EXISTS) && is_copied(&request).await? => {}
                 imported => imported?,
             }
@@ -220,7 +224,8 @@ impl Copier<'_> {
         }
     }
 
-    /// Returns a ciphertext of [`TEST_MESSAGE`] for each usable version, which the source has created or has decrypted.
+    /// Returns a ciphertext of [`TEST_MESSAGE`] for each usable version, which the source has
+    /// created or has decrypted.
     async fn test_ciphertexts(
         &self,
         name: &str,
@@ -258,7 +263,8 @@ impl Copier<'_> {
     }
 }
 
-/// Checks that the private keys in the backup of a signing key have the public keys that the source shows to its clients.
+/// Checks that the private keys in the backup of a signing key have the public keys that the source
+/// shows to its clients.
 fn check_public_keys(key: &VaultKey, info: &TransitKeyInfo) -> Result<(), CopyError> {
     let VaultVersions::Signing(versions) = &key.versions else {
         return Ok(());

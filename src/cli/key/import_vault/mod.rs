@@ -1,6 +1,7 @@
 //! `kes key import-vault`, which copies keys from a transit engine into a cluster.
 //!
-//! The command keeps no state: each key is created in one step, and a repeated run compares the keys that exist.
+//! The command keeps no state: each key is created in one step, and a repeated run compares the
+//! keys that exist.
 
 pub(super) mod args;
 mod copy;
@@ -40,7 +41,8 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
             .map(|mount| mount.trim().trim_matches('/')),
     );
 
-    // Don't fall back to `VAULT_ADDR`, which may already name the cluster when the command is repeated.
+    // Don't fall back to `VAULT_ADDR`, which may already name the cluster when the command is
+    // repeated.
     let address = args
         .from
         .as_ref()
@@ -178,7 +180,8 @@ fn open_source(address: &str, mount: &str, token: &SecretString) -> Result<Trans
     Ok(source)
 }
 
-/// Returns the environment variable `BAO_<name>` or `VAULT_<name>`, or `None` if both are missing or empty.
+/// Returns the environment variable `BAO_<name>` or `VAULT_<name>`, or `None` if both are missing
+/// or empty.
 fn variable(name: &str) -> Option<String> {
     let value = |prefix| {
         std::env::var(format!("{prefix}_{name}"))
@@ -188,8 +191,8 @@ fn variable(name: &str) -> Option<String> {
     value("BAO").or_else(|| value("VAULT"))
 }
 
-/// Returns the key names that match the patterns, each with its mount. Fails for a pattern without a match, and for a name
-/// that several mounts have.
+/// Returns the key names that match the patterns, each with its mount. Fails for a pattern without
+/// a match, and for a name that several mounts have.
 async fn select_names<'a>(
     copiers: &BTreeMap<&'a str, Copier<'_>>,
     args: &ImportVaultArgs,

@@ -36,7 +36,8 @@ pub(super) struct SignatureArgs {
     /// Use this version; by default, the latest one signs and every enabled one verifies
     #[arg(long, value_name = "NUMBER")]
     pub(super) key_version: Option<u32>,
-    /// Hash function for ECDSA and RSA; the default is sha2-384 for P-384, sha2-512 for P-521, and otherwise sha2-256
+    /// Hash function for ECDSA and RSA; the default is sha2-384 for P-384, sha2-512 for P-521, and
+    /// otherwise sha2-256
     #[arg(long, value_name = "NAME", value_parser = parse_hash)]
     pub(super) hash: Option<HashAlgorithm>,
     /// Padding for RSA: pss (the default) or pkcs1v15

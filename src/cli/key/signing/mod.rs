@@ -23,7 +23,8 @@ use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, print_note, quote};
 use crate::{connect, files};
 
-/// Longest message for the key types that need all of it. In base64, it fits into a request together with a signature.
+/// Longest message for the key types that need all of it. In base64, it fits into a request
+/// together with a signature.
 const MESSAGE_BYTES_MAX: usize = 700 << 10;
 
 pub(super) async fn sign(KeySignArgs { out, common: args }: &KeySignArgs) -> Result<(), Failure> {
@@ -227,7 +228,8 @@ fn open_input<'a>(
     ))
 }
 
-/// Builds a request with the digest of `input`, or with all of it if the key needs that. `default_hash` overrides the key's.
+/// Builds a request with the digest of `input`, or with all of it if the key needs that.
+/// `default_hash` overrides the key's.
 fn build_request(
     args: &SignatureArgs,
     key_type: SigningKeyType,
@@ -280,7 +282,8 @@ fn build_request(
 struct SignatureFile {
     bytes: Vec<u8>,
     version: Option<u32>,
-    /// The default hash function of the API that has made the signature, if it is not that of the key.
+    /// The default hash function of the API that has made the signature, if it is not that of the
+    /// key.
     default_hash: Option<HashAlgorithm>,
 }
 

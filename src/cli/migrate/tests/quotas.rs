@@ -1,5 +1,6 @@
-//! Migrates 1,000 keys to and from the fakes of Azure and GCP with their limits, in scaled time: with `kes migrate`, and with
-//! the live migration of a server. If `KES_TEST_LARGE_MIGRATIONS` is set, each test also migrates 10,000 keys.
+//! Migrates 1,000 keys to and from the fakes of Azure and GCP with their limits, in scaled time:
+//! with `kes migrate`, and with the live migration of a server. If `KES_TEST_LARGE_MIGRATIONS` is
+//! set, each test also migrates 10,000 keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +78,8 @@ impl Service {
         Arc::new(store)
     }
 
-    /// Returns the number of listings of all secrets that were begun, by counting the requests for their second page.
+    /// Returns the number of listings of all secrets that were begun, by counting the requests for
+    /// their second page.
     fn listings(&self) -> usize {
         let is_second_page = |line: &&String| {
             line.ends_with("/secrets?api-version=7.5&skiptoken=0") || line.contains("&pageToken=0&")

@@ -1,7 +1,7 @@
 //! Tracks which keys have been deleted from the external keystore by any node.
 //!
-//! The replicated state counts deletions, but doesn't store the key names. The names are taken from the claims
-//! (replicated locks) that nodes hold while deleting a key.
+//! The replicated state counts deletions, but doesn't store the key names. The names are taken from
+//! the claims (replicated locks) that nodes hold while deleting a key.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -89,8 +89,8 @@ impl ObservedDeletions {
     }
 }
 
-/// Records deletions after every change to the replicated state, until `store` is dropped. Polling would miss some,
-/// because a deletion may hold its lock for only milliseconds.
+/// Records deletions after every change to the replicated state, until `store` is dropped. Polling
+/// would miss some, because a deletion may hold its lock for only milliseconds.
 pub(super) async fn track_deletions<R: Replica>(
     claims: Arc<Claims<R>>,
     deletions: Arc<Deletions>,

@@ -1,5 +1,6 @@
-//! Restores keys into the external keystore that the cluster has kept as removed keys. These are the keys that the cluster
-//! stored before a migration, and those that were removed before it ended.
+//! Restores keys into the external keystore that the cluster has kept as removed keys. These are
+//! the keys that the cluster stored before a migration, and those that were removed before it
+//! ended.
 
 use keswick_base::name::KeyName;
 use keswick_keystore::StoreError;
@@ -13,7 +14,8 @@ use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
-    /// Returns the keystore with the removed keys. Fails as the external keystore would if there are none.
+    /// Returns the keystore with the removed keys. Fails as the external keystore would if there
+    /// are none.
     pub(super) async fn removed_keys(&self) -> Result<&RaftKeyStore<R>, StoreError> {
         let replica = self.claims.replica();
         // A migration may have begun or ended without this node knowing yet.
@@ -30,8 +32,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
-    /// Creates a key with the value of the removed key `id`. The removed key is kept until it expires, in case the external
-    /// keystore loses the key again.
+    /// Creates a key with the value of the removed key `id`. The removed key is kept until it
+    /// expires, in case the external keystore loses the key again.
     pub(super) async fn restore(
         &self,
         name: KeyName<'_>,

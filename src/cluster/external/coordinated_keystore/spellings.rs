@@ -1,8 +1,9 @@
 //! Key name locking for case-insensitive keystores.
 //!
-//! A claim (lock) covers only one spelling of a name, such as `Key` or `key`. Older releases support no other kind of
-//! claim, and a key must be created with the client's spelling. To get exclusive access, a node therefore also checks
-//! for claims on the other spellings. Case-sensitive keystores need no such check.
+//! A claim (lock) covers only one spelling of a name, such as `Key` or `key`. Older releases
+//! support no other kind of claim, and a key must be created with the client's spelling. To get
+//! exclusive access, a node therefore also checks for claims on the other spellings. Case-sensitive
+//! keystores need no such check.
 
 use keswick_base::name::KeyName;
 use keswick_keystore::StoreError;
@@ -15,7 +16,8 @@ use crate::external::claims::HeldClaim;
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
-    /// Waits until no other capitalization of `name` is locked. Takes over abandoned locks and finishes their changes.
+    /// Waits until no other capitalization of `name` is locked. Takes over abandoned locks and
+    /// finishes their changes.
     pub(super) async fn wait_until_other_spellings_unclaimed(
         &self,
         name: KeyName<'_>,
@@ -32,8 +34,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     /// Waits until no other capitalization of `name` is locked, then hands the caller's lock back.
     ///
-    /// If nodes lock different capitalizations concurrently, the first in byte order wins. Returns `None` if the caller
-    /// must acquire the lock again.
+    /// If nodes lock different capitalizations concurrently, the first in byte order wins. Returns
+    /// `None` if the caller must acquire the lock again.
     pub(super) async fn extend_claim_to_all_spellings(
         &self,
         name: KeyName<'_>,
@@ -60,8 +62,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         settled.map(|_| None)
     }
 
-    /// Returns another capitalization of `name` that is currently locked. If there are several, returns the first in
-    /// byte order.
+    /// Returns another capitalization of `name` that is currently locked. If there are several,
+    /// returns the first in byte order.
     fn other_claimed_spelling(&self, name: KeyName<'_>) -> Option<String> {
         if !self.store.properties().ignores_case {
             return None;
@@ -76,8 +78,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.claims.replica().with_state(find)
     }
 
-    /// Removes copies of a deleted key that a migration made under other capitalizations. If this fails, the next copy
-    /// pass reports them.
+    /// Removes copies of a deleted key that a migration made under other capitalizations. If this
+    /// fails, the next copy pass reports them.
     pub(super) async fn delete_other_copies(&self, name: KeyName<'_>) {
         let Ok(Some(pair)) = self.migration_pair() else {
             return;

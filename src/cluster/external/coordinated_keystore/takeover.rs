@@ -13,8 +13,8 @@ use crate::external::claims::{HeldClaim, timeout_error};
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
-    /// Waits until a key name is unlocked. If the lock holder takes too long, takes over the lock and finishes the
-    /// pending change.
+    /// Waits until a key name is unlocked. If the lock holder takes too long, takes over the lock
+    /// and finishes the pending change.
     pub(super) async fn wait_until_unclaimed(
         &self,
         name: KeyName<'_>,
@@ -40,8 +40,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
-    /// Takes over an abandoned key name lock, finishes any pending key creation, and releases the lock. Does nothing if
-    /// `holder` no longer holds the lock.
+    /// Takes over an abandoned key name lock, finishes any pending key creation, and releases the
+    /// lock. Does nothing if `holder` no longer holds the lock.
     pub(crate) async fn take_over_and_finish(
         &self,
         name: KeyName<'_>,
@@ -84,8 +84,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     /// Finishes an abandoned key creation by writing the value stored with its lock.
     ///
-    /// Gives up if the keystore rejects the value and doesn't have the key. This is safe because no client has learned
-    /// that the key exists.
+    /// Gives up if the keystore rejects the value and doesn't have the key. This is safe because no
+    /// client has learned that the key exists.
     async fn write_or_abandon(
         &self,
         claim: &HeldClaim,
@@ -123,8 +123,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     }
 }
 
-/// Ignores the error if the migration target has a different key with the same name. The background copy task reports
-/// such conflicts.
+/// Ignores the error if the migration target has a different key with the same name. The background
+/// copy task reports such conflicts.
 fn ignore_conflict(error: StoreError) -> Result<(), StoreError> {
     match Conflict::of(&error) {
         Some(_) => Ok(()),

@@ -1,4 +1,5 @@
-//! Tests of an external keystore behind a cluster. They run the real protocol against models of both, in paused time.
+//! Tests of an external keystore behind a cluster. They run the real protocol against models of
+//! both, in paused time.
 
 mod migration;
 mod model;
@@ -54,7 +55,8 @@ impl TwoNodeCluster {
         }
     }
 
-    /// Makes a claim (lock) that its holder never finishes: a creation of `value`, or a deletion if `value` is `None`.
+    /// Makes a claim (lock) that its holder never finishes: a creation of `value`, or a deletion if
+    /// `value` is `None`.
     async fn abandon(&self, name: &str, value: Option<&[u8]>) {
         let change = match value {
             Some(value) => {
@@ -125,7 +127,8 @@ async fn keeps_the_contract_whether_or_not_the_store_creates_atomically() {
     }
 }
 
-/// The end of a deletion makes all nodes drop the key from their caches, which have the only copies during an outage.
+/// The end of a deletion makes all nodes drop the key from their caches, which have the only copies
+/// during an outage.
 #[tokio::test(start_paused = true)]
 async fn no_deletion_ends_while_the_keystore_is_down() {
     let pair = TwoNodeCluster::new(QUICK);
@@ -445,8 +448,9 @@ fn cases() -> u32 {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(cases()))]
 
-    /// Nodes crash at any moment or stall for longer than a claim's lease, and the keystore applies calls late. Still,
-    /// no key is ever replaced or resurrected, and the responses to clients are linearizable.
+    /// Nodes crash at any moment or stall for longer than a claim's lease, and the keystore applies
+    /// calls late. Still, no key is ever replaced or resurrected, and the responses to clients are
+    /// linearizable.
     #[test]
     fn every_order_of_calls_crashes_and_delays_is_consistent(seed: u64, is_atomic: bool) {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -507,7 +511,8 @@ impl Scenario {
         let bootstrapper = seals.bootstrap_op(keys_elsewhere).expect("a proposal");
         let manner = StoreBehavior {
             is_atomic,
-            // A call that starts within the lease takes effect before another node can take the claim over.
+            // A call that starts within the lease takes effect before another node can take the
+            // claim over.
             delay: CLAIM_TAKEOVER_AFTER - CLAIM_LEASE - Duration::from_millis(100),
             fails_one_in: 10,
         };

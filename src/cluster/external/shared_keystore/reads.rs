@@ -1,8 +1,9 @@
-//! Decides whether a node may serve what it has read from a keystore that the other nodes have not confirmed yet.
+//! Decides whether a node may serve what it has read from a keystore that the other nodes have not
+//! confirmed yet.
 //!
-//! Such a keystore may be a copy that still has keys which the cluster has deleted. The node therefore serves a key only if a
-//! majority has it too. Without a quorum the node can't find that out, and serves the key, because the use of keys must
-//! survive the failure of the other nodes.
+//! Such a keystore may be a copy that still has keys which the cluster has deleted. The node
+//! therefore serves a key only if a majority has it too. Without a quorum the node can't find that
+//! out, and serves the key, because the use of keys must survive the failure of the other nodes.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -22,8 +23,9 @@ use crate::error::cluster_unavailable;
 const WAIT_WITHOUT_QUORUM: Duration = Duration::from_secs(1);
 
 impl<M: MemberProber> SharedKeyStore<M> {
-    /// Records that this keystore replaces `former` in a reload that has not changed its settings. If `former` was verified,
-    /// keys are served without a confirmation, so that a reload during an outage doesn't stop this node.
+    /// Records that this keystore replaces `former` in a reload that has not changed its settings.
+    /// If `former` was verified, keys are served without a confirmation, so that a reload during an
+    /// outage doesn't stop this node.
     pub fn continue_after(&self, former: &Self) {
         let was_proven = {
             let former = former.state();
@@ -45,8 +47,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
         Ok(value)
     }
 
-    /// Reads a key that may have been deleted recently. A confirmation by the other nodes doesn't count here, because they
-    /// may read from a replica of their keystore that still has the key.
+    /// Reads a key that may have been deleted recently. A confirmation by the other nodes doesn't
+    /// count here, because they may read from a replica of their keystore that still has the key.
     pub(super) async fn read_newest(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let value = self
             .trust_if_verified(self.store.get_newest(name).await)
@@ -66,8 +68,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
         !is_trusted && self.members.has_removed_keys()
     }
 
-    /// Returns whether a majority has the key `name` with this `value`, or this node has no quorum and no other node
-    /// contradicts it.
+    /// Returns whether a majority has the key `name` with this `value`, or this node has no quorum
+    /// and no other node contradicts it.
     async fn may_serve(&self, name: KeyName<'_>, value: &SecretBytes) -> bool {
         let Ok(nonce) = random::array::<16>() else {
             return false;
@@ -98,12 +100,13 @@ impl<M: MemberProber> SharedKeyStore<M> {
 
     /// Passes a read result through unless the result of the verification forbids that.
     ///
-    /// `NotFound` requires confirmation that all nodes see the same keystore. A successful read is rejected only if
-    /// other nodes are known to see a different one.
+    /// `NotFound` requires confirmation that all nodes see the same keystore. A successful read is
+    /// rejected only if other nodes are known to see a different one.
     async fn trust_if_verified<T>(&self, answer: Result<T, StoreError>) -> Result<T, StoreError> {
         let was_asked = self.state().asked_at.is_some();
         let shared = match &answer {
-            // Don't wait for a verification: an existing key can be used without contact to the other nodes.
+            // Don't wait for a verification: an existing key can be used without contact to the
+            // other nodes.
             Ok(_) if was_asked => self.verification_result(),
             Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
                 self.ensure_shared().await

@@ -32,14 +32,16 @@ impl<M: MemberProber> SharedKeyStore<M> {
     ) -> KeystoreProbeResult {
         let answer = self.compare_probe(&probe).await;
 
-        // One of the two nodes has the wrong keystore. It may be this one, so schedule a new verification.
+        // One of the two nodes has the wrong keystore. It may be this one, so schedule a new
+        // verification.
         if answer == KeystoreProbeResult::Other
             && !self
                 .is_reverification_scheduled
                 .swap(true, Ordering::AcqRel)
         {
             let asked_at = self.state().asked_at;
-            // Hold a weak reference, so that a keystore that is replaced in the meantime can be dropped.
+            // Hold a weak reference, so that a keystore that is replaced in the meantime can be
+            // dropped.
             let doubted = Arc::downgrade(&self);
             drop(task::spawn_unsupervised(async move {
                 if let Some(at) = asked_at {

@@ -15,22 +15,25 @@ use keswick_raft::{KeystoreProbeResult, SharedKeystoreChallenge};
 use super::proof::proof;
 use super::{MemberProber, SharedKeyStore};
 
-/// How long a probe waits for the removal of its temporary entry. A slower removal continues in the background.
+/// How long a probe waits for the removal of its temporary entry. A slower removal continues in the
+/// background.
 const ENTRY_REMOVAL_WAIT: Duration = Duration::from_secs(1);
 
 /// Evidence that a node sends to the other nodes to find out whether they use the same keystore.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SharedKeystoreEvidence {
-    /// Proof that the node knows some existing keys. A copy of the keystore would also pass this check.
+    /// Proof that the node knows some existing keys. A copy of the keystore would also pass this
+    /// check.
     Keys,
-    /// Proof that the node knows an entry created just for this probe. A copy of the keystore would fail this check. Older
-    /// releases ignore the entry, and compare the existing keys that are sent with it.
+    /// Proof that the node knows an entry created just for this probe. A copy of the keystore would
+    /// fail this check. Older releases ignore the entry, and compare the existing keys that are
+    /// sent with it.
     Entry,
 }
 
 impl<M: MemberProber> SharedKeyStore<M> {
-    /// Asks the other members whether they see this node's keystore, and returns their responses. Returns `None` if the
-    /// probe can't be built.
+    /// Asks the other members whether they see this node's keystore, and returns their responses.
+    /// Returns `None` if the probe can't be built.
     pub(super) async fn send_probe(
         &self,
         evidence: SharedKeystoreEvidence,

@@ -194,7 +194,8 @@ async fn nodes_with_separate_directories_serve_no_keys() {
     }
 }
 
-/// Each keystore is described by its letter and the value of its key. Keystores with the same keys can still differ.
+/// Each keystore is described by its letter and the value of its key. Keystores with the same keys
+/// can still differ.
 #[tokio::test]
 async fn keystore_services_are_distinguished_by_a_temporary_entry() {
     for (stores, expected) in [
@@ -399,7 +400,8 @@ async fn a_verification_is_revoked_when_a_majority_sees_another_keystore() {
     assert!(last.get(name("key")).await.is_err());
 }
 
-/// The keystore of the other nodes stalls while a restarted node verifies its own, which is an outdated copy.
+/// The keystore of the other nodes stalls while a restarted node verifies its own, which is an
+/// outdated copy.
 #[tokio::test(start_paused = true)]
 async fn an_unverified_copy_serves_no_key_that_the_cluster_has_deleted() {
     let (copy, original, fellows) = (memory("1").await, memory("1").await, FakePeers::default());

@@ -30,18 +30,22 @@ impl<M: MemberProber> SharedKeyStore<M> {
         self.verification_result()
     }
 
-    /// Probes the other members and returns the names of those that don't confirm the same keystore.
+    /// Probes the other members and returns the names of those that don't confirm the same
+    /// keystore.
     ///
-    /// Returns `None` if this node can't run the probe, for example because its keystore is unreachable.
+    /// Returns `None` if this node can't run the probe, for example because its keystore is
+    /// unreachable.
     pub async fn unconfirmed_members(&self) -> Option<Vec<String>> {
         self.probe_with_retries(|_, answer| answer != KeystoreProbeResult::Same)
             .await
     }
 
-    /// Probes the other members and returns the names of those that see a different keystore. Without a confirming
-    /// majority, the result also includes members that are unsure or unreachable.
+    /// Probes the other members and returns the names of those that see a different keystore.
+    /// Without a confirming majority, the result also includes members that are unsure or
+    /// unreachable.
     ///
-    /// Returns `None` if this node can't run the probe, for example because its keystore is unreachable.
+    /// Returns `None` if this node can't run the probe, for example because its keystore is
+    /// unreachable.
     pub(crate) async fn members_with_different_keystore(&self) -> Option<Vec<String>> {
         self.probe_with_retries(|answers, answer| {
             let same = answers
@@ -57,10 +61,11 @@ impl<M: MemberProber> SharedKeyStore<M> {
         .await
     }
 
-    /// Probes the other members and returns the names of those whose response matches the predicate `counts`.
+    /// Probes the other members and returns the names of those whose response matches the predicate
+    /// `counts`.
     ///
-    /// Retries as long as any member matches. A member may just be busy, and concurrent key changes can make a keystore
-    /// look different.
+    /// Retries as long as any member matches. A member may just be busy, and concurrent key changes
+    /// can make a keystore look different.
     async fn probe_with_retries(
         &self,
         counts: impl Fn(&[(String, KeystoreProbeResult)], KeystoreProbeResult) -> bool,
@@ -95,7 +100,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
         }
     }
 
-    /// Checks that the other nodes see the same keystore. Probes them only if that is not verified yet.
+    /// Checks that the other nodes see the same keystore. Probes them only if that is not verified
+    /// yet.
     pub(super) async fn ensure_shared(&self) -> Result<(), NotShared> {
         match self.verification_result() {
             Ok(()) => Ok(()),
@@ -103,8 +109,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
         }
     }
 
-    /// Probes the other nodes again, unless the last result is very recent. If too few nodes responded last time, waits
-    /// and retries, because they may have been starting up.
+    /// Probes the other nodes again, unless the last result is very recent. If too few nodes
+    /// responded last time, waits and retries, because they may have been starting up.
     pub(super) async fn reverify(&self) {
         let called_at = Instant::now();
         let turn = Arc::clone(&self.turn).lock_owned().await;
@@ -154,11 +160,12 @@ impl<M: MemberProber> SharedKeyStore<M> {
         }
     }
 
-    /// Compares some keys with the other nodes and, if they match, a temporary entry. Returns `None` if the last result
-    /// still applies.
+    /// Compares some keys with the other nodes and, if they match, a temporary entry. Returns
+    /// `None` if the last result still applies.
     async fn probe_keys_and_entry(&self) -> Option<VerificationStatus> {
         let (standing, others) = self.probe_twice(SharedKeystoreEvidence::Keys).await;
-        // A directory has been tested with a marker file. Two services can both be empty, or have copies of the keys.
+        // A directory has been tested with a marker file. Two services can both be empty, or have
+        // copies of the keys.
         if standing != VerificationStatus::Proven || others == 0 || self.store.files().is_some() {
             return Some(standing);
         }
@@ -175,12 +182,14 @@ impl<M: MemberProber> SharedKeyStore<M> {
             || (is_unproven && missed_at.is_some());
         self.state().entry_missed_at = is_missed.then(Instant::now);
 
-        // A keystore that has been found to be a copy stays rejected until the other nodes see an entry.
+        // A keystore that has been found to be a copy stays rejected until the other nodes see an
+        // entry.
         (!is_unproven || !is_missed).then_some(standing)
     }
 
-    /// Probes the other nodes, and repeats that if they seem to have another keystore, because keys that are created or
-    /// deleted during a probe have the same effect. Also returns the number of the other nodes.
+    /// Probes the other nodes, and repeats that if they seem to have another keystore, because keys
+    /// that are created or deleted during a probe have the same effect. Also returns the number of
+    /// the other nodes.
     async fn probe_twice(&self, evidence: SharedKeystoreEvidence) -> (VerificationStatus, usize) {
         let was_proven = self.state().standing == VerificationStatus::Proven;
         let probe = async || match self.send_probe(evidence).await {
@@ -218,7 +227,8 @@ pub(super) fn evaluate_responses(
 
     let majority = majority(answers.len());
     let same = count(KeystoreProbeResult::Same) + 1;
-    // Nodes of older releases can't evaluate a probe. Count them as agreeing, so that upgrades work.
+    // Nodes of older releases can't evaluate a probe. Count them as agreeing, so that upgrades
+    // work.
     let not_against = same + count(KeystoreProbeResult::Unknown);
 
     match others.len() {

@@ -130,7 +130,8 @@ fn an_alias_refers_to_one_key() {
     harness.run(&Step::Purge("a", 0));
     harness.assert_target(Some(("b", false)));
 
-    // A key may take the name of an alias, and the snapshot of such a cluster can be restored and merged.
+    // A key may take the name of an alias, and the snapshot of such a cluster can be restored and
+    // merged.
     harness
         .alias("b", "a", AliasChange::Create)
         .expect("an alias");

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// The longer names look like the IDs of a version of the first key, and would sort between its records.
+/// The longer names look like the IDs of a version of the first key, and would sort between its
+/// records.
 const NAMES: [&str; 3] = ["a", "a.00000002", "a.8"];
 
 #[test]

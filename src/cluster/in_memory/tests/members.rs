@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Replica of a cluster in which another member is partitioned and serves cached keys for up to two hours.
+/// Replica of a cluster in which another member is partitioned and serves cached keys for up to two
+/// hours.
 #[derive(Clone, Default)]
 struct ReplicaWithLaggingMember(SingleReplica);
 
@@ -63,8 +64,8 @@ fn store() -> RaftKeyStore<ReplicaWithLaggingMember> {
     RaftKeyStore::new(replica, Arc::new(seals)).with_rules(RULES)
 }
 
-/// Sets up a removed key and, under the same name, a key whose first version is removed. Returns the ID of the removed
-/// key.
+/// Sets up a removed key and, under the same name, a key whose first version is removed. Returns
+/// the ID of the removed key.
 fn remove_key_and_version(store: &RaftKeyStore<ReplicaWithLaggingMember>) -> u128 {
     expect_ready(store.create(name("a"), value())).expect("created");
     expect_ready(store.delete(name("a"))).expect("deleted");
@@ -124,8 +125,8 @@ fn purges_are_postponed_while_a_member_may_serve_cached_keys() {
                 .expect("upkeep");
         }
     };
-    // The hour of the removal doesn't count. After the retention period, the member may serve cached keys for two more
-    // hours.
+    // The hour of the removal doesn't count. After the retention period, the member may serve
+    // cached keys for two more hours.
     pass_hours(1 + RETENTION_HOURS + 1);
     assert!(has_first_version(&store) && !deleted(&store).is_empty());
     pass_hours(1);

@@ -1,6 +1,7 @@
 //! Reference model of the key operations of a cluster, written as plainly as possible.
 //!
-//! The tests with real processes and the simulation include this file too, so it uses no other module of the crate.
+//! The tests with real processes and the simulation include this file too, so it uses no other
+//! module of the crate.
 
 use std::collections::BTreeMap;
 
@@ -65,13 +66,15 @@ pub(crate) enum Step {
     MergeIntoEmpty,
     /// Save a snapshot file for [`Self::MergeSaved`].
     Save,
-    /// Merge the snapshot file that was saved last. The cluster has lost nothing since, so nothing may change.
+    /// Merge the snapshot file that was saved last. The cluster has lost nothing since, so nothing
+    /// may change.
     MergeSaved,
     RotateRoot,
 }
 
 impl Step {
-    /// Returns the name of the key that the step changes, or `None` if it is not a client's change of a key.
+    /// Returns the name of the key that the step changes, or `None` if it is not a client's change
+    /// of a key.
     pub(crate) fn changed_name(self) -> Option<&'static str> {
         match self {
             Self::Create(name)
@@ -158,7 +161,8 @@ enum KeyVersionStage {
     /// Removed, and restorable until this hour.
     Removed(u64),
     Erased,
-    /// The version number was skipped, because an added key (a removed key that is now part of this key) uses it.
+    /// The version number was skipped, because an added key (a removed key that is now part of this
+    /// key) uses it.
     LeftOut,
 }
 
@@ -220,7 +224,8 @@ impl Key {
         }
     }
 
-    /// Restores or erases a version of an added key. Returns `None` if the request refers to this key itself.
+    /// Restores or erases a version of an added key. Returns `None` if the request refers to this
+    /// key itself.
     fn change_added_version(&mut self, number: usize, erases: bool) -> Option<StepResult> {
         let own = self.versions.get(number - 1);
         if !matches!(
@@ -258,7 +263,8 @@ impl Key {
         self.added.iter_mut().for_each(Self::postpone);
     }
 
-    /// Returns the stage of the version `origin`, or `None` if it is neither in this key nor in an added one.
+    /// Returns the stage of the version `origin`, or `None` if it is neither in this key nor in an
+    /// added one.
     fn stage_of(&self, origin: Origin) -> Option<KeyVersionStage> {
         let mut parts = self.added.iter().chain([self]);
         let key = parts.find(|key| key.uid == origin.uid)?;
@@ -279,7 +285,8 @@ impl Model {
         self.keys[name].hmac_of
     }
 
-    /// Returns whether the key `name` has the version `origin` enabled. The key itself may be disabled.
+    /// Returns whether the key `name` has the version `origin` enabled. The key itself may be
+    /// disabled.
     pub(crate) fn can_decrypt(&self, name: &str, origin: Origin) -> bool {
         self.keys[name].stage_of(origin) == Some(KeyVersionStage::Enabled)
     }
@@ -352,7 +359,8 @@ impl Model {
                 StepResult::Done
             }
             Step::MergeIntoEmpty => {
-                // The hours of two clusters don't begin at the same time, so a merge rounds each deadline up.
+                // The hours of two clusters don't begin at the same time, so a merge rounds each
+                // deadline up.
                 self.keys.values_mut().for_each(Key::postpone);
                 for (_, until, key) in &mut self.deleted {
                     *until += 1;

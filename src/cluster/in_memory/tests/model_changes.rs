@@ -1,10 +1,11 @@
-//! Converts the steps of the reference model to keystore commands. The simulation includes this file too.
+//! Converts the steps of the reference model to keystore commands. The simulation includes this
+//! file too.
 
 use super::model::{self, SettingChange, Step, VersionChange};
 use super::{Change, Deleted, KeyOrigin, KeyVersion, PurgePrecondition, RestoreMode};
 
-/// Returns the keystore's change for a step that changes a key. `id` is the ID of the removed key that the step refers
-/// to, if there is one.
+/// Returns the keystore's change for a step that changes a key. `id` is the ID of the removed key
+/// that the step refers to, if there is one.
 pub(crate) fn change_of(step: Step, id: Option<u128>) -> Change {
     let value = || KeyVersion::generate_encoded("").expect("a key");
     // No key has the ID 0.

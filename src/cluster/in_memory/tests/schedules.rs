@@ -9,7 +9,8 @@ use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Starts a keystore with a key that is rotated at this interval. Also returns the times of the rotations.
+/// Starts a keystore with a key that is rotated at this interval. Also returns the times of the
+/// rotations.
 async fn rotating(rotate_every: u32) -> (InMemoryKeyStore, mpsc::Receiver<Instant>) {
     let store = InMemoryKeyStore::new(KeyLifecycleSettings {
         rotate_every,

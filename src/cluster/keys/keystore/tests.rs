@@ -379,6 +379,7 @@ async fn timed_a_slow_disk_causes_no_timeouts_and_does_not_delay_reads() {
         created.await.expect("a task").expect("created in time");
     }
     assert!(reads > 0);
-    // Allow one slow read, because the machine may stall. If reads waited for the disk, each fsync would delay one.
+    // Allow one slow read, because the machine may stall. If reads waited for the disk, each fsync
+    // would delay one.
     assert!(slow_reads < 2, "{slow_reads} of {reads} reads waited");
 }

@@ -1,5 +1,5 @@
-//! Tests that incremental policy updates, even if many revisions are skipped, give the same result as a rebuild from
-//! the whole state.
+//! Tests that incremental policy updates, even if many revisions are skipped, give the same result
+//! as a rebuild from the whole state.
 
 use keswick_access::authz::policy_set::PolicySet;
 

@@ -1,4 +1,5 @@
-//! Tests of opening snapshot files: only a complete one is accepted, and its operations restore the original state.
+//! Tests of opening snapshot files: only a complete one is accepted, and its operations restore the
+//! original state.
 
 use keswick_base::limits::BATCH_BYTES_MAX;
 use keswick_state_machine::image;

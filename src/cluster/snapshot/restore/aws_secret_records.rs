@@ -1,7 +1,7 @@
 //! Decides whether a merge may add a record of a change to the secrets of AWS KMS clients.
 //!
-//! The record with the highest number decides which secrets are valid. A record from another history would end the
-//! secrets that the clients have, and could make revoked secrets valid again.
+//! The record with the highest number decides which secrets are valid. A record from another
+//! history would end the secrets that the clients have, and could make revoked secrets valid again.
 
 use keswick_crypto::aws_secret_record::{Salts, name_of, parse_name};
 use keswick_state_machine::State;
@@ -9,8 +9,8 @@ use keswick_state_machine::State;
 use crate::keys::versions::decode_first_version;
 use crate::root_key::seals::{RecordSealer, SealError};
 
-/// Returns whether `name` is a record in `snapshot`, and `cluster` has another clients key, or other records up to its
-/// number.
+/// Returns whether `name` is a record in `snapshot`, and `cluster` has another clients key, or
+/// other records up to its number.
 pub(super) fn is_record_of_other_history(
     snapshot: &State,
     cluster: &State,

@@ -1,5 +1,5 @@
-//! Compares a node's data from before a takeover with the cluster. Either side may have the newer change, so only the operator
-//! can decide about a difference that is not a missing key.
+//! Compares a node's data from before a takeover with the cluster. Either side may have the newer
+//! change, so only the operator can decide about a difference that is not a missing key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -139,7 +139,8 @@ fn describe_key(name: &str, old: &State, cluster: &State, lines: &mut Vec<String
     let former = old.named_keys(name);
     let id = own.record.request_id;
     if let Some(key) = former.current {
-        // A version that only one side has is either added by a merge, or is newer than the old data.
+        // A version that only one side has is either added by a merge, or is newer than the old
+        // data.
         let numbers = key
             .versions
             .iter()

@@ -1,4 +1,5 @@
-//! Decides whether an older snapshot file may hold the only copy of something that the cluster has lost.
+//! Decides whether an older snapshot file may hold the only copy of something that the cluster has
+//! lost.
 
 use keswick_state_machine::{RemovedKeyRecord, RemovedStage, State};
 
@@ -10,14 +11,16 @@ use crate::root_key::seals::{RecordSealer, SealError};
 pub(crate) enum Loss {
     /// Keys or versions that the cluster has lost.
     Keys,
-    /// Settings of a key in use: attributes such as aliases, or an older key that `kes key restore --add` made part of it.
+    /// Settings of a key in use: attributes such as aliases, or an older key that
+    /// `kes key restore --add` made part of it.
     Settings,
     /// Keys that the cluster lacks. It can't tell whether they were lost, or deleted on purpose.
     Undecided,
 }
 
-/// Compares the state `old` of a snapshot file with the cluster's state `current`. Returns `None` if the cluster lacks only
-/// keys that were deleted in between, or whose time for a restore is over.
+/// Compares the state `old` of a snapshot file with the cluster's state `current`. Returns `None`
+/// if the cluster lacks only keys that were deleted in between, or whose time for a restore is
+/// over.
 pub(crate) fn loss_since(
     old: &State,
     current: &State,
@@ -47,7 +50,8 @@ pub(crate) fn loss_since(
         has_lost_settings |= plan.has_unknown_settings;
     }
 
-    // The cluster doesn't remember which keys it has purged, so it can't tell them from removed keys that it has lost.
+    // The cluster doesn't remember which keys it has purged, so it can't tell them from removed
+    // keys that it has lost.
     let undecided = has_unknown_removed_key.then_some(Loss::Undecided);
     Ok(has_lost_settings.then_some(Loss::Settings).or(undecided))
 }

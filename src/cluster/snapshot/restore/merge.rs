@@ -1,5 +1,5 @@
-//! Merges a snapshot file into a running cluster by adding the keys that the cluster lacks. The snapshot may come from
-//! a former member, for example.
+//! Merges a snapshot file into a running cluster by adding the keys that the cluster lacks. The
+//! snapshot may come from a former member, for example.
 //!
 //! [`super::merge_plan`] decides what changes. An interrupted merge can be repeated.
 
@@ -19,16 +19,16 @@ use crate::limits::RESEAL_BATCH;
 use crate::root_key::seals::{RecordSealer, SealError};
 use crate::snapshot::open::OpenSnapshotError;
 
-/// Number of planning rounds needed per key name. The rounds create the key, add its versions, activate them, and
-/// confirm that nothing is left.
+/// Number of planning rounds needed per key name. The rounds create the key, add its versions,
+/// activate them, and confirm that nothing is left.
 const MERGE_ROUNDS: usize = 4;
 
-/// The result of a merge or a dry run. A name can appear in several lists, because current and removed keys can share a
-/// name.
+/// The result of a merge or a dry run. A name can appear in several lists, because current and
+/// removed keys can share a name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MergeReport {
-    /// Names of keys that were fully or partly missing from the cluster. A partly missing key lacked a version, or an
-    /// older key that had become part of it.
+    /// Names of keys that were fully or partly missing from the cluster. A partly missing key
+    /// lacked a version, or an older key that had become part of it.
     pub missing: BTreeSet<String>,
     /// Names of removed keys that were fully or partly missing from the cluster.
     pub removed: BTreeSet<String>,
@@ -40,10 +40,11 @@ pub struct MergeReport {
     pub reasons: BTreeSet<MergeConflict>,
     /// Number of the snapshot's current keys that needed no changes.
     pub same: usize,
-    /// Whether the snapshot uses keys or versions that the cluster had lost, as opposed to deleted. False if the cluster
-    /// has forgotten too many deletions to tell.
+    /// Whether the snapshot uses keys or versions that the cluster had lost, as opposed to deleted.
+    /// False if the cluster has forgotten too many deletions to tell.
     pub has_lost_keys: bool,
-    /// Whether the snapshot may hold the only copy of a key or of its settings. `None` except after a dry run.
+    /// Whether the snapshot may hold the only copy of a key or of its settings. `None` except after
+    /// a dry run.
     pub may_be_needed: Option<bool>,
 }
 
@@ -63,7 +64,8 @@ impl MergeReport {
         }
     }
 
-    /// Adds `name` to the report's missing or removed keys, depending on which kind of key the step changes.
+    /// Adds `name` to the report's missing or removed keys, depending on which kind of key the step
+    /// changes.
     fn add_change(&mut self, name: &str, step: &Step) {
         match step.is_current {
             true => self.missing.insert(name.to_owned()),
@@ -73,12 +75,13 @@ impl MergeReport {
 }
 
 impl RestoreCoordinator {
-    /// Starts the upload of a snapshot file for [`Self::compare`] or [`Self::merge`]. It replaces any upload in
-    /// progress.
+    /// Starts the upload of a snapshot file for [`Self::compare`] or [`Self::merge`]. It replaces
+    /// any upload in progress.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] if the cluster is unavailable or uses an external keystore, or if a restore is in progress.
+    /// [`RestoreError`] if the cluster is unavailable or uses an external keystore, or if a restore
+    /// is in progress.
     pub async fn begin_merge(&self) -> Result<RestoreId, RestoreError> {
         self.check_complete().await?;
         self.begin_upload().await
@@ -88,8 +91,8 @@ impl RestoreCoordinator {
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] if the snapshot is invalid or the cluster is unavailable. The upload is discarded, except after
-    /// `Busy`.
+    /// [`RestoreError`] if the snapshot is invalid or the cluster is unavailable. The upload is
+    /// discarded, except after `Busy`.
     pub async fn compare(&self, id: RestoreId) -> Result<MergeReport, RestoreError> {
         let _turn = self.acquire_permit()?;
         let (snapshot, report) = self.open_and_compare(id).await?;
@@ -104,14 +107,16 @@ impl RestoreCoordinator {
         })
     }
 
-    /// Adds missing keys to the cluster from the uploaded snapshot. `recorder` writes an audit record for each name.
+    /// Adds missing keys to the cluster from the uploaded snapshot. `recorder` writes an audit
+    /// record for each name.
     ///
-    /// Dropping the future interrupts the merge, which can then be repeated. To prevent that, run it in its own task.
+    /// Dropping the future interrupts the merge, which can then be repeated. To prevent that, run
+    /// it in its own task.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] if the snapshot is invalid or the cluster can't accept it. The upload is discarded, except
-    /// after `Busy`.
+    /// [`RestoreError`] if the snapshot is invalid or the cluster can't accept it. The upload is
+    /// discarded, except after `Busy`.
     pub async fn merge(
         &self,
         id: RestoreId,
@@ -131,7 +136,8 @@ impl RestoreCoordinator {
                 return Ok(merged);
             }
 
-            // Wait for the other members, because all of them must have a key version before it is used for encryption.
+            // Wait for the other members, because all of them must have a key version before it is
+            // used for encryption.
             self.raft.members().until_applied_by_all().await;
 
             let mut unfinished = Vec::new();
@@ -235,7 +241,8 @@ impl RestoreCoordinator {
                 .zip(self.propose_with_retries(proposals).await?)
             {
                 match outcome {
-                    // A client has changed the key, or the root key was rotated. The next plan takes that into account.
+                    // A client has changed the key, or the root key was rotated. The next plan
+                    // takes that into account.
                     Outcome::Rejected(
                         Rejection::Exists
                         | Rejection::Changed

@@ -1,8 +1,8 @@
 //! Plans how to merge a snapshot file's keys into a cluster, one key name at a time.
 //!
-//! Keys and versions that exist only in the snapshot keep their settings. If both sides have a key or version, the
-//! cluster's settings win. A plan contains only the changes that are possible now, so the caller plans again until none
-//! are left.
+//! Keys and versions that exist only in the snapshot keep their settings. If both sides have a key
+//! or version, the cluster's settings win. A plan contains only the changes that are possible now,
+//! so the caller plans again until none are left.
 
 use std::collections::BTreeSet;
 
@@ -39,15 +39,16 @@ pub enum MergeConflict {
          upgrade', and merge the snapshot again"
     )]
     LevelTooLow,
-    /// The key is active in the snapshot, but the cluster has removed it and reused its name for another key.
+    /// The key is active in the snapshot, but the cluster has removed it and reused its name for
+    /// another key.
     #[error(
         "a key that is in use in the snapshot is a removed key in the cluster, and another key has \
          its name; add it with 'kes key restore --add NAME' before it expires; restore a signing \
          key with '--as' instead"
     )]
     NotAdded,
-    /// The merge would exceed the limit on removed keys per name, or on the number of older keys that one key can
-    /// include.
+    /// The merge would exceed the limit on removed keys per name, or on the number of older keys
+    /// that one key can include.
     #[error(
         "a name has as many removed keys, or a key as many added keys, as the cluster can store; \
          keep the snapshot"
@@ -66,7 +67,8 @@ pub enum MergeConflict {
          key"
     )]
     TooManyAttributes,
-    /// The key records a replacement of AWS secrets that doesn't follow from the replacements of the cluster.
+    /// The key records a replacement of AWS secrets that doesn't follow from the replacements of
+    /// the cluster.
     #[error(
         "records of 'kes identity aws --replace' were left out, because the cluster has other AWS \
          secrets than the snapshot; the secrets of the cluster stay valid, and no action is needed"
@@ -81,11 +83,14 @@ pub(crate) struct Plan {
     /// Whether the snapshot's current key has been deleted in the cluster.
     pub(super) is_deleted: bool,
     pub(crate) conflicts: BTreeSet<MergeConflict>,
-    /// Whether the snapshot's current key has a secret that the cluster neither has nor remembers to have deleted.
+    /// Whether the snapshot's current key has a secret that the cluster neither has nor remembers
+    /// to have deleted.
     pub(crate) has_unknown_secret: bool,
-    /// Whether a key that is removed, in the snapshot or in the cluster, has a secret that only the snapshot knows.
+    /// Whether a key that is removed, in the snapshot or in the cluster, has a secret that only the
+    /// snapshot knows.
     pub(crate) has_unknown_removed_secret: bool,
-    /// Whether a key that both sides use has attributes or added keys in the snapshot that it never had in the cluster.
+    /// Whether a key that both sides use has attributes or added keys in the snapshot that it never
+    /// had in the cluster.
     pub(crate) has_unknown_settings: bool,
 }
 
@@ -100,8 +105,8 @@ impl Plan {
 #[derive(Debug)]
 pub(crate) struct Step {
     pub(crate) op: Op,
-    /// The original request ID from the snapshot. Set for operations that store their request ID in the record they
-    /// create.
+    /// The original request ID from the snapshot. Set for operations that store their request ID in
+    /// the record they create.
     pub(crate) request_id: Option<RequestId>,
     /// Whether the change applies to the current key rather than a removed key.
     pub(super) is_current: bool,
@@ -185,8 +190,8 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Plans the changes for one key and the older keys that have become part of it (`parts`). `kept` counts the
-    /// restorable keys with this name.
+    /// Plans the changes for one key and the older keys that have become part of it (`parts`).
+    /// `kept` counts the restorable keys with this name.
     fn merge_key(
         &self,
         entry: &Entry,
@@ -196,8 +201,8 @@ impl Planner<'_> {
     ) -> Result<(), SealError> {
         let id = entry.key.id();
         let current = self.own.iter().find(|own| own.is_current());
-        // A key's ID changes when it is migrated out of the cluster and back. The former ID is then unknown, or belongs to
-        // the copy that the cluster has kept as a removed key.
+        // A key's ID changes when it is migrated out of the cluster and back. The former ID is then
+        // unknown, or belongs to the copy that the cluster has kept as a removed key.
         let own = match (self.find(id), current.filter(|_| entry.is_current())) {
             (Some(copy), Some(current))
                 if copy.owner().is_none()
@@ -267,7 +272,8 @@ impl Planner<'_> {
                 }
                 None => {
                     added += 1;
-                    // Keep the HMAC key of an existing key, because object stores derive credentials from it.
+                    // Keep the HMAC key of an existing key, because object stores derive
+                    // credentials from it.
                     new.push(self.copy(part, target, own.is_none())?);
                     self.merge_attributes(part, None, is_current, plan);
                 }
@@ -278,10 +284,12 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Moves the versions of `entry` to a key of their own if the cluster's key (`own`) has other secrets under their
-    /// numbers. That happens if both sides were rotated independently. The new key becomes part of the cluster's key.
+    /// Moves the versions of `entry` to a key of their own if the cluster's key (`own`) has other
+    /// secrets under their numbers. That happens if both sides were rotated independently. The new
+    /// key becomes part of the cluster's key.
     ///
-    /// Returns the rest of `entry` and the new key, or `None` if no version differs or the keys are unrelated.
+    /// Returns the rest of `entry` and the new key, or `None` if no version differs or the keys are
+    /// unrelated.
     fn split_off_diverged(
         &self,
         entry: &Entry,
@@ -303,7 +311,8 @@ impl Planner<'_> {
                 .is_err()
         });
 
-        // Erase the first version in the copy, so that it stops decrypting when it is disabled in the key itself.
+        // Erase the first version in the copy, so that it stops decrypting when it is disabled in
+        // the key itself.
         let sealed = erased_first_version(self.seals, self.snapshot, self.name, &entry.key.record)?;
         versions.insert(0, (FIRST_VERSION, lowest.erased()));
         let key = WholeKey {
@@ -344,10 +353,11 @@ impl Planner<'_> {
         let name = self.name.to_owned();
         let (op, request_id) = match &keys[..] {
             [] => return,
-            // Prefer `CreateKey`, which every feature level supports. The next plan adds the versions. `CreateKey` has
-            // the key's ID as its request ID. If the cluster remembers a rejection of that ID, use `MergeKeys` instead.
-            // A key from Vault needs `MergeKeys` too, because its first version can't encrypt, and so does a merge after
-            // a takeover, which blocks `CreateKey` and `AddVersion`.
+            // Prefer `CreateKey`, which every feature level supports. The next plan adds the
+            // versions. `CreateKey` has the key's ID as its request ID. If the cluster remembers a
+            // rejection of that ID, use `MergeKeys` instead. A key from Vault needs `MergeKeys`
+            // too, because its first version can't encrypt, and so does a merge after a takeover,
+            // which blocks `CreateKey` and `AddVersion`.
             [
                 MergedKey {
                     record: MergedRecord::Current(record, settings),
@@ -386,9 +396,11 @@ impl Planner<'_> {
         });
     }
 
-    /// Re-encrypts a snapshot key for the cluster. Includes only the first version and the version used for encryption.
+    /// Re-encrypts a snapshot key for the cluster. Includes only the first version and the version
+    /// used for encryption.
     ///
-    /// If the key was part of a newer key in the snapshot, the copy becomes part of the key `target`.
+    /// If the key was part of a newer key in the snapshot, the copy becomes part of the key
+    /// `target`.
     fn copy(
         &self,
         entry: &Entry,
@@ -449,8 +461,8 @@ impl Planner<'_> {
         Ok(MergedKey { record, versions })
     }
 
-    /// Plans to add the versions and attributes that the cluster's key (`own`) is missing. Returns `false` if the
-    /// snapshot's key turns out to be a different key.
+    /// Plans to add the versions and attributes that the cluster's key (`own`) is missing. Returns
+    /// `false` if the snapshot's key turns out to be a different key.
     fn merge_versions(
         &self,
         entry: &Entry,
@@ -477,8 +489,8 @@ impl Planner<'_> {
             let Some(known) = own.key.version(number) else {
                 let mut record = version.clone();
                 record.stage = match self.to_cluster_stage(version.stage) {
-                    // All members must have a version before it is used for encryption, so activate it in a later
-                    // round.
+                    // All members must have a version before it is used for encryption, so activate
+                    // it in a later round.
                     VersionStage::Used if own.is_current() && number > encrypting => {
                         VersionStage::Added
                     }
@@ -522,8 +534,8 @@ impl Planner<'_> {
         Ok(true)
     }
 
-    /// Plans to copy the attributes of `entry`, if the cluster's key (`own`) never had any. For a key that the cluster
-    /// doesn't have yet, only reports the conflicts.
+    /// Plans to copy the attributes of `entry`, if the cluster's key (`own`) never had any. For a
+    /// key that the cluster doesn't have yet, only reports the conflicts.
     fn merge_attributes(
         &self,
         entry: &Entry,
@@ -567,8 +579,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns whether `alias` has another meaning in the cluster. A key of that name doesn't count if it is in the snapshot
-    /// too: it was then created after the alias, which keeps its meaning.
+    /// Returns whether `alias` has another meaning in the cluster. A key of that name doesn't count
+    /// if it is in the snapshot too: it was then created after the alias, which keeps its meaning.
     fn is_alias_taken(&self, alias: &str) -> bool {
         let ids = |state: &State| {
             BTreeSet::from_iter(
@@ -581,7 +593,8 @@ impl Planner<'_> {
             || !ids(self.cluster).is_subset(&ids(self.snapshot))
     }
 
-    /// Returns whether the snapshot's key and the cluster's key (`own`) match in all the versions they share.
+    /// Returns whether the snapshot's key and the cluster's key (`own`) match in all the versions
+    /// they share.
     fn is_same_key(&self, key: &WholeKey, own: &WholeKey) -> Result<bool, SealError> {
         Ok(self.has_same_first_version(key, own)? && self.diverged_versions(key, own)?.is_empty())
     }
@@ -590,8 +603,8 @@ impl Planner<'_> {
         let first = self.first_value(self.snapshot, key)?;
         let own_first = self.first_value(self.cluster, own)?;
 
-        // Erasing the first version replaces its secret but keeps its HMAC key or public key. Two imports of one
-        // key from Vault can differ in their creator.
+        // Erasing the first version replaces its secret but keeps its HMAC key or public key. Two
+        // imports of one key from Vault can differ in their creator.
         Ok(first == own_first
             || ((is_first_erased(key)
                 || is_first_erased(own)
@@ -600,7 +613,8 @@ impl Planner<'_> {
                 && (key.id() == own.id() || has_same_origin(&first, &own_first))))
     }
 
-    /// Returns the versions of the snapshot's key under whose numbers the cluster's key (`own`) has other secrets.
+    /// Returns the versions of the snapshot's key under whose numbers the cluster's key (`own`) has
+    /// other secrets.
     fn diverged_versions(
         &self,
         key: &WholeKey,
@@ -640,8 +654,8 @@ impl Planner<'_> {
         seal_version(self.seals, self.cluster, self.name, number, &value)
     }
 
-    /// Converts an hour from the snapshot's cluster clock to this cluster's clock. The conversion never makes anything
-    /// expire sooner.
+    /// Converts an hour from the snapshot's cluster clock to this cluster's clock. The conversion
+    /// never makes anything expire sooner.
     fn to_cluster_hour(&self, hour: u64) -> u64 {
         let left = hour.saturating_sub(self.snapshot.hours());
         self.cluster.hours().saturating_add(left).saturating_add(1)

@@ -1,6 +1,7 @@
 //! Lets a restore replace the key `aws_kms.clients_key`, which a new cluster creates by itself.
 //!
-//! That key only derives the secrets of AWS KMS clients. While the cluster has nothing else, no data depends on it.
+//! That key only derives the secrets of AWS KMS clients. While the cluster has nothing else, no
+//! data depends on it.
 
 use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
 use keswick_raft::{ProposeError, new_proposals};
@@ -16,7 +17,8 @@ pub(super) struct UnusedClientsKey {
 }
 
 impl UnusedClientsKey {
-    /// Returns `None` if `cluster` stores anything else, or if the key has been used, rotated or edited.
+    /// Returns `None` if `cluster` stores anything else, or if the key has been used, rotated or
+    /// edited.
     pub(super) fn find(cluster: &State, seals: &RecordSealer) -> Option<Self> {
         let (name, _) = cluster.keys_from("").next()?;
         let key = cluster.named_keys(name).current?;
@@ -42,12 +44,13 @@ impl UnusedClientsKey {
         snapshot.key(&self.name).is_some()
     }
 
-    /// Returns the proposals of one log entry that deletes the key and begins the restore. If the cluster rejects
-    /// `begin`, the last proposal puts the key back.
+    /// Returns the proposals of one log entry that deletes the key and begins the restore. If the
+    /// cluster rejects `begin`, the last proposal puts the key back.
     pub(super) fn replacement(self, begin: Op) -> Result<Vec<Proposal>, ProposeError> {
         let Self { name, record } = self;
         let mut proposals = vec![Proposal {
-            // Derive the request ID from the key, so that a concurrent restore can't delete the restored key.
+            // Derive the request ID from the key, so that a concurrent restore can't delete the
+            // restored key.
             request_id: !record.request_id,
             op: Op::DeleteKey { name: name.clone() },
         }];

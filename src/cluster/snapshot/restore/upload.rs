@@ -1,4 +1,5 @@
-//! Collects the chunks of an uploaded snapshot in a temporary file, on the same disk as the data directory.
+//! Collects the chunks of an uploaded snapshot in a temporary file, on the same disk as the data
+//! directory.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -69,7 +70,8 @@ impl Upload {
     ///
     /// # Errors
     ///
-    /// [`UploadError`] if the chunk is out of order, differs from earlier data, exceeds a limit or cannot be written.
+    /// [`UploadError`] if the chunk is out of order, differs from earlier data, exceeds a limit or
+    /// cannot be written.
     pub(super) fn write_chunk(&mut self, offset: u64, piece: &[u8]) -> Result<(), UploadError> {
         self.touched = Instant::now();
 

@@ -1,4 +1,5 @@
-//! Tests of the snapshot stream: truncation is detected, and the writer doesn't run ahead of the reader.
+//! Tests of the snapshot stream: truncation is detected, and the writer doesn't run ahead of the
+//! reader.
 
 use super::*;
 use crate::snapshot::open::OpenedSnapshot;

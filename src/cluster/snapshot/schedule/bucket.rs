@@ -70,7 +70,8 @@ impl SnapshotStorage for SnapshotBucket {
 
         let content = self.open(name, seals).map_err(StorageError::from);
         let verified = content.and_then(|(content, _)| check_read_back(content, state));
-        // Ignore the error of the removal: an object without a marker doesn't count, and expires like other files.
+        // Ignore the error of the removal: an object without a marker doesn't count, and expires
+        // like other files.
         verified.inspect_err(|_| drop(self.run(self.bucket.delete(name))))?;
 
         Ok(self.mark(name, SnapshotState::Verified)?)

@@ -1,7 +1,8 @@
-//! Names the scheduled snapshot files of a cluster, and decides which of them are removed. All functions block.
+//! Names the scheduled snapshot files of a cluster, and decides which of them are removed. All
+//! functions block.
 //!
-//! A file is named `kes-CLUSTER-20261228T070000Z.snapshot`, and an early file ends with `.early.snapshot`.
-//! Files with other names are never touched.
+//! A file is named `kes-CLUSTER-20261228T070000Z.snapshot`, and an early file ends with
+//! `.early.snapshot`. Files with other names are never touched.
 
 use std::io;
 use std::sync::Arc;
@@ -31,8 +32,8 @@ const LOST_SETTINGS_REASON: &str = "it has aliases, deletion protections, tags o
 const FORGOTTEN_DELETIONS_REASON: &str =
     "it has keys that the cluster lacks, which may be lost or deleted on purpose";
 
-/// Seconds by which the time of a file may be ahead of this node's clock. A later file was named by a wrong clock, and must
-/// not postpone the next one.
+/// Seconds by which the time of a file may be ahead of this node's clock. A later file was named by
+/// a wrong clock, and must not postpone the next one.
 pub(super) const CLOCK_TOLERANCE_SECONDS: i64 = 60;
 
 /// Why a scheduled snapshot file can't be written.
@@ -117,7 +118,8 @@ pub(super) fn plausible_time(file: &SnapshotFile, now: i64) -> Option<i64> {
     (file.time <= now + CLOCK_TOLERANCE_SECONDS).then_some(file.time)
 }
 
-/// Returns the Unix time in the `name` of a scheduled snapshot, or `None` if the name has another form.
+/// Returns the Unix time in the `name` of a scheduled snapshot, or `None` if the name has another
+/// form.
 pub fn scheduled_snapshot_time(name: &str) -> Option<i64> {
     parse_time(split_at_suffix(name)?.0.rsplit_once('-')?.1)
 }
@@ -133,7 +135,8 @@ fn parse_time(text: &str) -> Option<i64> {
     Some(Offset::UTC.to_timestamp(time).ok()?.as_second())
 }
 
-/// Returns the newest verified one of `files`. A file from the future is returned only if there is no other.
+/// Returns the newest verified one of `files`. A file from the future is returned only if there is
+/// no other.
 pub(super) fn newest_verified<'a>(
     files: impl IntoIterator<Item = &'a SnapshotFile>,
     now: i64,
@@ -163,8 +166,8 @@ impl ClusterSnapshots {
         Ok(files)
     }
 
-    /// Writes and verifies a file with `state`, and then removes the oldest files. `now` is the Unix time. Returns the
-    /// failure of the removal, if any.
+    /// Writes and verifies a file with `state`, and then removes the oldest files. `now` is the
+    /// Unix time. Returns the failure of the removal, if any.
     pub(super) fn add(
         &self,
         kind: FileKind,
@@ -221,7 +224,8 @@ impl ClusterSnapshots {
             let is_verified = file.state == SnapshotState::Verified;
             let is_early = FileKind::of(&file) == FileKind::Early;
             let is_expired = is_early || newer_regular >= self.keep;
-            // Compare the previous file now, while the cluster still remembers which keys were deleted since.
+            // Compare the previous file now, while the cluster still remembers which keys were
+            // deleted since.
             let is_previous = is_verified && !has_seen_previous;
             has_seen_previous |= is_verified;
             newer_regular += usize::from(is_verified && !is_early);
@@ -257,7 +261,8 @@ impl ClusterSnapshots {
                     name: file.name,
                     message,
                 });
-                // Stop if the storage refuses changes. Otherwise each new snapshot would download all expired ones again.
+                // Stop if the storage refuses changes. Otherwise each new snapshot would download
+                // all expired ones again.
                 if was_read {
                     break;
                 }
@@ -267,8 +272,8 @@ impl ClusterSnapshots {
         failure
     }
 
-    /// Removes an older file if it has expired and there is no `reason` to keep it. `is_previous` says whether the file was
-    /// the newest one until now.
+    /// Removes an older file if it has expired and there is no `reason` to keep it. `is_previous`
+    /// says whether the file was the newest one until now.
     fn remove_or_keep(
         &self,
         name: &str,
@@ -323,7 +328,8 @@ impl ClusterSnapshots {
         format!("kes-{}-", self.cluster)
     }
 
-    /// Returns the Unix time in the `name` of a file with `state`, or `None` if the file is not one of this cluster.
+    /// Returns the Unix time in the `name` of a file with `state`, or `None` if the file is not one
+    /// of this cluster.
     fn time_in_name(&self, name: &str, state: SnapshotState) -> Option<i64> {
         let (time, rest) = split_at_suffix(name.strip_prefix(&self.prefix())?)?;
         let has_state_suffix = state.is_kept() && rest.strip_prefix('.') == Some(state.name());
@@ -335,7 +341,8 @@ impl ClusterSnapshots {
     }
 }
 
-/// Returns what is known about the key of an object store, or `None` if it is not a key of the cluster with `state`.
+/// Returns what is known about the key of an object store, or `None` if it is not a key of the
+/// cluster with `state`.
 fn dependency_on(state: &State, encryption: ObjectEncryption) -> Option<BucketEncryption> {
     let has_key = |name: &str| state.key(name).is_some() || state.alias_target(name).is_some();
     match encryption {
@@ -348,7 +355,8 @@ fn dependency_on(state: &State, encryption: ObjectEncryption) -> Option<BucketEn
     }
 }
 
-/// Returns the state and the reason with which a file of the cluster state `old` must be kept, or `None` if it may be removed.
+/// Returns the state and the reason with which a file of the cluster state `old` must be kept, or
+/// `None` if it may be removed.
 fn reason_to_keep(
     old: &State,
     current: &State,

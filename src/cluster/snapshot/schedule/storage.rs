@@ -42,14 +42,16 @@ pub(super) trait SnapshotStorage: Display + Send + Sync {
     /// Lists the files whose names start with `prefix`.
     fn list(&self, prefix: &str) -> io::Result<Vec<StoredFile>>;
 
-    /// Writes the file `name` with `state`. The file is listed as verified only after it was read back.
+    /// Writes the file `name` with `state`. The file is listed as verified only after it was read
+    /// back.
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError>;
 
     /// Reads and decrypts the file `name`. Also returns how an object store has encrypted it.
     fn open(&self, name: &str, seals: &RecordSealer)
     -> io::Result<(FileContent, ObjectEncryption)>;
 
-    /// Gives the file `name` a `state` in which it is never removed. Returns the name that the file has afterwards.
+    /// Gives the file `name` a `state` in which it is never removed. Returns the name that the file
+    /// has afterwards.
     fn keep(&self, name: &str, state: SnapshotState) -> io::Result<String>;
 
     /// Removes the file `name`.

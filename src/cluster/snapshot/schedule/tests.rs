@@ -171,7 +171,8 @@ impl Site {
                 node.announce(None);
                 *scheduler = None;
             } else if scheduler.is_none() {
-                // The data directory is on another file system, so that the free space of this host doesn't matter.
+                // The data directory is on another file system, so that the free space of this host
+                // doesn't matter.
                 *scheduler = Some(SnapshotScheduler::new(
                     node,
                     Arc::clone(&self.seals),
@@ -183,7 +184,8 @@ impl Site {
         }
     }
 
-    /// Makes the writes of the nodes in `failing` fail, by putting directories in place of their temporary files.
+    /// Makes the writes of the nodes in `failing` fail, by putting directories in place of their
+    /// temporary files.
     fn fail_writes_of(&self, failing: &[usize]) {
         for node in 0..3 {
             let path = self.directory(node).join(format!(".kes-{node:016x}.tmp"));

@@ -1,4 +1,5 @@
-//! Tests of snapshot file encryption. Only a complete, unmodified file may decrypt without an error.
+//! Tests of snapshot file encryption. Only a complete, unmodified file may decrypt without an
+//! error.
 
 use proptest::prelude::*;
 
@@ -56,8 +57,8 @@ fn plaintext(length: usize) -> Vec<u8> {
     (0..length).map(number).collect()
 }
 
-/// The vectors were computed independently from this module's format description, with Python's `hmac` and OpenSSL's
-/// AES-GCM.
+/// The vectors were computed independently from this module's format description, with Python's
+/// `hmac` and OpenSSL's AES-GCM.
 #[test]
 fn the_format_does_not_change() {
     for vector in test_vectors::load(include_str!("../../testdata/backups.json")) {

@@ -32,7 +32,8 @@ fn from_pem(pem: &str) -> CertificateDer<'static> {
     pem::certificates(pem.as_bytes()).unwrap().remove(0)
 }
 
-/// Returns `der` with the first occurrence of `was` replaced by `becomes`, which must have the same length.
+/// Returns `der` with the first occurrence of `was` replaced by `becomes`, which must have the same
+/// length.
 fn patched(der: &[u8], was: &[u8], becomes: &[u8]) -> Vec<u8> {
     assert_eq!(was.len(), becomes.len());
     let at = der

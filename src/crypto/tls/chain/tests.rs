@@ -190,7 +190,8 @@ fn other_webpki_rejections_are_not_overridden() {
         verify_rejected_with_root(revoked(), &root.der, &[], &own.der),
         Err(revoked())
     );
-    // The certificate is not a CA, so the rejection was about another certificate and still applies.
+    // The certificate is not a CA, so the rejection was about another certificate and still
+    // applies.
     assert!(verify(&root, &[], &usual).is_err());
 }
 

@@ -1,7 +1,7 @@
 //! Reads and writes the blocks of a PEM file (RFC 7468, with the headers of RFC 1421).
 //!
-//! As in MinIO KES, anything that is not a well-formed block is skipped. A file is parsed in a single pass, no matter
-//! how many unterminated blocks it has.
+//! As in MinIO KES, anything that is not a well-formed block is skipped. A file is parsed in a
+//! single pass, no matter how many unterminated blocks it has.
 
 use keswick_base::text::{base64, decoding};
 use zeroize::Zeroizing;
@@ -44,8 +44,8 @@ pub fn blocks(file: &[u8]) -> Vec<PemBlock> {
     read(file).0
 }
 
-/// Returns all PEM blocks in `file`, and whether the last block is unterminated. That happens if the file is only
-/// partially written.
+/// Returns all PEM blocks in `file`, and whether the last block is unterminated. That happens if
+/// the file is only partially written.
 pub(super) fn read(file: &[u8]) -> (Vec<PemBlock>, bool) {
     let text = decoding::utf8(file);
     let mut blocks = Vec::new();
@@ -128,7 +128,8 @@ impl OpenBlock<'_> {
         }
     }
 
-    /// Decodes the block. `pem` is the file up to the END line. Returns `None` if the body is not base64.
+    /// Decodes the block. `pem` is the file up to the END line. Returns `None` if the body is not
+    /// base64.
     fn close(self, pem: &[u8]) -> Option<PemBlock> {
         let mut body = Zeroizing::new(pem.get(self.body_start..)?.to_vec());
         body.retain(|byte| !byte.is_ascii_whitespace());
@@ -140,7 +141,8 @@ impl OpenBlock<'_> {
     }
 }
 
-/// Encodes a PEM block. `headers` is either empty or consists of complete lines followed by a blank line.
+/// Encodes a PEM block. `headers` is either empty or consists of complete lines followed by a blank
+/// line.
 ///
 /// Allocates the text only once, so that no copy of a secret stays in memory.
 pub(super) fn encode(label: &str, headers: &str, der: &[u8]) -> String {

@@ -1,5 +1,5 @@
-//! Legacy encryption of private keys in PEM blocks (RFC 1423): CBC with a key derived from the password by MD5. The
-//! scheme is obsolete, but operators still have such files.
+//! Legacy encryption of private keys in PEM blocks (RFC 1423): CBC with a key derived from the
+//! password by MD5. The scheme is obsolete, but operators still have such files.
 //!
 //! The ciphertext is not authenticated. A wrong password usually shows up as invalid padding.
 
@@ -100,7 +100,8 @@ pub(super) fn decrypt_with(
     Ok(data)
 }
 
-/// Encrypts with AES-256-CBC and a random IV. Returns the `DEK-Info` header value and the ciphertext.
+/// Encrypts with AES-256-CBC and a random IV. Returns the `DEK-Info` header value and the
+/// ciphertext.
 pub(super) fn encrypt(content: &[u8], password: &[u8]) -> Result<(String, Vec<u8>), PemError> {
     let iv = random::array::<AES_BLOCK_BYTES>()?;
     let key = derive_key(password, &iv[..SALT_BYTES], Algorithm::Aes256.key_bytes());
@@ -116,8 +117,8 @@ pub(super) fn encrypt(content: &[u8], password: &[u8]) -> Result<(String, Vec<u8
     Ok((format!("AES-256-CBC,{iv}"), encrypted))
 }
 
-/// OpenSSL's `EVP_BytesToKey` with MD5 and one iteration. Repeatedly hashes the previous hash, the password and the
-/// salt until there are `length` bytes.
+/// OpenSSL's `EVP_BytesToKey` with MD5 and one iteration. Repeatedly hashes the previous hash, the
+/// password and the salt until there are `length` bytes.
 fn derive_key(password: &[u8], salt: &[u8], length: usize) -> Zeroizing<Vec<u8>> {
     let mut key = Zeroizing::new(Vec::with_capacity(length + 16));
     let mut hash = Zeroizing::new(Vec::with_capacity(16));

@@ -69,8 +69,8 @@ pub enum PemError {
     Random(#[from] RandomError),
 }
 
-/// Returns the certificates of a file in order. Other blocks are ignored, because many files also contain the private
-/// key. The file may also be a single DER certificate, as Windows exports it.
+/// Returns the certificates of a file in order. Other blocks are ignored, because many files also
+/// contain the private key. The file may also be a single DER certificate, as Windows exports it.
 ///
 /// # Errors
 ///
@@ -98,8 +98,8 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
     }
 }
 
-/// Reads the file `path`, or the files of that directory, for a check. Skips pipes, and files that can't be read: the code that
-/// uses a file reports that. Blocks.
+/// Reads the file `path`, or the files of that directory, for a check. Skips pipes, and files that
+/// can't be read: the code that uses a file reports that. Blocks.
 pub fn files_at(path: &Path) -> impl Iterator<Item = (PathBuf, Zeroizing<Vec<u8>>)> + use<> {
     let files = match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
@@ -116,7 +116,8 @@ pub fn files_at(path: &Path) -> impl Iterator<Item = (PathBuf, Zeroizing<Vec<u8>
         })
 }
 
-/// Returns which parts of a file are skipped without an error, or `None` if all its blocks can be used.
+/// Returns which parts of a file are skipped without an error, or `None` if all its blocks can be
+/// used.
 pub fn skipped_parts(pem: &[u8]) -> Option<String> {
     let blocks = blocks(pem);
     let text = decoding::utf8(pem);
@@ -141,11 +142,12 @@ pub fn skipped_parts(pem: &[u8]) -> Option<String> {
     }
 }
 
-/// Returns the first private key of a file, decrypted with `password` if necessary. Other blocks are ignored. The
-/// caller must wipe the key after use.
+/// Returns the first private key of a file, decrypted with `password` if necessary. Other blocks
+/// are ignored. The caller must wipe the key after use.
 ///
-/// The format (PKCS#8, PKCS#1, SEC 1) is detected from the content, not from the label. A `password` that ends in a
-/// line break is tried with and without it, because files and variables often add one.
+/// The format (PKCS#8, PKCS#1, SEC 1) is detected from the content, not from the label. A
+/// `password` that ends in a line break is tried with and without it, because files and variables
+/// often add one.
 ///
 /// # Errors
 ///
@@ -232,8 +234,8 @@ pub fn encode_private_key(pkcs8: &[u8]) -> SecretString {
 
 /// Encodes a PKCS#8 private key as PEM, encrypted with AES-256-CBC as in RFC 1423.
 ///
-/// The scheme is weak against password guessing because it hashes the password only once. It is used because MinIO KES
-/// reads and writes it.
+/// The scheme is weak against password guessing because it hashes the password only once. It is
+/// used because MinIO KES reads and writes it.
 ///
 /// # Errors
 ///

@@ -1,6 +1,8 @@
-//! Encrypted private keys in PKCS#8 (RFC 5958), as OpenSSL writes them today: PBES2 with PBKDF2 (RFC 8018).
+//! Encrypted private keys in PKCS#8 (RFC 5958), as OpenSSL writes them today: PBES2 with PBKDF2
+//! (RFC 8018).
 //!
-//! The crate `pkcs8` is not used, because it rejects salts of more than 32 bytes, which `openssl pkcs8 -saltlen` writes.
+//! The crate `pkcs8` is not used, because it rejects salts of more than 32 bytes, which
+//! `openssl pkcs8 -saltlen` writes.
 
 use std::num::NonZeroU32;
 
@@ -52,7 +54,8 @@ pub(super) fn decrypt(der: &[u8], password: &[u8]) -> Result<Decrypted, PemError
     decrypt_with(encrypted.algorithm, &key, encrypted.iv, encrypted.content)
 }
 
-/// Parses an `EncryptedPrivateKeyInfo`. Returns `None` if it is malformed or uses an unsupported scheme.
+/// Parses an `EncryptedPrivateKeyInfo`. Returns `None` if it is malformed or uses an unsupported
+/// scheme.
 fn parse(der: &[u8]) -> Option<EncryptedKeyInfo<'_>> {
     let (scheme, content) = der::take(der::SEQUENCE, der::take_only_element(der::SEQUENCE, der)?)?;
     let scheme = der::take_only_element(der::SEQUENCE, parameters(PBES2, scheme)?)?;

@@ -129,7 +129,8 @@ fn a_server_certificate_may_be_marked_as_a_ca() {
     );
 }
 
-/// Issues a certificate from `server` with a new CA from `ca`, and verifies it for `host`. Returns the text of an error.
+/// Issues a certificate from `server` with a new CA from `ca`, and verifies it for `host`. Returns
+/// the text of an error.
 fn verify_issued(
     ca: CertificateParams,
     server: &CertificateParams,

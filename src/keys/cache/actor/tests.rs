@@ -288,7 +288,8 @@ fn new_expiry_settings_clear_the_cache_and_restart_the_timers() {
 #[test]
 fn new_expiry_settings_are_acknowledged_before_the_keys_are_wiped() {
     run(async {
-        // Use no timers, because the paused clock would jump to them while the test waits for the other thread.
+        // Use no timers, because the paused clock would jump to them while the test waits for the
+        // other thread.
         let running = start(0, 0, 0).await;
         running.load_all().await;
         // Hold the lock that `clear` needs, so that wiping blocks.

@@ -1,5 +1,6 @@
-//! Checks a cached key after its deletion has failed, because the keystore may have deleted it anyway. The key is not
-//! dropped at once, because the cache has the only usable copy during an outage.
+//! Checks a cached key after its deletion has failed, because the keystore may have deleted it
+//! anyway. The key is not dropped at once, because the cache has the only usable copy during an
+//! outage.
 
 use std::collections::HashSet;
 use std::sync::{MutexGuard, PoisonError};
@@ -15,11 +16,13 @@ use super::KeyCache;
 /// Pause between two reads of the key.
 const CHECK_PAUSE: Duration = Duration::from_secs(2);
 
-/// Number of reads that must find the key. A deletion that has timed out may take effect after the first one.
+/// Number of reads that must find the key. A deletion that has timed out may take effect after the
+/// first one.
 const CONFIRMATIONS: usize = 3;
 
 impl KeyCache {
-    /// Reads the cached key `name` in the background until the keystore has shown whether it exists, and drops it if not.
+    /// Reads the cached key `name` in the background until the keystore has shown whether it
+    /// exists, and drops it if not.
     pub(super) fn check_after_failed_deletion(&self, name: KeyName<'_>) {
         if !self.contains(name) || !self.checked_names().insert(name.as_str().to_owned()) {
             return;

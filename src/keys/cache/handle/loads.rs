@@ -34,19 +34,20 @@ impl From<LoadAborted> for LoadError {
 impl KeyCache {
     /// Returns the key named `name`, loading it from the keystore if it is not cached.
     ///
-    /// Concurrent requests for the same key share one load. If it finds no key, requests that joined after it began
-    /// retry once, because the key may have just been created. The load continues if the caller is cancelled.
+    /// Concurrent requests for the same key share one load. If it finds no key, requests that
+    /// joined after it began retry once, because the key may have just been created. The load
+    /// continues if the caller is cancelled.
     ///
     /// # Errors
     ///
-    /// [`LoadError`] if the key is missing or corrupt, or the keystore fails. Errors are not cached.
-    /// [`StoreError::Overloaded`] if too many keys are being loaded.
+    /// [`LoadError`] if the key is missing or corrupt, or the keystore fails. Errors are not
+    /// cached. [`StoreError::Overloaded`] if too many keys are being loaded.
     pub async fn load(&self, name: KeyName<'_>) -> Result<Arc<CachedKey>, LoadError> {
         self.load_with(name, FIRST_VERSION).await
     }
 
-    /// Returns the key `name` like [`Self::load`], but reloads it if it lacks version `wanted`. If the result still
-    /// lacks that version, the version doesn't exist.
+    /// Returns the key `name` like [`Self::load`], but reloads it if it lacks version `wanted`. If
+    /// the result still lacks that version, the version doesn't exist.
     ///
     /// # Errors
     ///
@@ -56,8 +57,8 @@ impl KeyCache {
         name: KeyName<'_>,
         wanted: u32,
     ) -> Result<Arc<CachedKey>, LoadError> {
-        // Do a normal load first, so that the key is cached for other requests even if loading the wanted version
-        // fails.
+        // Do a normal load first, so that the key is cached for other requests even if loading the
+        // wanted version fails.
         let key = self.load_with(name, FIRST_VERSION).await?;
         match key.key().has_version(wanted) {
             true => Ok(key),
@@ -70,9 +71,9 @@ impl KeyCache {
         let is_older = matches!(joined, KeySource::Older(_));
         let loaded = joined.outcome().await;
 
-        // A load that began before this request may have missed a creation or rotation on another server. If the cache
-        // is outdated, it may also have missed a deletion. One retry is enough, because any current load began after
-        // this request.
+        // A load that began before this request may have missed a creation or rotation on another
+        // server. If the cache is outdated, it may also have missed a deletion. One retry is
+        // enough, because any current load began after this request.
         match is_older && (is_not_found(&loaded, wanted) || self.shared.is_outdated()) {
             true => self.join(name, wanted)?.outcome().await,
             false => loaded,
@@ -84,7 +85,8 @@ impl KeyCache {
         let mut flights = self.lock_loads();
         let current = self.shared.gateway.current();
         let generation = current.generation();
-        // If the keystore doesn't support versions, load the first version regardless of the version in the ciphertext.
+        // If the keystore doesn't support versions, load the first version regardless of the
+        // version in the ciphertext.
         let wanted = match current.has_versions() {
             true => wanted,
             false => FIRST_VERSION,
@@ -190,8 +192,8 @@ struct LoadGuard {
 }
 
 impl LoadGuard {
-    /// Unregisters the load and caches the key if it is still current. Both steps run under one lock, so that they
-    /// can't race with a deletion.
+    /// Unregisters the load and caches the key if it is still current. Both steps run under one
+    /// lock, so that they can't race with a deletion.
     fn complete(mut self, loaded: &LoadResult) {
         let mut flights = self.cache.lock_loads();
         let is_attached = flights.end(self.name.as_str(), self.id);

@@ -113,7 +113,8 @@ fn the_first_rejected_request_is_logged_and_the_rest_are_counted() {
             assert!(!gateway.record_refusal("a queue is full"));
             assert!(!gateway.record_failure(&full));
         }
-        // The first interval logs the number of rejected requests. A later one logs that the rejections have ended.
+        // The first interval logs the number of rejected requests. A later one logs that the
+        // rejections have ended.
         advance_clock(STORE_PROBE_INTERVAL).await;
         assert!(!gateway.record_refusal("a queue is full"));
         advance_clock(STORE_PROBE_INTERVAL * 2).await;

@@ -1,4 +1,5 @@
-//! Start of a migration: checks that the two keystores are a valid pair, and marks the new one as incomplete.
+//! Start of a migration: checks that the two keystores are a valid pair, and marks the new one as
+//! incomplete.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,7 +19,8 @@ use crate::{KeyStore, StoreError};
 /// Maximum number of key names in an error message.
 const REPORTED_NAMES_MAX: usize = 10;
 
-/// A migration can't start, for example because the keystore that would be served doesn't have all keys.
+/// A migration can't start, for example because the keystore that would be served doesn't have all
+/// keys.
 #[derive(Debug, thiserror::Error)]
 pub enum MigrationStartError {
     /// The old keystore has already been replaced, or was never complete.
@@ -65,7 +67,8 @@ pub enum MigrationStartError {
     Store(#[from] StoreError),
 }
 
-/// Checks that the two keystores of a migration are not the same. The cut-over would mark that keystore as moved.
+/// Checks that the two keystores of a migration are not the same. The cut-over would mark that
+/// keystore as moved.
 ///
 /// # Errors
 ///
@@ -86,8 +89,8 @@ pub async fn ensure_distinct(
     }
 }
 
-/// Returns whether the old keystore of a migration can be served before the new one responds. That is the case if it has
-/// keys, and no marker says that the new one may have been in use.
+/// Returns whether the old keystore of a migration can be served before the new one responds. That
+/// is the case if it has keys, and no marker says that the new one may have been in use.
 ///
 /// # Errors
 ///
@@ -97,11 +100,13 @@ pub async fn can_serve_alone(from: &dyn KeyStore) -> Result<bool, StoreError> {
     Ok(!has_marker && matches!(sample_names(from).await, LookupResult::There(_)))
 }
 
-/// Runs [`check_pair`], and removes the markers of an earlier shutdown, because the old keystore is about to be served.
+/// Runs [`check_pair`], and removes the markers of an earlier shutdown, because the old keystore is
+/// about to be served.
 ///
 /// # Errors
 ///
-/// [`MigrationStartError`] if the check fails or a keystore can't be read. The message says what to do.
+/// [`MigrationStartError`] if the check fails or a keystore can't be read. The message says what to
+/// do.
 pub async fn ensure_pair(
     from: &dyn KeyStore,
     to: &dyn KeyStore,
@@ -112,8 +117,8 @@ pub async fn ensure_pair(
     }
 
     if perhaps_moved_marker(from).await?.is_some() {
-        // Remove the old keystore's marker first. If it were the only marker left, it would indicate that the keys have
-        // moved.
+        // Remove the old keystore's marker first. If it were the only marker left, it would
+        // indicate that the keys have moved.
         markers::remove(from, KeyName::MOVED).await?;
         markers::remove(to, KeyName::MOVED).await?;
     }
@@ -121,15 +126,16 @@ pub async fn ensure_pair(
     Ok(markers::ensure_in_use(from, allows_missing_keys).await?)
 }
 
-/// Checks that the old keystore (`from`) is safe to serve during a migration. It must contain every key in the new
-/// keystore (`to`). Changes nothing.
+/// Checks that the old keystore (`from`) is safe to serve during a migration. It must contain every
+/// key in the new keystore (`to`). Changes nothing.
 ///
-/// This holds when a migration starts or resumes, but not after the cut-over, with a wrong path, or with the keystores
-/// swapped.
+/// This holds when a migration starts or resumes, but not after the cut-over, with a wrong path, or
+/// with the keystores swapped.
 ///
 /// # Errors
 ///
-/// [`MigrationStartError`] if the check fails or a keystore can't be read. The message says what to do.
+/// [`MigrationStartError`] if the check fails or a keystore can't be read. The message says what to
+/// do.
 pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), MigrationStartError> {
     let from_text = describe_store(from);
     let to_text = describe_store(to);
@@ -137,8 +143,8 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
     let marker = perhaps_moved_marker(from).await?;
     match &marker {
         None => markers::check_in_use(from).await?,
-        // The new keystore's marker is gone, so a server has used that keystore on its own. A key may have been deleted
-        // and recreated in it.
+        // The new keystore's marker is gone, so a server has used that keystore on its own. A key
+        // may have been deleted and recreated in it.
         Some(marker) if marker.is_in_both && markers::read(to, KeyName::MOVED).await?.is_none() => {
             return Err(KeystoreUnusable::Moved {
                 store: from_text,
@@ -181,7 +187,8 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
     Ok(())
 }
 
-/// Returns the marker that a server leaves if it stops while both keystores are equal, so that either can be served next.
+/// Returns the marker that a server leaves if it stops while both keystores are equal, so that
+/// either can be served next.
 async fn perhaps_moved_marker(from: &dyn KeyStore) -> Result<Option<MigrationMarker>, StoreError> {
     let text = markers::read(from, KeyName::MOVED).await?;
     Ok(text
@@ -190,7 +197,8 @@ async fn perhaps_moved_marker(from: &dyn KeyStore) -> Result<Option<MigrationMar
         .filter(|marker| marker.is_perhaps))
 }
 
-/// Returns a list of some of the `names` whose keys `is_wanted` accepts, or `None` if there are none.
+/// Returns a list of some of the `names` whose keys `is_wanted` accepts, or `None` if there are
+/// none.
 async fn find_names(
     from: &dyn KeyStore,
     to: &dyn KeyStore,
@@ -225,7 +233,8 @@ impl LiveMigration {
             Err(StoreError::Exists) => {
                 *note = markers::read(&*self.to, KeyName::INCOMPLETE).await?;
             }
-            // The previous marker is still being deleted. Copy nothing until a new one can be written.
+            // The previous marker is still being deleted. Copy nothing until a new one can be
+            // written.
             Err(
                 error @ StoreError::Deleted {
                     frees_itself: true, ..

@@ -23,10 +23,11 @@ use crate::{KeyStore, StoreError};
 ///
 /// `lag` is how long the old keystore may take to list a new key.
 pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
-    // By this time, earlier calls to the old keystore have finished, including those of a killed process.
+    // By this time, earlier calls to the old keystore have finished, including those of a killed
+    // process.
     let settled_at = Instant::now() + STORE_CALL_TIMEOUT;
-    // By this time, the old keystore lists all keys created before the migration. Later keys are created in both
-    // keystores.
+    // By this time, the old keystore lists all keys created before the migration. Later keys are
+    // created in both keystores.
     let listed_at = settled_at + lag;
     let mut attempts = RetrySchedule::new(settled_at, COPY_PAUSE_MAX);
 
@@ -66,10 +67,11 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
 }
 
 impl LiveMigration {
-    /// Compares all keys and copies the missing ones. Concurrent changes are made in both keystores.
+    /// Compares all keys and copies the missing ones. Concurrent changes are made in both
+    /// keystores.
     ///
-    /// If the keystores then match and the listing is known to include every key (`is_certain`), the migration is
-    /// marked as complete.
+    /// If the keystores then match and the listing is known to include every key (`is_certain`),
+    /// the migration is marked as complete.
     async fn copy_all(&self, is_certain: bool) -> Result<(), StoreError> {
         tracing::info!(
             from = %self.from.describe(),
@@ -88,7 +90,8 @@ impl LiveMigration {
         }
 
         self.progress.record_problem(String::new());
-        // Set the flag before checking `was_missed`, so that a concurrent `mark_incomplete` call is never lost.
+        // Set the flag before checking `was_missed`, so that a concurrent `mark_incomplete` call is
+        // never lost.
         self.is_complete.store(true, Ordering::Release);
         if self.was_missed.load(Ordering::Acquire) {
             self.is_complete.store(false, Ordering::Release);
@@ -105,7 +108,8 @@ impl LiveMigration {
         Ok(())
     }
 
-    /// Rechecks keys for which a keystore call was abandoned, once the call can no longer be in flight.
+    /// Rechecks keys for which a keystore call was abandoned, once the call can no longer be in
+    /// flight.
     async fn recheck_suspects(&self) {
         for name in self.suspects.due_for_recheck() {
             let Some(parsed) = KeyName::parse(&name) else {
@@ -156,11 +160,12 @@ impl LiveMigration {
         }
     }
 
-    /// Makes the new keystore match the old one for the key `name`. The caller must hold the lock on `name`.
+    /// Makes the new keystore match the old one for the key `name`. The caller must hold the lock
+    /// on `name`.
     async fn reconcile(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
         let (wanted, found) = tokio::join!(self.from.get_newest(name), self.to.get_newest(name));
-        // A keystore that deletes in the background may report a recreated key as deleted. Keep the copy, and compare
-        // the name again later.
+        // A keystore that deletes in the background may report a recreated key as deleted. Keep the
+        // copy, and compare the name again later.
         if let Err(StoreError::Deleted {
             frees_itself: true, ..
         }) = &wanted

@@ -48,7 +48,8 @@ pub enum CutOverError {
     Store(#[from] StoreError),
 }
 
-/// Maximum number of differing keys that are compared again while key changes wait. Changes in progress explain only a few.
+/// Maximum number of differing keys that are compared again while key changes wait. Changes in
+/// progress explain only a few.
 const RECHECKED_KEYS_MAX: usize = 1000;
 
 /// Removes the "incomplete" marker from `store`. A permanent failure is only logged.
@@ -67,8 +68,8 @@ async fn remove_incomplete_marker(store: &dyn KeyStore) -> Result<(), StoreError
     }
 }
 
-/// Writes a marker to `store` saying that its keys have moved to `other`. Returns whether the write succeeded. A
-/// failure is only logged, because `store` is no longer served.
+/// Writes a marker to `store` saying that its keys have moved to `other`. Returns whether the write
+/// succeeded. A failure is only logged, because `store` is no longer served.
 async fn mark_moved(
     store: &dyn KeyStore,
     other: &dyn KeyStore,
@@ -99,7 +100,8 @@ async fn mark_moved(
     false
 }
 
-/// Runs a `step` of the cut-over, which blocks key changes, with a timeout. If a quota is used up, the step is repeated later.
+/// Runs a `step` of the cut-over, which blocks key changes, with a timeout. If a quota is used up,
+/// the step is repeated later.
 async fn run_step<F>(step: impl Fn() -> F) -> Result<(), CutOverError>
 where
     F: Future<Output = Result<(), CutOverError>>,
@@ -117,12 +119,14 @@ where
 }
 
 impl LiveMigration {
-    /// Makes the new keystore authoritative. `next` is a newly opened handle to that keystore. All keys are
-    /// compared first. Key changes wait only while the keys that seemed to differ are compared again.
+    /// Makes the new keystore authoritative. `next` is a newly opened handle to that keystore. All
+    /// keys are compared first. Key changes wait only while the keys that seemed to differ are
+    /// compared again.
     ///
     /// # Errors
     ///
-    /// [`CutOverError`] if the cut-over is not possible now. The old keystore then stays authoritative.
+    /// [`CutOverError`] if the cut-over is not possible now. The old keystore then stays
+    /// authoritative.
     pub async fn cut_over(&self, next: &dyn KeyStore) -> Result<(), CutOverError> {
         run_step(|| async move {
             self.check_cut_over(next, self.note.lock().await.as_ref())
@@ -136,7 +140,8 @@ impl LiveMigration {
         Ok(())
     }
 
-    /// Returns the names of keys that seem to differ between the old keystore and `next`. Changes in progress can cause that.
+    /// Returns the names of keys that seem to differ between the old keystore and `next`. Changes
+    /// in progress can cause that.
     async fn find_doubtful_keys(&self, next: &dyn KeyStore) -> Result<Vec<String>, StoreError> {
         let differing = |names| {
             let is_wanted = KeyComparison::is_difference;
@@ -144,7 +149,8 @@ impl LiveMigration {
         };
         let mut found = differing(Vec::from_iter(all_names(&*self.from).await?)).await?;
 
-        // List again, to notice keys that another program has created or deleted during the comparison.
+        // List again, to notice keys that another program has created or deleted during the
+        // comparison.
         let (old, new) = tokio::try_join!(all_names(&*self.from), all_names(next))?;
         let in_only_one = Vec::from_iter(old.symmetric_difference(&new).cloned());
         found.extend(differing(in_only_one).await?);
@@ -152,14 +158,16 @@ impl LiveMigration {
         Ok(Vec::from_iter(found.into_iter().map(|(name, _)| name)))
     }
 
-    /// Blocks key changes, compares the `doubtful` keys again, and makes `next` authoritative if none of them differs.
+    /// Blocks key changes, compares the `doubtful` keys again, and makes `next` authoritative if
+    /// none of them differs.
     async fn switch_to(
         &self,
         next: &dyn KeyStore,
         doubtful: Vec<String>,
     ) -> Result<(), CutOverError> {
         let _no_change = self.turn.write().await;
-        // Hold the lock, so that the "incomplete" marker can't be written again during the cut-over.
+        // Hold the lock, so that the "incomplete" marker can't be written again during the
+        // cut-over.
         let note = self.note.lock().await;
         self.check_cut_over(next, note.as_ref()).await?;
 
@@ -180,8 +188,8 @@ impl LiveMigration {
         Ok(())
     }
 
-    /// Returns the keystore to serve after the cut-over. This is `next`, with the old keystore as a fallback for
-    /// missing keys if its listings may be incomplete.
+    /// Returns the keystore to serve after the cut-over. This is `next`, with the old keystore as a
+    /// fallback for missing keys if its listings may be incomplete.
     pub fn store_after_cut_over(&self, next: Arc<dyn KeyStore>) -> Arc<dyn KeyStore> {
         if !self.uses.is_enabled() {
             return next;
@@ -193,8 +201,8 @@ impl LiveMigration {
         Arc::new(FallbackKeyStore::new(next, old, uses))
     }
 
-    /// Stops all key changes at shutdown. If the keystores match, writes markers that allow the next start to use
-    /// the new one, or to resume the migration.
+    /// Stops all key changes at shutdown. If the keystores match, writes markers that allow the
+    /// next start to use the new one, or to resume the migration.
     pub async fn stop(&self) {
         let _no_change = self.turn.write().await;
         if self.is_cut_over() {
@@ -215,7 +223,8 @@ impl LiveMigration {
         };
         match erased {
             Ok(()) => {
-                // Mark the new keystore first, because the old keystore's marker records whether that succeeded.
+                // Mark the new keystore first, because the old keystore's marker records whether
+                // that succeeded.
                 let successor =
                     match mark_moved(&*self.to, &*self.from, SuccessorStatus::Perhaps).await {
                         true => SuccessorStatus::Either,
@@ -231,7 +240,8 @@ impl LiveMigration {
         }
     }
 
-    /// Checks that the migration is complete, and that `next` is its new keystore, which has the "incomplete" `marker`.
+    /// Checks that the migration is complete, and that `next` is its new keystore, which has the
+    /// "incomplete" `marker`.
     async fn check_cut_over(
         &self,
         next: &dyn KeyStore,

@@ -1,5 +1,6 @@
-//! Fallback after a migration from a keystore whose listings may omit keys. A key that the new keystore lacks is looked
-//! up in the old keystore and copied. The fallback lasts until the process exits or reloads its configuration.
+//! Fallback after a migration from a keystore whose listings may omit keys. A key that the new
+//! keystore lacks is looked up in the old keystore and copied. The fallback lasts until the process
+//! exits or reloads its configuration.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -36,8 +37,8 @@ impl FallbackKeyStore {
         Self { new, old, uses }
     }
 
-    /// Copies the key `name` from the old keystore if the listings omitted it. Fails if the old keystore can't
-    /// report whether it has the key.
+    /// Copies the key `name` from the old keystore if the listings omitted it. Fails if the old
+    /// keystore can't report whether it has the key.
     async fn fetch(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         if self.uses.is_compared(name) {
             return Ok(());
@@ -158,7 +159,8 @@ impl KeyStore for FallbackKeyStore {
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        // Only requests read from this keystore, and `get` reads the newest value where they need it.
+        // Only requests read from this keystore, and `get` reads the newest value where they need
+        // it.
         self.get(name)
     }
 }

@@ -35,7 +35,8 @@ impl Fingerprint {
 struct UnsettledKey {
     /// Hash of the value that this process may have written to the new keystore.
     value: Fingerprint,
-    /// When the last keystore call for this key was abandoned. For a call that wasn't abandoned, its start time.
+    /// When the last keystore call for this key was abandoned. For a call that wasn't abandoned,
+    /// its start time.
     since: Instant,
     /// Whether a call was abandoned. Otherwise, the first change of the key is still in progress.
     is_abandoned: bool,
@@ -45,7 +46,8 @@ struct UnsettledKey {
 #[derive(Default)]
 pub(super) struct UnsettledKeys(Mutex<HashMap<String, UnsettledKey>>);
 
-/// Guard for a key change in progress. If it is dropped without a call to `end`, the key is compared again later.
+/// Guard for a key change in progress. If it is dropped without a call to `end`, the key is
+/// compared again later.
 pub(super) struct ChangeGuard<'a> {
     suspects: &'a UnsettledKeys,
     name: String,
@@ -83,8 +85,8 @@ impl Drop for ChangeGuard<'_> {
 }
 
 impl UnsettledKeys {
-    /// Starts tracking a key change that may leave `value` in the new keystore. Returns a guard and a flag, which is
-    /// false if too many names are already tracked.
+    /// Starts tracking a key change that may leave `value` in the new keystore. Returns a guard and
+    /// a flag, which is false if too many names are already tracked.
     pub(super) fn begin_change(
         &self,
         name: KeyName<'_>,
@@ -112,14 +114,15 @@ impl UnsettledKeys {
         (doubt, has_room)
     }
 
-    /// Returns whether this process may have written the value `found` to the new keystore under `name`.
+    /// Returns whether this process may have written the value `found` to the new keystore under
+    /// `name`.
     pub(super) fn may_have_written(&self, name: KeyName<'_>, found: &SecretBytes) -> bool {
         let suspect = self.map().get(name.as_str()).copied();
         suspect.is_some_and(|suspect| suspect.value.is_of(found))
     }
 
-    /// Returns the key names that are ready to be compared again, because their abandoned calls can no longer be in
-    /// flight.
+    /// Returns the key names that are ready to be compared again, because their abandoned calls can
+    /// no longer be in flight.
     pub(super) fn due_for_recheck(&self) -> Vec<String> {
         let map = self.map();
         let settled = map
@@ -128,7 +131,8 @@ impl UnsettledKeys {
         settled.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Stops tracking `name` after a comparison, unless a new call for it has started in the meantime.
+    /// Stops tracking `name` after a comparison, unless a new call for it has started in the
+    /// meantime.
     pub(super) fn clear(&self, name: &str) {
         let mut map = self.map();
         let is_settled = |suspect: &UnsettledKey| suspect.since.elapsed() >= RECHECK_DELAY;

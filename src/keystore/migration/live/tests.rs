@@ -1,5 +1,5 @@
-//! Tests of migrations during which the new keystore fails or the old one changes. The clock is paused, and advances
-//! when all tasks are idle.
+//! Tests of migrations during which the new keystore fails or the old one changes. The clock is
+//! paused, and advances when all tasks are idle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,8 +60,8 @@ async fn has(store: &dyn KeyStore, key: &str, text: &str) -> bool {
 }
 
 impl LiveMigrationFixture {
-    /// Waits until the migration reports a problem that contains `problem`, or until it is complete if `problem` is
-    /// empty.
+    /// Waits until the migration reports a problem that contains `problem`, or until it is complete
+    /// if `problem` is empty.
     async fn until(&self, problem: &str) {
         let seen = async {
             loop {
@@ -159,8 +159,8 @@ async fn an_unreachable_new_keystore_fails_no_creation_and_catches_up() {
     assert!(has(&*bench.new, "key", "1").await);
 }
 
-/// An abandoned creation may have taken effect in either keystore. The key is compared again before the migration is
-/// complete.
+/// An abandoned creation may have taken effect in either keystore. The key is compared again before
+/// the migration is complete.
 #[tokio::test(start_paused = true)]
 async fn a_key_is_compared_again_after_an_abandoned_call() {
     let bench = bench();
@@ -181,7 +181,8 @@ async fn a_key_is_compared_again_after_an_abandoned_call() {
     bench.until("").await;
     assert!(has(&*bench.new, "lost", "1").await);
 
-    // The key is deleted from the new keystore, and the call is abandoned before it reaches the old one.
+    // The key is deleted from the new keystore, and the call is abandoned before it reaches the old
+    // one.
     bench.new.hold_responses(Some(Operation::Delete));
     let delete = bench.migration.delete(name("lost"));
     assert!(
@@ -316,7 +317,8 @@ async fn an_incomplete_keystore_and_one_whose_keys_moved_are_not_served() {
         matches!(alone, Err(KeystoreUnusable::Moved { .. })),
         "{alone:?}"
     );
-    // The migration can't start again even if the names still match: a key may have been deleted and created again.
+    // The migration can't start again even if the names still match: a key may have been deleted
+    // and created again.
     let again = ensure_pair(&**old, &**new, false).await;
     let is_moved = matches!(
         again,
@@ -327,7 +329,8 @@ async fn an_incomplete_keystore_and_one_whose_keys_moved_are_not_served() {
     assert!(is_moved, "{again:?}");
 }
 
-/// With a wrong path, swapped keystores or an outdated configuration, the keystore that would be served lacks keys.
+/// With a wrong path, swapped keystores or an outdated configuration, the keystore that would be
+/// served lacks keys.
 #[tokio::test(start_paused = true)]
 async fn keys_that_only_the_new_keystore_has_are_refused() {
     let (old, new) = (FaultStore::new(), FaultStore::new());
@@ -370,7 +373,8 @@ async fn after_an_orderly_stop_the_migration_resumes_or_the_new_keystore_is_serv
         .await
         .expect("nothing has changed");
 
-    // The new keystore is served alone, and then the configuration with the migration is used again.
+    // The new keystore is served alone, and then the configuration with the migration is used
+    // again.
     let bench = bench_with_stores(Arc::clone(old), Arc::clone(new));
     bench.until("").await;
     bench.migration.stop().await;
@@ -382,7 +386,8 @@ async fn after_an_orderly_stop_the_migration_resumes_or_the_new_keystore_is_serv
     );
 }
 
-/// After the new keystore was served alone, a key may differ between the keystores even though all names match.
+/// After the new keystore was served alone, a key may differ between the keystores even though all
+/// names match.
 #[tokio::test(start_paused = true)]
 async fn a_keystore_that_was_served_alone_after_a_stop_is_not_replaced_by_the_old_one() {
     let bench = bench();
@@ -406,7 +411,8 @@ async fn a_keystore_that_was_served_alone_after_a_stop_is_not_replaced_by_the_ol
     assert!(has(&**new, "key", "2").await);
 }
 
-/// A restart with only the old keystore and `allow_missing_keys` aborts the migration. A second migration then succeeds.
+/// A restart with only the old keystore and `allow_missing_keys` aborts the migration. A second
+/// migration then succeeds.
 #[tokio::test(start_paused = true)]
 async fn keys_migrate_again_after_the_old_keystore_was_served_alone() {
     let bench = bench();
@@ -448,7 +454,8 @@ async fn only_the_stores_of_a_migration_can_end_it() {
     assert!(has(&*bench.migration, "key", "1").await);
 }
 
-/// A damaged key is reported by name. It is not copied, and must not displace a key in the new keystore.
+/// A damaged key is reported by name. It is not copied, and must not displace a key in the new
+/// keystore.
 #[tokio::test(start_paused = true)]
 async fn a_damaged_key_is_reported_and_not_copied() {
     let bench = bench();
@@ -464,7 +471,8 @@ async fn a_damaged_key_is_reported_and_not_copied() {
 
 const LAG: Duration = Duration::from_secs(300);
 
-/// The migration is not complete until the listing lag has passed, so a key that is listed late is copied too.
+/// The migration is not complete until the listing lag has passed, so a key that is listed late is
+/// copied too.
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_listed_late_is_copied() {
     let old = FaultStore::new();
@@ -480,7 +488,8 @@ async fn a_key_that_is_listed_late_is_copied() {
     assert!(has(&*bench.new, "fresh", "2").await);
 }
 
-/// A key that the old keystore never lists is copied when a client uses it, during or after the migration.
+/// A key that the old keystore never lists is copied when a client uses it, during or after the
+/// migration.
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_never_listed_is_copied_when_it_is_used() {
     let old = FaultStore::new();
@@ -544,8 +553,8 @@ async fn every_used_spelling_is_copied_and_a_deletion_removes_all() {
     assert!(matches!(deleted, Err(StoreError::NotFound)));
 }
 
-/// Several servers may share a key directory. If another server deletes a key during the migration, this server must
-/// stop using it.
+/// Several servers may share a key directory. If another server deletes a key during the migration,
+/// this server must stop using it.
 #[tokio::test]
 async fn files_that_another_server_removes_are_noticed_during_a_migration() {
     let root = tempfile::tempdir().expect("a directory");

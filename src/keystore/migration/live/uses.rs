@@ -1,7 +1,8 @@
-//! Tracks the keys that clients use during a migration, in case the old keystore's listing omits them.
+//! Tracks the keys that clients use during a migration, in case the old keystore's listing omits
+//! them.
 //!
-//! If only the old keystore ignores case, its listing has one spelling of each name. Every other spelling that clients
-//! use becomes a separate key in the new keystore.
+//! If only the old keystore ignores case, its listing has one spelling of each name. Every other
+//! spelling that clients use becomes a separate key in the new keystore.
 
 use std::collections::HashSet;
 use std::collections::hash_map::RandomState;
@@ -42,7 +43,8 @@ impl KeyUseTracker {
         }
     }
 
-    /// Returns whether key uses are tracked. Tracking is off if the old keystore lists all its keys.
+    /// Returns whether key uses are tracked. Tracking is off if the old keystore lists all its
+    /// keys.
     pub(super) fn is_enabled(&self) -> bool {
         self.are_noted
     }
@@ -85,7 +87,8 @@ impl KeyUseTracker {
                     .contains(&hash(&name.as_str().to_ascii_lowercase()))
     }
 
-    /// Records that the key `name` was deleted from the new keystore, so that it isn't copied again under any spelling.
+    /// Records that the key `name` was deleted from the new keystore, so that it isn't copied again
+    /// under any spelling.
     pub(super) fn record_deleted(&self, name: KeyName<'_>) {
         self.record_compared(name);
 

@@ -51,7 +51,8 @@ mod tests {
 
     const DOCUMENT: &str = include_str!("../../../docs/deploy/keystores.md");
 
-    /// Returns the configuration from the documentation, with a service account and `endpoint` filled in.
+    /// Returns the configuration from the documentation, with a service account and `endpoint`
+    /// filled in.
     fn documented_config(endpoint: &str) -> String {
         let section = DOCUMENT.split("## GCP Secret Manager").nth(1);
         let block = section.and_then(|section| section.split("```yaml\n").nth(1));

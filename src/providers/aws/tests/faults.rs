@@ -155,7 +155,8 @@ async fn a_missing_permission_is_reported_with_a_hint() {
     );
 }
 
-/// "Not found" only counts as a successful delete if an earlier attempt may have deleted the secret.
+/// "Not found" only counts as a successful delete if an earlier attempt may have deleted the
+/// secret.
 #[tokio::test]
 async fn a_repeated_delete_succeeds() {
     let aws = FakeAws::start();

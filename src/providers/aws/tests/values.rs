@@ -39,7 +39,8 @@ async fn a_secret_is_named_like_the_key_and_has_the_value_as_its_text() {
     );
 }
 
-/// Every value that MinIO KES can read is returned unchanged, whether it is stored as a string or as binary.
+/// Every value that MinIO KES can read is returned unchanged, whether it is stored as a string or
+/// as binary.
 #[tokio::test]
 async fn values_written_by_minio_kes_are_read() {
     let aws = FakeAws::start();

@@ -1,4 +1,5 @@
-//! Tests against a vault with quotas, slow deletion and purge protection. They use the real delays, in scaled time.
+//! Tests against a vault with quotas, slow deletion and purge protection. They use the real delays,
+//! in scaled time.
 
 use std::time::Duration;
 

@@ -254,7 +254,8 @@ async fn timed_an_unreachable_vault_does_not_prevent_startup_and_is_found_later(
     let store = store.unwrap_or_else(|error| panic!("{error}"));
     let text = failure(get(&store, "key").await);
     assert!(text.contains("unreachable"), "{text}");
-    // Start a server at the vault's address. The keystore must notice that the address is reachable now.
+    // Start a server at the vault's address. The keystore must notice that the address is reachable
+    // now.
     let later = FakeServer::start_at(
         address,
         None,

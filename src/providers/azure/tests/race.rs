@@ -1,5 +1,5 @@
-//! Tests of two servers that create the same keys concurrently. Each has its own keystore instance, like separate
-//! processes.
+//! Tests of two servers that create the same keys concurrently. Each has its own keystore instance,
+//! like separate processes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +22,8 @@ async fn open_with_real_create_delay(vault: &FakeVault) -> Arc<AzureStore> {
     Arc::new(opened.unwrap_or_else(|error| panic!("{error}")))
 }
 
-/// Both servers create and read each name concurrently. Exactly one create succeeds, and no read ever returns the
-/// losing value.
+/// Both servers create and read each name concurrently. Exactly one create succeeds, and no read
+/// ever returns the losing value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_two_concurrent_creates_wins_and_only_its_value_is_served() {
     let vault = FakeVault::start();
@@ -73,7 +73,8 @@ async fn one_of_two_concurrent_creates_wins_and_only_its_value_is_served() {
     assert!(raced > 0, "nothing was tested: no two wrote the same key");
 }
 
-/// Another server writes a version later within the same second, and the vault lists that version first.
+/// Another server writes a version later within the same second, and the vault lists that version
+/// first.
 #[tokio::test]
 async fn a_version_of_the_same_second_that_comes_later_can_still_win() {
     let vault = FakeVault::start();
@@ -100,7 +101,8 @@ async fn a_version_of_the_same_second_that_comes_later_can_still_win() {
 async fn a_recent_version_is_not_served_until_it_is_known_to_be_the_first() {
     let vault = FakeVault::start();
     let store = open_with_real_create_delay(&vault).await;
-    // Use a time ahead of the local clock, so that the version counts as new even if the test is slow.
+    // Use a time ahead of the local clock, so that the version counts as new even if the test is
+    // slow.
     let now = Timestamp::now().seconds + 1;
     vault.add("key", "2", now, "first seen");
     let asked = vault.server.log().len();

@@ -1,5 +1,5 @@
-//! Workload identity federation: exchanges a third-party identity token for a Google access token. The access token can
-//! optionally be used to impersonate a service account.
+//! Workload identity federation: exchanges a third-party identity token for a Google access token.
+//! The access token can optionally be used to impersonate a service account.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -123,7 +123,8 @@ impl ExternalAccount {
     pub(super) async fn issue(&self) -> Result<IssuedToken, RemoteError> {
         let subject = self.subject().await?;
 
-        // Impersonation itself needs the default scope, regardless of the scopes requested for the service account.
+        // Impersonation itself needs the default scope, regardless of the scopes requested for the
+        // service account.
         let scope = match &self.impersonation {
             Some(_) => DEFAULT_SCOPE.to_owned(),
             None => self.scopes.join(" "),

@@ -83,7 +83,8 @@ fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), Cred
     Ok((source, quota_project.filter(|project| !project.is_empty())))
 }
 
-/// Parses a credentials file as JSON. Errors report only the line and column, because the content is secret.
+/// Parses a credentials file as JSON. Errors report only the line and column, because the content
+/// is secret.
 fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CredentialsError> {
     serde_json::from_slice(bytes).map_err(|error| {
         let line = error.line();

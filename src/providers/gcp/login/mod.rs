@@ -1,5 +1,5 @@
-//! Obtains GCP access tokens, either for a configured service account or through Application Default Credentials (a
-//! credentials file or the metadata server).
+//! Obtains GCP access tokens, either for a configured service account or through Application
+//! Default Credentials (a credentials file or the metadata server).
 
 mod exchange;
 mod file;
@@ -79,8 +79,8 @@ impl GcpAuthenticator {
     }
 }
 
-/// Looks up Application Default Credentials in the order that Google specifies. Also returns their quota project, if
-/// any.
+/// Looks up Application Default Credentials in the order that Google specifies. Also returns their
+/// quota project, if any.
 fn find_default_credentials(
     ambient: &AmbientCredentials,
     scopes: &[&str],

@@ -1,4 +1,5 @@
-//! OAuth token endpoint client. Also logs in with user credentials from `gcloud auth application-default login`.
+//! OAuth token endpoint client. Also logs in with user credentials from
+//! `gcloud auth application-default login`.
 
 use std::time::Duration;
 
@@ -93,7 +94,8 @@ fn form(fields: &[(&str, &str)]) -> Zeroizing<Vec<u8>> {
     body
 }
 
-/// Extracts the error message from a token endpoint's response, in either the OAuth or the Google API format.
+/// Extracts the error message from a token endpoint's response, in either the OAuth or the Google
+/// API format.
 fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
     #[derive(Deserialize)]
     struct OAuthErrorBody {

@@ -55,7 +55,8 @@ impl ServiceAccountSigner {
     ///
     /// # Errors
     ///
-    /// If the private key is unusable or a field is empty. The message for an empty field matches MinIO KES.
+    /// If the private key is unusable or a field is empty. The message for an empty field matches
+    /// MinIO KES.
     pub(super) fn new(account: &ServiceAccount, scopes: &[&str]) -> Result<Self, CredentialsError> {
         let parts = [
             (account.client_email.as_str(), "no client email provided"),
@@ -131,7 +132,8 @@ impl ServiceAccountSigner {
         signed
             .map_err(|_| RemoteError::Unusable("failed to sign with the private key".to_owned()))?;
 
-        // Reserve space for the signature, so that no reallocation leaves a copy of the complete token in memory.
+        // Reserve space for the signature, so that no reallocation leaves a copy of the complete
+        // token in memory.
         token.reserve(1 + signature.len().div_ceil(3) * 4);
         token.push('.');
         URL_SAFE_NO_PAD.encode_string(&signature, &mut token);

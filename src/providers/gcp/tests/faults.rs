@@ -50,8 +50,8 @@ async fn timed_repeated_failures_open_the_circuit_breaker() {
     fault_checks::check_unreachable(&store, "gcp: ").await;
 }
 
-/// If a step of a create takes effect but its response is lost, the create succeeds instead of reporting that the key
-/// exists.
+/// If a step of a create takes effect but its response is lost, the create succeeds instead of
+/// reporting that the key exists.
 #[tokio::test]
 async fn a_retried_create_does_not_conflict_with_its_first_attempt() {
     let gcp = FakeGcp::start();
@@ -153,7 +153,8 @@ async fn a_permission_error_names_what_to_check() {
     assert_eq!(gcp.state().log_ins.len(), 1, "the token is good");
 }
 
-/// Deleting a missing secret succeeds only if an earlier attempt of the same request may have deleted it.
+/// Deleting a missing secret succeeds only if an earlier attempt of the same request may have
+/// deleted it.
 #[tokio::test]
 async fn a_repeated_delete_succeeds() {
     let gcp = FakeGcp::start();

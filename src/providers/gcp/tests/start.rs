@@ -55,7 +55,8 @@ async fn a_server_that_is_not_secret_manager_is_rejected() {
     }
 }
 
-/// GCP responds the same way for a missing project and an inaccessible one. Neither may be reported as "key not found".
+/// GCP responds the same way for a missing project and an inaccessible one. Neither may be reported
+/// as "key not found".
 #[tokio::test]
 async fn an_inaccessible_project_is_an_error_and_not_a_missing_key() {
     let gcp = FakeGcp::start();

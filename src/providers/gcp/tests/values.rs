@@ -109,7 +109,8 @@ async fn only_the_create_that_adds_version_1_succeeds() {
     assert_eq!(get(&store, "key").await.expect("a value"), "another's");
 }
 
-/// The keystore must report its listing lag, so that a migration knows that a listing may be incomplete.
+/// The keystore must report its listing lag, so that a migration knows that a listing may be
+/// incomplete.
 #[tokio::test]
 async fn a_new_key_is_readable_before_it_is_listed() {
     let gcp = FakeGcp::start();
@@ -124,8 +125,8 @@ async fn a_new_key_is_readable_before_it_is_listed() {
     assert!(!store.properties().listing_lag.is_zero());
 }
 
-/// The name of a deleted key stays taken until GCP has applied the deletion. Until then a create must fail, or its key
-/// would be lost.
+/// The name of a deleted key stays taken until GCP has applied the deletion. Until then a create
+/// must fail, or its key would be lost.
 #[tokio::test]
 async fn a_delayed_deletion_keeps_the_name_taken() {
     let gcp = FakeGcp::start();

@@ -1,5 +1,5 @@
-//! Tests of changes in Vault while the keystore is open: recreated engines, pruned histories, expiring keys, stale
-//! standbys.
+//! Tests of changes in Vault while the keystore is open: recreated engines, pruned histories,
+//! expiring keys, stale standbys.
 
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, Fault};
@@ -144,7 +144,8 @@ async fn a_stale_standby_does_not_bring_back_a_deleted_key() {
     }
 }
 
-/// The active node is unreachable at its advertised address, and the standby that responds may be stale.
+/// The active node is unreachable at its advertised address, and the standby that responds may be
+/// stale.
 #[tokio::test]
 async fn without_the_active_node_no_key_is_reported_as_missing() {
     let vault = FakeVault::start();

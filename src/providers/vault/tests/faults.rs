@@ -11,7 +11,8 @@ use super::{create, failure, get};
 use crate::vault::VaultStore;
 use crate::vault::test_service::{FakeVault, error};
 
-/// If a create takes effect but its response is lost, it succeeds instead of reporting that the key exists.
+/// If a create takes effect but its response is lost, it succeeds instead of reporting that the key
+/// exists.
 #[tokio::test]
 async fn a_retried_create_does_not_conflict_with_its_first_attempt() {
     let vault = FakeVault::start();

@@ -79,7 +79,8 @@ async fn a_missing_permission_is_an_error_without_a_new_login() {
     assert_eq!(vault.state().log_ins, 1);
 }
 
-/// A role without the default policy can't look up its own token, so the session logs in again needlessly.
+/// A role without the default policy can't look up its own token, so the session logs in again
+/// needlessly.
 #[tokio::test]
 async fn a_needlessly_replaced_token_is_revoked() {
     let vault = FakeVault::start();

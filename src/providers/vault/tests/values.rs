@@ -94,7 +94,8 @@ async fn values_are_wrapped_and_stay_readable_after_a_rotation() {
     for (key, value) in [("plain", "value-0"), ("old", "value-1"), ("new", "value-2")] {
         assert_eq!(get(&store, key).await.expect(key), value);
     }
-    // Without transit, or with the wrong transit key, the read fails instead of returning the ciphertext.
+    // Without transit, or with the wrong transit key, the read fails instead of returning the
+    // ciphertext.
     let text = failure(get(&plain, "new").await);
     assert!(text.contains("keystore.vault.transit"), "{text}");
     let other = VaultStore::open(with_transit(vault.config("v2"), "other"))

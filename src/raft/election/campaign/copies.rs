@@ -1,6 +1,8 @@
-//! Remembers processes that run on a copy of a member's data directory, such as a cloned virtual machine.
+//! Remembers processes that run on a copy of a member's data directory, such as a cloned virtual
+//! machine.
 //!
-//! A copy has the ID and the log of the member, so it could be elected. No follower could then reach the leader.
+//! A copy has the ID and the log of the member, so it could be elected. No follower could then
+//! reach the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,7 +17,8 @@ use crate::peers::ProcessId;
 /// How long a copy is remembered after it and the original were last seen at the same time.
 const COPY_EXPIRY: Duration = Duration::from_secs(30);
 
-/// How long a copy must have been seen before it is reported. A late call from before a member's restart looks the same.
+/// How long a copy must have been seen before it is reported. A late call from before a member's
+/// restart looks the same.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
 /// The copies that have called this node recently.
@@ -30,7 +33,8 @@ struct MemberCopy {
 }
 
 impl MemberCopies {
-    /// Records that `process` has called as `member`, while another process responds at the member's address.
+    /// Records that `process` has called as `member`, while another process responds at the
+    /// member's address.
     pub(super) fn record(&self, node: NodeId, process: ProcessId, member: &Member) {
         let mut copies = self.recent();
         let now = Instant::now();

@@ -1,9 +1,10 @@
 //! Replaces a leader whose process has exited, without waiting for the end of its lease.
 //!
-//! Each voter keeps a connection to the leader. If that closes and the leader's machine refuses a new one, the voter
-//! treats the lease as expired until it hears from a leader again. The pre-vote ensures that a majority has seen the
-//! same. The lease is the time after a leader's last message in which a node votes for no other node. It only prevents
-//! needless elections: no read depends on it.
+//! Each voter keeps a connection to the leader. If that closes and the leader's machine refuses a
+//! new one, the voter treats the lease as expired until it hears from a leader again. The pre-vote
+//! ensures that a majority has seen the same. The lease is the time after a leader's last message
+//! in which a node votes for no other node. It only prevents needless elections: no read depends on
+//! it.
 
 use std::convert::Infallible;
 use std::sync::{MutexGuard, PoisonError};
@@ -19,7 +20,8 @@ use crate::error::ClusterError;
 /// Time that the other voters get to notice the exit, before the first one asks for their votes.
 const FIRST_CANDIDATE_DELAY: Duration = Duration::from_millis(2);
 
-/// Time between the campaigns of two voters. All voters notice the exit at once, and would otherwise compete.
+/// Time between the campaigns of two voters. All voters notice the exit at once, and would
+/// otherwise compete.
 const NEXT_CANDIDATE_DELAY: Duration = Duration::from_millis(25);
 
 /// A leader's exit, as this node has observed it.
@@ -97,7 +99,8 @@ impl CampaignController {
         }
 
         match self.campaign_after_pre_vote(electorate, vote, 0).await {
-            // Don't count the refusal: the voters may not have noticed the exit yet, or may run an older release.
+            // Don't count the refusal: the voters may not have noticed the exit yet, or may run an
+            // older release.
             ElectionStep::Refused => {
                 let pause = exit.noticed_at.elapsed().min(self.0.timing.lease / 4);
                 ElectionStep::Wait(pause)
@@ -106,7 +109,8 @@ impl CampaignController {
         }
     }
 
-    /// Makes Raft forget a leader that has exited, because openraft grants no vote during the lease.
+    /// Makes Raft forget a leader that has exited, because openraft grants no vote during the
+    /// lease.
     pub(super) async fn forget_exited_leader(&self) -> Result<(), ClusterError> {
         let vote = self.0.raft.metrics().borrow().vote;
         let has_lease = self.time_since_leader_contact() < self.0.timing.lease;

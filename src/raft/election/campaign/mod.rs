@@ -1,12 +1,13 @@
 //! Decides when this node campaigns for leadership, and when it steps down as leader.
 //!
-//! openraft 0.9 starts elections on its own timer and without a pre-vote. A node that was partitioned would return with
-//! a later term and force the leader to step down, and a node that the other nodes can't reach could become leader. The
-//! election timer of openraft is therefore disabled. This node campaigns when it has not heard from a leader for long
-//! enough and a majority would vote for it ([`crate::election::pre_vote`]).
+//! openraft 0.9 starts elections on its own timer and without a pre-vote. A node that was
+//! partitioned would return with a later term and force the leader to step down, and a node that
+//! the other nodes can't reach could become leader. The election timer of openraft is therefore
+//! disabled. This node campaigns when it has not heard from a leader for long enough and a majority
+//! would vote for it ([`crate::election::pre_vote`]).
 //!
-//! A leader without a majority steps down. Otherwise the nodes that still hear from it would block an election, and
-//! would serve keys that were deleted elsewhere.
+//! A leader without a majority steps down. Otherwise the nodes that still hear from it would block
+//! an election, and would serve keys that were deleted elsewhere.
 //!
 //! Slow disks extend all of these timeouts ([`WriteDelay`]).
 
@@ -54,11 +55,13 @@ struct FailedPreVoteStreak {
 pub(crate) struct Timing {
     /// How long a node refuses to vote for other nodes after it last heard from a leader.
     pub(crate) lease: Duration,
-    /// How long the leader must be silent before this node campaigns, if the leader's process may still be running.
+    /// How long the leader must be silent before this node campaigns, if the leader's process may
+    /// still be running.
     pub(crate) election_timeout: Duration,
 }
 
-/// Decides whether this node campaigns when it doesn't hear from a leader. Clones share their state.
+/// Decides whether this node campaigns when it doesn't hear from a leader. Clones share their
+/// state.
 #[derive(Clone)]
 pub(crate) struct CampaignController(Arc<Inner>);
 
@@ -138,16 +141,16 @@ impl CampaignController {
         *self.leader_exit() = None;
     }
 
-    /// Returns whether this node has not heard from any leader for a long time. openraft doesn't notice this: it
-    /// reports the last leader until there is a new one.
+    /// Returns whether this node has not heard from any leader for a long time. openraft doesn't
+    /// notice this: it reports the last leader until there is a new one.
     pub(crate) fn is_leaderless(&self) -> bool {
         let silence = self.0.heard.age();
         let limit = 2 * self.0.timing.election_timeout + self.0.write_delay.extra_timeout();
         silence.unwrap_or_else(|| self.0.started.elapsed()) >= limit
     }
 
-    /// Returns the number of responding voters if a majority has been unreachable for longer than `limit`, or `None`
-    /// otherwise.
+    /// Returns the number of responding voters if a majority has been unreachable for longer than
+    /// `limit`, or `None` otherwise.
     pub(crate) fn quorum_lost_for(&self, limit: Duration) -> Option<RespondingVoterCount> {
         let alone = self.quorum_loss().clone()?;
         let is_heard = self.time_since_leader_contact() < self.0.timing.lease;
@@ -163,7 +166,8 @@ impl CampaignController {
     fn record_no_quorum(&self, turnout: RespondingVoterCount, began: Instant) {
         let now = Instant::now();
         let lease = self.0.timing.lease;
-        // Cap the time that is counted for one pre-vote. A longer interval means that the process was suspended.
+        // Cap the time that is counted for one pre-vote. A longer interval means that the process
+        // was suspended.
         let longest = pre_vote_timeout(lease) + lease * 2;
 
         let mut alone = self.quorum_loss();
@@ -194,7 +198,8 @@ impl CampaignController {
         *paused_until = (*paused_until).max(Some(until));
     }
 
-    /// Prevents this node from campaigning until the winner of an election that has just begun can have contacted it.
+    /// Prevents this node from campaigning until the winner of an election that has just begun can
+    /// have contacted it.
     fn pause_for_election(&self) {
         self.pause(self.0.timing.lease + self.0.write_delay.extra_timeout());
     }
@@ -205,8 +210,8 @@ impl CampaignController {
         paused_until.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forbids or allows campaigning against a leader that this node rejects. The ban is lifted if that leader goes
-    /// silent, because it then has no followers.
+    /// Forbids or allows campaigning against a leader that this node rejects. The ban is lifted if
+    /// that leader goes silent, because it then has no followers.
     pub(crate) fn set_campaign_ban(&self, is_barred: bool) {
         self.0.is_barred.store(is_barred, Ordering::SeqCst);
     }
@@ -224,8 +229,8 @@ impl CampaignController {
         self.0.is_retired.load(Ordering::SeqCst)
     }
 
-    /// Waits until Raft has finished its current disk writes, and returns this node's vote, or `None` if Raft has
-    /// ended. The metrics show an older vote until then.
+    /// Waits until Raft has finished its current disk writes, and returns this node's vote, or
+    /// `None` if Raft has ended. The metrics show an older vote until then.
     async fn stored_vote(&self) -> Option<Vote> {
         self.0
             .raft
@@ -239,7 +244,8 @@ impl CampaignController {
         self.stored_vote().await == Some(vote) && self.is_lease_over()
     }
 
-    /// Campaigns when an election is due, and steps down as leader without a majority. Never returns.
+    /// Campaigns when an election is due, and steps down as leader without a majority. Never
+    /// returns.
     pub(crate) async fn run(self) {
         tokio::select! {
             biased;
@@ -263,7 +269,8 @@ impl CampaignController {
                 .replace(metrics.vote)
                 .is_some_and(|last| last != metrics.vote)
             {
-                // An election is in progress, and with slow disks its winner stays silent for a while.
+                // An election is in progress, and with slow disks its winner stays silent for a
+                // while.
                 self.pause(self.0.write_delay.extra_timeout());
             }
 
@@ -277,8 +284,8 @@ impl CampaignController {
                     let longest = exponential_backoff(lease / 4, refusals, lease * 2);
                     longest / 2 + random_up_to(longest / 2)
                 }
-                // Wait longer than an election takes, plus jitter, so that two candidates don't campaign at the same
-                // time.
+                // Wait longer than an election takes, plus jitter, so that two candidates don't
+                // campaign at the same time.
                 ElectionStep::Stands => lease + random_up_to(lease),
             };
 
@@ -352,8 +359,8 @@ impl CampaignController {
             .await
     }
 
-    /// Holds a pre-vote (trial election), and campaigns if a majority would vote for this node and its vote is still
-    /// `vote`. `refusals` is the number of consecutive failed pre-votes.
+    /// Holds a pre-vote (trial election), and campaigns if a majority would vote for this node and
+    /// its vote is still `vote`. `refusals` is the number of consecutive failed pre-votes.
     async fn campaign_after_pre_vote(
         &self,
         electorate: &Electorate,
@@ -419,9 +426,10 @@ impl CampaignController {
 
     /// Starts an election.
     ///
-    /// If this node has not heard from a leader since startup, its first campaign uses the Unix time as the term. The
-    /// cluster has never used that term. This matters if a majority restarts on older disks and has lost the latest
-    /// terms: a node that remembers them would otherwise force the new leaders to step down.
+    /// If this node has not heard from a leader since startup, its first campaign uses the Unix
+    /// time as the term. The cluster has never used that term. This matters if a majority restarts
+    /// on older disks and has lost the latest terms: a node that remembers them would otherwise
+    /// force the new leaders to step down.
     pub(crate) async fn campaign(&self) {
         if self.is_retired() {
             return;
@@ -441,8 +449,9 @@ impl CampaignController {
         self.0.raft.metrics().borrow().current_term
     }
 
-    /// Returns whether the leader is definitely down: contacting it fails without a timeout, or another node responds
-    /// at its address. A timeout is not enough, because the network or a busy machine may cause it.
+    /// Returns whether the leader is definitely down: contacting it fails without a timeout, or
+    /// another node responds at its address. A timeout is not enough, because the network or a busy
+    /// machine may cause it.
     async fn is_leader_down(&self, metrics: &RaftMetrics<NodeId, Member>) -> bool {
         let membership = metrics.membership_config.membership();
         let leader = metrics
@@ -461,12 +470,13 @@ impl CampaignController {
         }
     }
 
-    /// Steps down as leader if this node must never lead again, or if no majority of the voters has responded for
-    /// [`LEADER_QUORUM_TIMEOUT`]. A node that must not lead can still be elected if an older release transfers leadership to
-    /// it.
+    /// Steps down as leader if this node must never lead again, or if no majority of the voters has
+    /// responded for [`LEADER_QUORUM_TIMEOUT`]. A node that must not lead can still be elected if
+    /// an older release transfers leadership to it.
     async fn step_down_if_needed(&self, metrics: &RaftMetrics<NodeId, Member>, since: Instant) {
         let is_alone = metrics.membership_config.membership().voter_ids().count() == 1;
-        // openraft doesn't update this value while it waits for the disk, but it sends no heartbeats then either.
+        // openraft doesn't update this value while it waits for the disk, but it sends no
+        // heartbeats then either.
         let unanswered = metrics.millis_since_quorum_ack.map(Duration::from_millis);
         let unanswered = unanswered.unwrap_or(Duration::MAX).min(since.elapsed());
         let limit = LEADER_QUORUM_TIMEOUT + self.0.write_delay.extra_timeout();
@@ -486,10 +496,11 @@ impl CampaignController {
         }
     }
 
-    /// Makes this node forget its leader, or step down if it is the leader, so that it votes for the next candidate.
+    /// Makes this node forget its leader, or step down if it is the leader, so that it votes for
+    /// the next candidate.
     ///
-    /// This sends Raft an `AppendEntries` request with a later term and a previous log ID that doesn't exist. openraft
-    /// adopts the term and rejects the request, so nothing else changes.
+    /// This sends Raft an `AppendEntries` request with a later term and a previous log ID that
+    /// doesn't exist. openraft adopts the term and rejects the request, so nothing else changes.
     pub(crate) async fn forget_leader(&self) -> Result<(), ClusterError> {
         self.forget_leader_of(self.term() + 1).await
     }
@@ -509,8 +520,8 @@ impl CampaignController {
         answer.map(drop).map_err(ClusterError::raft_stopped)
     }
 
-    /// Calls [`Self::forget_leader`] so that this node can vote again. Fails if this node follows a leader other than
-    /// `leader`.
+    /// Calls [`Self::forget_leader`] so that this node can vote again. Fails if this node follows a
+    /// leader other than `leader`.
     pub(crate) async fn forget_leader_if_current(
         &self,
         leader: NodeId,

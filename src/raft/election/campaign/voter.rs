@@ -17,14 +17,15 @@ use crate::error::ClusterError;
 use crate::peers::ProcessId;
 
 impl CampaignController {
-    /// Marks a call of a leader or a candidate as in progress until the guard is dropped. The caller sends nothing
-    /// while it waits for this node's disk, so its silence is no reason for an election.
+    /// Marks a call of a leader or a candidate as in progress until the guard is dropped. The
+    /// caller sends nothing while it waits for this node's disk, so its silence is no reason for an
+    /// election.
     pub(crate) async fn begin_call(&self) -> RwLockReadGuard<'_, ()> {
         self.0.calls.read().await
     }
 
-    /// Passes a request for a vote to Raft. If the vote is granted, this node delays its own campaign, but can still
-    /// vote for a later candidate.
+    /// Passes a request for a vote to Raft. If the vote is granted, this node delays its own
+    /// campaign, but can still vote for a later candidate.
     ///
     /// # Errors
     ///
@@ -47,16 +48,16 @@ impl CampaignController {
         Ok(response)
     }
 
-    /// Returns whether this node may vote. It may if it is not the leader, no leader or candidate waits for its
-    /// response, and the last leader's lease is over.
+    /// Returns whether this node may vote. It may if it is not the leader, no leader or candidate
+    /// waits for its response, and the last leader's lease is over.
     fn may_vote(&self) -> bool {
         let is_leader = self.0.raft.metrics().borrow().state == ServerState::Leader;
         let is_called = self.0.calls.try_write().is_err();
         !is_leader && !is_called && self.is_lease_over()
     }
 
-    /// Answers a pre-vote (trial election). Reports whether this node can reach the candidate and would vote for it,
-    /// given the candidate's last log ID.
+    /// Answers a pre-vote (trial election). Reports whether this node can reach the candidate and
+    /// would vote for it, given the candidate's last log ID.
     pub(crate) async fn pre_vote(
         &self,
         candidate: NodeId,
@@ -66,7 +67,8 @@ impl CampaignController {
         let own = self.0.raft.data_metrics().borrow().last_log;
 
         if !self.may_vote() || last_log_id < own {
-            // Look for a copy now, because the original may not respond when the next election is due.
+            // Look for a copy now, because the original may not respond when the next election is
+            // due.
             self.look_for_copy(candidate, process);
             return PreVoteReply {
                 is_granted: false,
@@ -85,7 +87,8 @@ impl CampaignController {
         }
     }
 
-    /// Checks in the background whether `candidate` is a copy of a member. Only one check runs at a time; candidates retry.
+    /// Checks in the background whether `candidate` is a copy of a member. Only one check runs at a
+    /// time; candidates retry.
     fn look_for_copy(&self, candidate: NodeId, process: Option<ProcessId>) {
         if process.is_some()
             && let Ok(turn) = Arc::clone(&self.0.copy_check).try_lock_owned()
@@ -99,10 +102,12 @@ impl CampaignController {
         }
     }
 
-    /// Delays this node's own campaign until a candidate can have stored its vote and requested this node's. With slow
-    /// disks, all nodes would otherwise campaign in that time, and each would have to store a vote for every candidate.
+    /// Delays this node's own campaign until a candidate can have stored its vote and requested
+    /// this node's. With slow disks, all nodes would otherwise campaign in that time, and each
+    /// would have to store a vote for every candidate.
     ///
-    /// Delays only once for each vote of this node, so that a candidate that can't win doesn't prevent an election.
+    /// Delays only once for each vote of this node, so that a candidate that can't win doesn't
+    /// prevent an election.
     fn give_way_to_candidate(&self) {
         let vote = self.0.raft.metrics().borrow().vote;
         // Ignore poisoning: the value is always replaced as a whole.
@@ -120,7 +125,8 @@ impl CampaignController {
     ///
     /// # Errors
     ///
-    /// [`ClusterError::LeaderUnreachable`] if no connection can be opened, or another process responds.
+    /// [`ClusterError::LeaderUnreachable`] if no connection can be opened, or another process
+    /// responds.
     pub(crate) async fn call_back(
         &self,
         node: NodeId,

@@ -1,5 +1,5 @@
-//! Tests of batching proposals, and of proposals whose entry a Raft snapshot replaces. openraft reports no result for
-//! such an entry.
+//! Tests of batching proposals, and of proposals whose entry a Raft snapshot replaces. openraft
+//! reports no result for such an entry.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -43,7 +43,8 @@ async fn until(raft: &Raft, condition: impl Fn(&Metrics) -> bool + Send) {
         .expect("consensus");
 }
 
-/// Starts a Raft node with `members`, and waits until it is the leader. `other` simulates the other voter.
+/// Starts a Raft node with `members`, and waits until it is the leader. `other` simulates the other
+/// voter.
 async fn start_leader(
     storage: Storage,
     members: BTreeMap<NodeId, Member>,
@@ -57,8 +58,9 @@ async fn start_leader(
     raft
 }
 
-/// A leader is cut off with an uncommitted entry, and later receives a Raft snapshot that replaces the entry. If the
-/// proposal waited forever, it would block all later proposals once that node is leader again.
+/// A leader is cut off with an uncommitted entry, and later receives a Raft snapshot that replaces
+/// the entry. If the proposal waited forever, it would block all later proposals once that node is
+/// leader again.
 #[actix::test]
 async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
     let folders = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
@@ -126,8 +128,8 @@ impl DiskHooks for SlowDisk {
     }
 }
 
-/// Each client proposes again as soon as it gets a response. If the first client's proposal were always sent
-/// immediately, the clients would never all share an entry.
+/// Each client proposes again as soon as it gets a response. If the first client's proposal were
+/// always sent immediately, the clients would never all share an entry.
 #[actix::test]
 async fn clients_that_propose_again_immediately_share_an_entry() {
     const CLIENTS: u32 = 8;
@@ -162,8 +164,8 @@ async fn clients_that_propose_again_immediately_share_an_entry() {
     raft.shutdown().await.expect("a clean end");
 }
 
-/// A follower forwards the proposals that arrive during a call together in the next call. It doesn't wait for a node
-/// that is no longer the leader.
+/// A follower forwards the proposals that arrive during a call together in the next call. It
+/// doesn't wait for a node that is no longer the leader.
 #[actix::test]
 async fn queued_proposals_are_forwarded_in_one_call() {
     let folder = tempfile::tempdir().expect("a directory");
@@ -219,7 +221,8 @@ async fn queued_proposals_are_forwarded_in_one_call() {
             .expect("written");
         assert_eq!(written.outcomes, [Outcome::Done]);
     }
-    // When the leader is unreachable, queued proposals fail immediately instead of waiting for another call.
+    // When the leader is unreachable, queued proposals fail immediately instead of waiting for
+    // another call.
     let unreachable = [propose(4, own), propose(5, own)];
     let (_, _, answer) = within_test_timeout(calls.recv()).await.expect("a call");
     let error = ClusterError::LeaderUnreachable("away".to_owned());

@@ -1,4 +1,5 @@
-//! Connects to a host name that has several addresses, some of which may drop all packets (RFC 8305).
+//! Connects to a host name that has several addresses, some of which may drop all packets (RFC
+//! 8305).
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,8 +12,8 @@ use tokio::net::TcpStream;
 /// How long a connection attempt runs alone before the next address is also tried.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
-/// Returns the first connection that opens to any of `addresses`, or the error of the attempt that fails last. The
-/// caller limits the time.
+/// Returns the first connection that opens to any of `addresses`, or the error of the attempt that
+/// fails last. The caller limits the time.
 pub(super) async fn connect_to_any(
     addresses: impl IntoIterator<Item = SocketAddr>,
 ) -> io::Result<TcpStream> {

@@ -21,8 +21,8 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// Opens a connection, trying the fallback address if the first one fails. Each attempt is limited to
-    /// [`CLUSTER_CONNECT_TIMEOUT`].
+    /// Opens a connection, trying the fallback address if the first one fails. Each attempt is
+    /// limited to [`CLUSTER_CONNECT_TIMEOUT`].
     pub(super) async fn open(&self) -> Result<Connection, DialError> {
         let opened = self.open_with_timeout(&self.map.route(&self.address)).await;
         match (opened, self.map.moved_to(&self.address)) {

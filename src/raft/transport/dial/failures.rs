@@ -15,8 +15,8 @@ pub(super) struct DialFailures {
 }
 
 impl DialFailures {
-    /// Records a failed attempt, and returns whether to log `reason`. Each reason is logged once, and only if the
-    /// outage lasts longer than a restart of the node.
+    /// Records a failed attempt, and returns whether to log `reason`. Each reason is logged once,
+    /// and only if the outage lasts longer than a restart of the node.
     pub(super) fn record(&mut self, reason: &str, now: Instant) -> bool {
         let is_due = now - *self.first_at.get_or_insert(now) >= MEMBER_SILENCE_MAX
             && self.logged.len() < REASONS_MAX

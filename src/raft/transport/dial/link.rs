@@ -1,4 +1,5 @@
-//! The link to one node: its current connection, or a single connection attempt that all callers share.
+//! The link to one node: its current connection, or a single connection attempt that all callers
+//! share.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,8 +19,8 @@ use super::pause::DialBackoff;
 use crate::transport::channel::{Channel, Connection, DialError};
 use crate::transport::refusal::is_exclusion;
 
-/// How long calls wait for a new connection after the certificates are renewed, before they fall back to the old
-/// connection.
+/// How long calls wait for a new connection after the certificates are renewed, before they fall
+/// back to the old connection.
 const REPLACEMENT_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reason why a call to another node failed.
@@ -31,7 +32,8 @@ pub(in crate::transport) enum CallError {
     /// The call timed out. The node may have executed it, or may still do so.
     #[error("no answer within {0:?}")]
     TimedOut(Duration),
-    /// The node returned an error, or the connection broke. In the second case, the node may have executed the call.
+    /// The node returned an error, or the connection broke. In the second case, the node may have
+    /// executed the call.
     #[error("{0}")]
     Failed(Status),
 }
@@ -84,7 +86,8 @@ impl Link {
         }
     }
 
-    /// Makes an RPC with an overall `timeout`. Opening a connection may take up to `connect_timeout` of that time.
+    /// Makes an RPC with an overall `timeout`. Opening a connection may take up to
+    /// `connect_timeout` of that time.
     pub(in crate::transport) async fn call<T, F>(
         &self,
         connect_timeout: Duration,
@@ -136,8 +139,9 @@ impl Link {
         }
     }
 
-    /// Returns the current connection attempt, and the old connection that it replaces. Starts a new attempt if the
-    /// last one failed, or its connection is broken or outdated. All waiting calls share the result.
+    /// Returns the current connection attempt, and the old connection that it replaces. Starts a
+    /// new attempt if the last one failed, or its connection is broken or outdated. All waiting
+    /// calls share the result.
     fn connections(&self) -> (Attempt, Option<OldConnection>) {
         let tls = &self.route.tls;
         let known = self.connections.lock();
@@ -177,8 +181,8 @@ impl Link {
         (attempt.clone(), known.former.clone())
     }
 
-    /// Starts a connection attempt in its own task, so that it outlives the calls that wait for it. Over a slow
-    /// network, a connection would never open within the timeout of a heartbeat.
+    /// Starts a connection attempt in its own task, so that it outlives the calls that wait for it.
+    /// Over a slow network, a connection would never open within the timeout of a heartbeat.
     fn start_attempt(&self) -> Attempt {
         let route = self.route.clone();
         let pause = Arc::clone(&self.pause);
@@ -224,7 +228,8 @@ impl OldConnection {
     }
 }
 
-/// Makes a call over an open connection, until `deadline`. `timeout` is only used in the error message.
+/// Makes a call over an open connection, until `deadline`. `timeout` is only used in the error
+/// message.
 pub(super) async fn call_over<T, F>(
     channel: Channel,
     deadline: Instant,
@@ -242,13 +247,14 @@ where
     }
 }
 
-/// Returns whether `status` is a timeout from the gRPC library on either side. Unlike application errors, such a status
-/// has no details.
+/// Returns whether `status` is a timeout from the gRPC library on either side. Unlike application
+/// errors, such a status has no details.
 fn is_grpc_timeout(status: &Status) -> bool {
     matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled) && status.details().is_empty()
 }
 
-/// Wraps `message` in a request with a gRPC timeout, so that the other node also stops working on it.
+/// Wraps `message` in a request with a gRPC timeout, so that the other node also stops working on
+/// it.
 pub(in crate::transport) fn request_with_timeout<T>(message: T, timeout: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(timeout);

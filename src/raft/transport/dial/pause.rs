@@ -1,5 +1,6 @@
-//! Backoff for dialing a node. The first attempt is immediate, and then the pause doubles until a connection has lasted
-//! for a while. This avoids a busy loop if a node accepts connections and closes them immediately.
+//! Backoff for dialing a node. The first attempt is immediate, and then the pause doubles until a
+//! connection has lasted for a while. This avoids a busy loop if a node accepts connections and
+//! closes them immediately.
 
 use keswick_base::tasks::backoff::exponential_backoff;
 use tokio::time::Instant;

@@ -1,4 +1,5 @@
-//! Implements the `PeerClient` trait over gRPC. It covers all calls between nodes that are not part of openraft.
+//! Implements the `PeerClient` trait over gRPC. It covers all calls between nodes that are not part
+//! of openraft.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ use crate::transport::root_keys::ids_from;
 use crate::transport::traced::{call_span, inject_trace_context};
 use crate::transport::{convert, proto};
 
-/// Time in which an excluded node that has just started learns of its exclusion, if it still calls this cluster.
+/// Time in which an excluded node that has just started learns of its exclusion, if it still calls
+/// this cluster.
 const EXCLUSION_NOTICE_TIME: Duration = Duration::from_secs(3);
 
 impl PeerClient for Dialer {
@@ -172,8 +174,8 @@ impl PeerClient for Dialer {
                     is_granted: answer.granted,
                     can_reach: answer.can_reach,
                 }),
-                // Older releases don't support pre-votes. Treat the pre-vote as granted, and let the real election
-                // decide.
+                // Older releases don't support pre-votes. Treat the pre-vote as granted, and let
+                // the real election decide.
                 Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => {
                     Ok(PreVoteReply {
                         is_granted: true,
@@ -241,8 +243,8 @@ fn without_result<'a, T>(
 }
 
 impl Dialer {
-    /// Queries the status of the node at `address`, and also returns the node ID from its certificate. Uses a separate
-    /// connection, because the ID is not known in advance.
+    /// Queries the status of the node at `address`, and also returns the node ID from its
+    /// certificate. Uses a separate connection, because the ID is not known in advance.
     async fn describe_address(
         &self,
         address: &str,
@@ -265,7 +267,8 @@ impl Dialer {
         }
     }
 
-    /// Returns whether `node` takes part in a TLS handshake at `address`, or a server whose certificate can't be verified.
+    /// Returns whether `node` takes part in a TLS handshake at `address`, or a server whose
+    /// certificate can't be verified.
     pub(crate) async fn is_running(&self, node: NodeId, address: &str, timeout: Duration) -> bool {
         match tokio::time::timeout(timeout, self.route(None, address).open()).await {
             Ok(Ok(connection)) => connection.peer.node == node,
@@ -277,10 +280,12 @@ impl Dialer {
         }
     }
 
-    /// Returns whether the node at `address` belongs to a second cluster with the same ID. That is the case if this cluster
-    /// `excludes` it, and it has either excluded this node too, or keeps a quorum of its own.
+    /// Returns whether the node at `address` belongs to a second cluster with the same ID. That is
+    /// the case if this cluster `excludes` it, and it has either excluded this node too, or keeps a
+    /// quorum of its own.
     ///
-    /// Unlike other calls, this one doesn't make this node leave the cluster if the peer reports it as excluded.
+    /// Unlike other calls, this one doesn't make this node leave the cluster if the peer reports it
+    /// as excluded.
     pub(crate) async fn is_duplicate(
         &self,
         address: &str,
@@ -328,7 +333,8 @@ fn description(
     proven: NodeId,
 ) -> Result<NodeDescription, ClusterError> {
     let garbled = |reason: &str| ClusterError::LeaderUnreachable(reason.to_owned());
-    // Treat an unknown status as already initialized, so that no new cluster is bootstrapped by mistake.
+    // Treat an unknown status as already initialized, so that no new cluster is bootstrapped by
+    // mistake.
     let is_fresh = answer.state() == State::Fresh;
     let unlisted_cluster_id = answer.unlisted_cluster_id[..]
         .try_into()

@@ -1,5 +1,6 @@
-//! Alternative addresses for nodes that are unreachable at their address in the Raft membership. A node may be behind
-//! NAT or a proxy. Or all nodes may have moved at once, so that none could update the membership.
+//! Alternative addresses for nodes that are unreachable at their address in the Raft membership. A
+//! node may be behind NAT or a proxy. Or all nodes may have moved at once, so that none could
+//! update the membership.
 
 use std::collections::HashMap;
 
@@ -8,8 +9,8 @@ use keswick_storage::Member;
 use super::DialAddressMapper;
 use crate::membership::wildcard_addresses::is_wildcard;
 
-/// Maps configured addresses to the addresses to dial instead, and leaves all others unchanged. The peer must still
-/// prove that it is the intended node.
+/// Maps configured addresses to the addresses to dial instead, and leaves all others unchanged. The
+/// peer must still prove that it is the intended node.
 pub(crate) struct DialAddressOverrides {
     routes: HashMap<String, String>,
     /// Maps a member's stored address to its configured address, if the two differ.
@@ -19,8 +20,8 @@ pub(crate) struct DialAddressOverrides {
 }
 
 impl DialAddressOverrides {
-    /// Creates the address map. `routes` are overrides that always apply. `moved` are fallbacks for unreachable
-    /// addresses. Addresses are case-insensitive, like host names.
+    /// Creates the address map. `routes` are overrides that always apply. `moved` are fallbacks for
+    /// unreachable addresses. Addresses are case-insensitive, like host names.
     pub(crate) fn new(routes: &[(String, String)], moved: &[(String, String)]) -> Self {
         let by_address = |pairs: &[(String, String)]| {
             let pairs = pairs.iter();

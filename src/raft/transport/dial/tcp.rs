@@ -24,7 +24,8 @@ use crate::limits::{
 use crate::transport::channel::{Channel, Connection, Connector, DialError};
 use crate::transport::tls::{ClusterTls, placeholder_server_name, speaks_h2};
 
-/// Placeholder origin for requests. It has no effect, because nodes are identified by their certificates.
+/// Placeholder origin for requests. It has no effect, because nodes are identified by their
+/// certificates.
 const ORIGIN: &str = "http://kes-node";
 
 /// Maximum number of calls queued on one connection.
@@ -77,8 +78,8 @@ async fn connect(
     Ok(Connection::new(channel, peer, issued, is_open))
 }
 
-/// Creates a gRPC channel over `stream` that never reconnects, so that only the dialer decides when and where to
-/// connect.
+/// Creates a gRPC channel over `stream` that never reconnects, so that only the dialer decides when
+/// and where to connect.
 async fn channel_over(stream: DialedStream) -> Result<transport::Channel, transport::Error> {
     let mut stream = Some(TokioIo::new(stream));
     let once = tower::service_fn(move |_: http::Uri| {

@@ -1,11 +1,12 @@
 //! Leaves out the entries that a member probably has when a new leader first contacts it.
 //!
-//! A new leader doesn't know how much of its log a member has. openraft finds out with a binary search, in which it
-//! sends the second half of the log again. Nothing is committed meanwhile, so on a slow link each failover would take
-//! longer. A member that accepts the entries after an entry also has all entries up to that one.
+//! A new leader doesn't know how much of its log a member has. openraft finds out with a binary
+//! search, in which it sends the second half of the log again. Nothing is committed meanwhile, so
+//! on a slow link each failover would take longer. A member that accepts the entries after an entry
+//! also has all entries up to that one.
 //!
-//! Each step of the search covers hundreds of entries, which may need many calls. The client therefore fails the second
-//! call of a step, so that openraft begins the next step.
+//! Each step of the search covers hundreds of entries, which may need many calls. The client
+//! therefore fails the second call of a step, so that openraft begins the next step.
 
 use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_storage::{LogId, TypeConfig};
@@ -26,8 +27,8 @@ pub(super) struct SearchInterrupter {
 }
 
 impl SearchInterrupter {
-    /// Fails if `request` has old committed entries that follow the member's last `acknowledged` entry. Fails each
-    /// request only once, because openraft may send the same entries again.
+    /// Fails if `request` has old committed entries that follow the member's last `acknowledged`
+    /// entry. Fails each request only once, because openraft may send the same entries again.
     pub(super) fn check(
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -54,8 +55,9 @@ fn begins_with_old_committed_entry(request: &AppendEntriesRequest<TypeConfig>) -
 
 /// Returns `request` without the committed entries at its beginning, but with at least one entry.
 ///
-/// Returns `None` unless the request begins with a committed entry of an earlier leader and needs several calls. The
-/// shorter request costs an additional round trip if the member lacks committed entries.
+/// Returns `None` unless the request begins with a committed entry of an earlier leader and needs
+/// several calls. The shorter request costs an additional round trip if the member lacks committed
+/// entries.
 pub(super) fn without_committed_entries(
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> Option<AppendEntriesRequest<TypeConfig>> {
@@ -89,7 +91,8 @@ mod tests {
         LogId::new(CommittedLeaderId::new(3, 1), index)
     }
 
-    /// Returns a request of the leader of `term` with the entries 11 to 20 of term 3, each with `bytes` bytes.
+    /// Returns a request of the leader of `term` with the entries 11 to 20 of term 3, each with
+    /// `bytes` bytes.
     fn request(term: u64, bytes: usize, committed: u64) -> AppendEntriesRequest<TypeConfig> {
         let entries = (11..=20).map(|index| {
             let name = "k".repeat(bytes);

@@ -6,11 +6,12 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use crate::transport::convert::{self, ConvertError};
 use crate::transport::proto;
 
-/// Returns whether `answer` is a higher vote in response to a heartbeat for a member that lacks committed entries.
+/// Returns whether `answer` is a higher vote in response to a heartbeat for a member that lacks
+/// committed entries.
 ///
-/// A higher vote ends openraft's replication task for that member. openraft may be about to give the task a Raft
-/// snapshot, and stops the node if the task has ended. The member repeats its vote when it gets the snapshot or
-/// entries.
+/// A higher vote ends openraft's replication task for that member. openraft may be about to give
+/// the task a Raft snapshot, and stops the node if the task has ended. The member repeats its vote
+/// when it gets the snapshot or entries.
 pub(super) fn is_higher_vote_too_early(
     request: &AppendEntriesRequest<TypeConfig>,
     answer: &AppendEntriesResponse<NodeId>,
@@ -20,8 +21,8 @@ pub(super) fn is_higher_vote_too_early(
         && request.prev_log_id < request.leader_commit
 }
 
-/// Validates an append response, given that only the first `sent` entries were sent. Converts it into a response to the
-/// whole `request`.
+/// Validates an append response, given that only the first `sent` entries were sent. Converts it
+/// into a response to the whole `request`.
 pub(super) fn validate_append_response(
     request: &AppendEntriesRequest<TypeConfig>,
     sent: usize,

@@ -27,8 +27,8 @@ pub(super) enum SilenceEvent {
 }
 
 impl SilenceTracker {
-    /// Records a response from the member, or a pending request if `is_silent` is set. `vote` identifies the current
-    /// leadership. Returns the event to log, if any.
+    /// Records a response from the member, or a pending request if `is_silent` is set. `vote`
+    /// identifies the current leadership. Returns the event to log, if any.
     pub(super) fn record(
         &mut self,
         vote: Vote,

@@ -25,8 +25,8 @@ fn request(before: Option<u64>, entries: u64) -> AppendEntriesRequest<TypeConfig
     }
 }
 
-/// Returns what openraft receives if the first `sent` entries of `request` get `answer`, or `None` if the response is
-/// rejected.
+/// Returns what openraft receives if the first `sent` entries of `request` get `answer`, or `None`
+/// if the response is rejected.
 fn converted_response(
     request: &AppendEntriesRequest<TypeConfig>,
     sent: usize,
@@ -141,8 +141,8 @@ fn client(memory: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
     }
 }
 
-/// Returns whether each of `answers` is consistent with the earlier ones. Each goes through a new client, as after a
-/// membership change.
+/// Returns whether each of `answers` is consistent with the earlier ones. Each goes through a new
+/// client, as after a membership change.
 fn check_consistency(
     answers: &[(
         &AppendEntriesRequest<TypeConfig>,
@@ -162,8 +162,8 @@ fn check_consistency(
         .collect()
 }
 
-/// A node whose disk has lost the record of its election must not become leader again in that term, because it would
-/// reuse log IDs.
+/// A node whose disk has lost the record of its election must not become leader again in that term,
+/// because it would reuse log IDs.
 #[tokio::test]
 async fn a_response_never_returns_a_vote_for_this_node() {
     let client = client(&Arc::default());
@@ -173,7 +173,8 @@ async fn a_response_never_returns_a_vote_for_this_node() {
     assert_eq!(client.replace_own_vote(other), other);
 }
 
-/// A candidate that has been neither follower nor leader since it started waits for voters with a more recent log.
+/// A candidate that has been neither follower nor leader since it started waits for voters with a
+/// more recent log.
 #[tokio::test(start_paused = true)]
 async fn the_first_election_can_be_overruled() {
     let contact = Arc::new(QuorumContactTracker::new());
@@ -198,8 +199,8 @@ async fn the_first_election_can_be_overruled() {
     first.record_response(Vote::new(4, 1), true);
     first.record_response(vote, false);
     assert!(first.may_count_vote(vote, 2, false, soon()).await);
-    // The candidate has been a follower, but the voter has just started and may have lost entries that a third node
-    // has.
+    // The candidate has been a follower, but the voter has just started and may have lost entries
+    // that a third node has.
     contact.record_confirmed(Duration::ZERO);
     let vote = Vote::new(6, 1);
     first.record_response(vote, false);

@@ -1,4 +1,5 @@
-//! Serves the calls that are not part of openraft, such as status queries, forwarded proposals and membership changes.
+//! Serves the calls that are not part of openraft, such as status queries, forwarded proposals and
+//! membership changes.
 
 use std::time::Duration;
 
@@ -274,7 +275,8 @@ impl ControlService for NodeServer {
             .await
         {
             Err(ClusterError::LeaderUnreachable(reason)) => reason,
-            // Other errors occur over a working connection, for example if the caller's disk is slow.
+            // Other errors occur over a working connection, for example if the caller's disk is
+            // slow.
             _ => String::new(),
         };
         Ok(Response::new(proto::CallBackResponse { error }))

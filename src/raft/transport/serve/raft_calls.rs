@@ -43,8 +43,9 @@ impl RaftApi {
         }
     }
 
-    /// Appends the entries up to the first one that this release can't decode. The request still counts as a heartbeat,
-    /// so that nodes awaiting an upgrade don't force the leader to step down.
+    /// Appends the entries up to the first one that this release can't decode. The request still
+    /// counts as a heartbeat, so that nodes awaiting an upgrade don't force the leader to step
+    /// down.
     async fn append_decodable(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -65,8 +66,9 @@ impl RaftApi {
         }
     }
 
-    /// Waits until a node that has just started has applied the entry `committed`. Returns false if it never will.
-    /// After a power cut, the node's state can be older than the state from which it has already responded to clients.
+    /// Waits until a node that has just started has applied the entry `committed`. Returns false if
+    /// it never will. After a power cut, the node's state can be older than the state from which it
+    /// has already responded to clients.
     async fn has_caught_up_since_start(&self, committed: LogId) -> bool {
         self.node.contact.has_matched_leader()
             || self
@@ -88,7 +90,8 @@ impl RaftApi {
     }
 }
 
-/// Returns whether `entry` may change policies. That includes commands that only a newer release can read.
+/// Returns whether `entry` may change policies. That includes commands that only a newer release
+/// can read.
 fn changes_policies(entry: &Entry) -> bool {
     match &entry.payload {
         EntryPayload::Normal(LoggedCommand::Known(command)) => command.changes_policies(),
@@ -107,7 +110,8 @@ impl RaftService for RaftApi {
         let request = convert::vote_request_from(request.into_inner())?;
         NodeServer::ensure_sender(&request.vote, caller)?;
 
-        // The candidate belongs to the same former cluster, and learns of its own exclusion from this error.
+        // The candidate belongs to the same former cluster, and learns of its own exclusion from
+        // this error.
         if self.node.refused.is_excluded() {
             return Err(error_status(ClusterError::Excluded));
         }
@@ -120,7 +124,8 @@ impl RaftService for RaftApi {
                 .await
                 .map_err(error_status)?;
 
-            // A node that rejects its leader doesn't campaign, so it must not keep other nodes from being elected.
+            // A node that rejects its leader doesn't campaign, so it must not keep other nodes from
+            // being elected.
             let committed = match self.node.refused.is_refused() {
                 true => None,
                 false => self.node.storage.history().last_committed(),
@@ -160,9 +165,11 @@ impl RaftService for RaftApi {
             let _in_progress = self.node.elections.begin_call().await;
             let vote = request.vote;
             let last = request.entries.last().map(|entry| entry.log_id);
-            // A node that lacks committed entries may serve deleted keys, so it must not count as up to date.
+            // A node that lacks committed entries may serve deleted keys, so it must not count as
+            // up to date.
             let has_all = request.leader_commit <= last.or(request.prev_log_id);
-            // A new leader doesn't know which entries are committed until it has committed an entry itself.
+            // A new leader doesn't know which entries are committed until it has committed an entry
+            // itself.
             let committed = request
                 .leader_commit
                 .filter(|committed| committed.leader_id == vote.leader_id);
@@ -182,7 +189,8 @@ impl RaftService for RaftApi {
                 && let Some(committed) = committed
                 && self.has_caught_up_since_start(committed).await
             {
-                // This node has everything that the leader has committed, so its state is not stale.
+                // This node has everything that the leader has committed, so its state is not
+                // stale.
                 let waited = self.node.contact.now().saturating_sub(received);
                 self.node.contact.record_message(quorum_age + waited);
             }
@@ -212,7 +220,8 @@ impl RaftService for RaftApi {
 
         let mut parts = request.into_inner();
         let received = snapshot::receive(&mut parts, &self.node.storage, |vote| {
-            // Treat each chunk as a heartbeat, because openraft sends none during a snapshot transfer.
+            // Treat each chunk as a heartbeat, because openraft sends none during a snapshot
+            // transfer.
             self.node.record_leader_contact(vote);
             NodeServer::ensure_sender(vote, peer.node)
         });

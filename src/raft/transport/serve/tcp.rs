@@ -20,8 +20,8 @@ use crate::transport::tls::ClusterTls;
 const CLUSTER_STREAMS_MAX: u32 = 256;
 
 impl Listener for std::net::TcpListener {
-    /// Gives calls in flight [`SHUTDOWN_GRACE`] to finish after `stop`. Dropping the future closes all connections
-    /// immediately. The socket must be non-blocking.
+    /// Gives calls in flight [`SHUTDOWN_GRACE`] to finish after `stop`. Dropping the future closes
+    /// all connections immediately. The socket must be non-blocking.
     fn serve(
         self: Box<Self>,
         services: Services,

@@ -59,8 +59,8 @@ async fn start_three_voters(config: &Arc<openraft::Config>) -> (Vec<Node>, Vec<A
     (nodes, disks)
 }
 
-/// A follower with a full disk stays in contact with the leader, accepts no entries, doesn't block the others, and
-/// catches up later.
+/// A follower with a full disk stays in contact with the leader, accepts no entries, doesn't block
+/// the others, and catches up later.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
@@ -103,7 +103,8 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
     assert_eq!(digest(&nodes[2]), digest(&nodes[1]));
 }
 
-/// While the disks of a majority are full, no write is acknowledged. The write completes when there is space again.
+/// While the disks of a majority are full, no write is acknowledged. The write completes when there
+/// is space again.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_committed_while_a_majority_has_full_disks() {
     let (nodes, disks) = start_three_voters(&config()).await;
@@ -160,8 +161,8 @@ fn default_timing() -> Arc<openraft::Config> {
     settings.openraft_config().expect("a configuration")
 }
 
-/// Writes an entry on the current leader. Returns `None` if there is no leader or it steps down, because a former
-/// leader may never report the outcome.
+/// Writes an entry on the current leader. Returns `None` if there is no leader or it steps down,
+/// because a former leader may never report the outcome.
 async fn write_at_leader(nodes: &[Node], number: u32) -> Option<u64> {
     let led = nodes.iter().map(|node| (node.raft.metrics(), node));
     let led = led.filter(|(metrics, _)| metrics.borrow().state.is_leader());
@@ -183,8 +184,8 @@ struct SlowWriteResult {
     is_in_time: bool,
 }
 
-/// Writes entries while each fsync of the nodes `slow` takes `fsync_ms`, and checks that all nodes apply the
-/// acknowledged ones. Stops after a write that takes far too long.
+/// Writes entries while each fsync of the nodes `slow` takes `fsync_ms`, and checks that all nodes
+/// apply the acknowledged ones. Stops after a write that takes far too long.
 async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
     let (nodes, disks) = start_three_voters(&default_timing()).await;
     let term = |node: &Node| node.raft.metrics().borrow().current_term;
@@ -219,7 +220,8 @@ async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
     SlowWriteResult { terms, is_in_time }
 }
 
-/// Checks that no write on slow disks times out and, with `keeps_leader`, that the leader stays the same.
+/// Checks that no write on slow disks times out and, with `keeps_leader`, that the leader stays the
+/// same.
 async fn write_in_time(slow: &[usize], fsync_ms: u64, keeps_leader: bool) {
     let result = write_on_slow_disks(slow, fsync_ms).await;
     assert!(
@@ -254,8 +256,8 @@ async fn timed_fsyncs_of_one_second_on_all_nodes_lose_no_writes() {
     write_in_time(&[0, 1, 2], 1000, false).await;
 }
 
-/// The candidate takes longer than an election timeout to persist a vote. It must not keep campaigning without noticing
-/// the leader.
+/// The candidate takes longer than an election timeout to persist a vote. It must not keep
+/// campaigning without noticing the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_candidate_on_a_slow_disk_discovers_the_leader() {
     let (nodes, disks) = start_three_voters(&default_timing()).await;

@@ -1,4 +1,5 @@
-//! Tests Raft with calls that arrive twice and are replayed much later, while one disk is slow and the leader changes.
+//! Tests Raft with calls that arrive twice and are replayed much later, while one disk is slow and
+//! the leader changes.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -40,7 +41,8 @@ enum RecordedCall {
     Vote(VoteRequest<NodeId>),
 }
 
-/// Recorded calls of all nodes, for replaying. The oldest are kept, because they can do the most harm.
+/// Recorded calls of all nodes, for replaying. The oldest are kept, because they can do the most
+/// harm.
 #[derive(Clone, Default)]
 struct CallRecorder(Arc<Mutex<Vec<(NodeId, Member, RecordedCall)>>>);
 
@@ -208,12 +210,14 @@ async fn cluster(bag: &CallRecorder) -> Vec<Arc<Node>> {
     nodes
 }
 
-/// Proposes `op` on `node`. Returns its outcome, or `None` if `node` is not the leader or steps down.
+/// Proposes `op` on `node`. Returns its outcome, or `None` if `node` is not the leader or steps
+/// down.
 async fn propose(node: &Node, request_id: u128, op: Op) -> Option<Outcome> {
     Some(propose_at(node, request_id, op).await?.1)
 }
 
-/// Proposes `op` on `node`. Returns the log index and the outcome, or `None` if `node` is not the leader or steps down.
+/// Proposes `op` on `node`. Returns the log index and the outcome, or `None` if `node` is not the
+/// leader or steps down.
 async fn propose_at(node: &Node, request_id: u128, op: Op) -> Option<(u64, Outcome)> {
     let proposals = vec![Proposal { request_id, op }];
     let written = node.raft.client_write(Command { proposals }.into()).await;
@@ -279,8 +283,8 @@ async fn transfer_leadership(nodes: &[Arc<Node>], wanted: &Node) {
     let handed_over = async {
         loop {
             until_caught_up(nodes, wanted).await;
-            // Keep the others from campaigning. They would be just as likely to win, because voters at first refuse to
-            // replace a live leader.
+            // Keep the others from campaigning. They would be just as likely to win, because voters
+            // at first refuse to replace a live leader.
             allow_elections(&|id| id == wanted.id);
             wanted.raft.trigger().elect().await.expect("asked");
             let leads = wanted.raft.wait(Some(Duration::from_secs(5)));
@@ -303,7 +307,8 @@ async fn write_and_transfer_leadership(nodes: &[Arc<Node>], turn: u32) {
         let numbers = writer * WRITES_EACH..(writer + 1) * WRITES_EACH;
         writers.spawn(write(nodes.to_vec(), numbers));
     }
-    // Campaign only once. The node can't win while it lacks new entries, and would keep others from winning.
+    // Campaign only once. The node can't win while it lacks new entries, and would keep others from
+    // winning.
     wanted.raft.trigger().elect().await.expect("asked");
     within_test_timeout(writers.join_all()).await;
     transfer_leadership(nodes, wanted).await;

@@ -36,7 +36,8 @@ fn term(node: &Node) -> u64 {
 
 pub(super) async fn would_vote(voter: &Node, candidate: &Node) -> bool {
     let last_log_id = candidate.raft.data_metrics().borrow().last_log;
-    // A voter that grants its vote must reach the candidate. Retry, because that call can time out on a busy machine.
+    // A voter that grants its vote must reach the candidate. Retry, because that call can time out
+    // on a busy machine.
     within_test_timeout(async {
         loop {
             let answer = voter
@@ -78,7 +79,8 @@ async fn a_node_in_contact_with_its_leader_grants_no_vote() {
     assert!(term(two) > before);
 }
 
-/// A leader without a majority must step down, because nodes that still hear from it would block a new election.
+/// A leader without a majority must step down, because nodes that still hear from it would block a
+/// new election.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_a_majority_steps_down_and_starts_no_new_terms() {
     let nodes = start_three_voters().await;
@@ -174,7 +176,8 @@ async fn a_retired_node_that_is_elected_steps_down() {
     until(|| leader(one).is_some_and(|id| id != two.id)).await;
 }
 
-/// Starts three voters whose lease outlasts the test, and waits until both followers are connected to the leader.
+/// Starts three voters whose lease outlasts the test, and waits until both followers are connected
+/// to the leader.
 async fn start_voters_with_endless_lease() -> Vec<Node> {
     let config = Arc::new(openraft::Config {
         election_timeout_min: 3_600_000,
@@ -205,7 +208,8 @@ async fn start_voters_with_endless_lease() -> Vec<Node> {
     nodes
 }
 
-/// Makes the leader stop sending, and closes its port and its connections, as the end of its process does.
+/// Makes the leader stop sending, and closes its port and its connections, as the end of its
+/// process does.
 async fn exit(leader: &Node) {
     leader.raft.shutdown().await.expect("stopped");
     leader.serving.abort();

@@ -22,8 +22,8 @@ use crate::peers::PeerClient as _;
 
 const LONG: Duration = Duration::from_secs(30);
 
-/// Starts a proxy to `to`, and returns its address. When `epoch` changes, the open connections stop passing data but
-/// are not closed. In epoch 0, no data passes.
+/// Starts a proxy to `to`, and returns its address. When `epoch` changes, the open connections stop
+/// passing data but are not closed. In epoch 0, no data passes.
 async fn proxy(to: String, epoch: watch::Receiver<u32>) -> String {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -104,7 +104,8 @@ async fn a_stalled_connection_is_replaced() {
     assert_eq!(one.map.dial_count(), 2);
 }
 
-/// openraft doesn't cancel the calls to the other members when a majority has responded to a read barrier.
+/// openraft doesn't cancel the calls to the other members when a majority has responded to a read
+/// barrier.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_barriers_do_not_pile_up_at_a_slow_member() {
     let (one, two, _switch) = nodes_with_a_proxy(0).await;

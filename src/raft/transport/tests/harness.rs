@@ -1,4 +1,5 @@
-//! Test nodes in one process, with real disks, sockets and Raft, and a network that tests can disrupt.
+//! Test nodes in one process, with real disks, sockets and Raft, and a network that tests can
+//! disrupt.
 
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
@@ -199,8 +200,9 @@ impl Drop for ElectionTimer {
     }
 }
 
-/// A running test node. It neither campaigns nor steps down by itself until [`Self::start_election_timer`] is called,
-/// so the leader stays the same however slow the machine is.
+/// A running test node. It neither campaigns nor steps down by itself until
+/// [`Self::start_election_timer`] is called, so the leader stays the same however slow the machine
+/// is.
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) member: Member,
@@ -224,7 +226,8 @@ impl Node {
         Self::start_with(name, Arc::new(NoopDiskHooks), config(), |network| network).await
     }
 
-    /// Starts a node with the disk `hooks` and the timing `config`. `wrap` can wrap the node's real network.
+    /// Starts a node with the disk `hooks` and the timing `config`. `wrap` can wrap the node's real
+    /// network.
     pub(super) async fn start_with<N>(
         name: &str,
         hooks: Arc<dyn DiskHooks>,
@@ -317,7 +320,8 @@ impl Node {
         self.election_timer.get_or_init(start);
     }
 
-    /// Starts the election timer like [`Self::start_election_timer`]. On return, it already watches the leader.
+    /// Starts the election timer like [`Self::start_election_timer`]. On return, it already watches
+    /// the leader.
     pub(super) fn watch_leader(&self) {
         let mut timer = Box::pin(self.elections.clone().run());
         assert!(futures_util::FutureExt::now_or_never(&mut timer).is_none());
@@ -378,7 +382,8 @@ pub(crate) async fn open(path: &Path, hooks: Arc<dyn DiskHooks>) -> Storage {
     opened.await.expect("a task").expect("a storage")
 }
 
-/// Returns a Raft configuration with generous timeouts, because the machine may be busy with other tests.
+/// Returns a Raft configuration with generous timeouts, because the machine may be busy with other
+/// tests.
 pub(crate) fn config() -> Arc<openraft::Config> {
     let config = openraft::Config {
         heartbeat_interval: 100,

@@ -12,7 +12,8 @@ use crate::peers::PeerClient as _;
 use crate::transport::key_shares::SealedServer;
 use crate::transport::tls::ClusterTls;
 
-/// A sealed node can't compare logs. It must not be mistaken for an older release, whose pre-vote counts as granted.
+/// A sealed node can't compare logs. It must not be mistaken for an older release, whose pre-vote
+/// counts as granted.
 #[tokio::test]
 async fn a_sealed_node_grants_no_pre_vote() {
     let candidate = Node::start("one").await;

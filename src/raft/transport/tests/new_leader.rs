@@ -33,7 +33,8 @@ fn large_entry(leader: &Node, index: u64) -> Entry<TypeConfig> {
     }
 }
 
-/// Starts a leader, and a member that has the entries up to `last_stored`. Returns them with the leader's client.
+/// Starts a leader, and a member that has the entries up to `last_stored`. Returns them with the
+/// leader's client.
 async fn start_pair(last_stored: u64) -> (Node, Node, NodeClient) {
     let (leader, member) = (Node::start("one").await, Node::start("two").await);
     let mut client = leader.client_of(&member).await;
@@ -50,7 +51,8 @@ async fn start_pair(last_stored: u64) -> (Node, Node, NodeClient) {
     (leader, member, client)
 }
 
-/// Returns a request in which the leader of the next term sends the entries `first..=last`. All entries are committed.
+/// Returns a request in which the leader of the next term sends the entries `first..=last`. All
+/// entries are committed.
 fn request_after_election(
     leader: &Node,
     first: u64,
@@ -66,8 +68,8 @@ fn request_after_election(
     }
 }
 
-/// Sends all entries from index 1 on to a member that has those up to `last_stored`. Returns the index of the last entry
-/// that the member acknowledges in its response.
+/// Sends all entries from index 1 on to a member that has those up to `last_stored`. Returns the
+/// index of the last entry that the member acknowledges in its response.
 async fn acknowledged_after_election(last_stored: u64) -> u64 {
     let (leader, _member, mut client) = start_pair(last_stored).await;
     let request = request_after_election(&leader, 1, LAST_INDEX);

@@ -64,7 +64,8 @@ async fn raft_runs_over_the_transport() {
     // Check that elections work too.
     one.raft.runtime_config().heartbeat(false);
     let elected = async {
-        // Retry: a vote is rejected while the leader's lease lasts, and is lost if its response is late.
+        // Retry: a vote is rejected while the leader's lease lasts, and is lost if its response is
+        // late.
         while two.try_write(100).await.is_none() {
             two.raft.trigger().elect().await.expect("asked");
             let leads = two.raft.wait(Some(Duration::from_secs(2)));
@@ -217,7 +218,8 @@ async fn a_non_member_cannot_make_changes() {
         ),
         "{asked:?}"
     );
-    // A non-member may only request its own removal, because it may not know yet that it was removed.
+    // A non-member may only request its own removal, because it may not know yet that it was
+    // removed.
     for (id, is_asked) in [(None, false), (Some(two.id), false), (Some(one.id), true)] {
         let removal = RemovalRequest {
             name: "one".to_owned(),

@@ -12,11 +12,12 @@ use openraft::{CommittedLeaderId, EntryPayload, Membership};
 use super::harness::{config, open, within_test_timeout};
 use crate::local_node::Raft;
 
-/// The log entries are durable, but the commit index is not. Reads must wait for all entries, because each may have
-/// been acknowledged.
+/// The log entries are durable, but the commit index is not. Reads must wait for all entries,
+/// because each may have been acknowledged.
 ///
-/// openraft would let a former leader continue in its old term, and serve reads at the commit index that it remembers.
-/// In a new term, reads wait for that term's first entry, which follows all others.
+/// openraft would let a former leader continue in its old term, and serve reads at the commit index
+/// that it remembers. In a new term, reads wait for that term's first entry, which follows all
+/// others.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_on_a_restarted_leader_wait_for_its_whole_log() {
     let folder = tempfile::tempdir().expect("a directory");

@@ -1,5 +1,5 @@
-//! Tests of sending Raft snapshots. Only complete, valid ones are accepted, and a stalled one doesn't block other
-//! calls.
+//! Tests of sending Raft snapshots. Only complete, valid ones are accepted, and a stalled one
+//! doesn't block other calls.
 
 use bytes::Bytes;
 use keswick_storage::{LeaderHistory, LogId, SnapshotMeta, StoredMembership, Vote};
@@ -119,8 +119,8 @@ async fn incomplete_or_invalid_snapshots_are_rejected() {
     assert!(refused.contains("named in its certificate"), "{refused}");
 }
 
-/// Sends the header of a snapshot, and then stalls until the sender of `going` is dropped. Retries if the receiver has
-/// no free slot.
+/// Sends the header of a snapshot, and then stalls until the sender of `going` is dropped. Retries
+/// if the receiver has no free slot.
 async fn stall(
     from: &Node,
     to: &Node,
@@ -154,7 +154,8 @@ async fn stalled_snapshots_do_not_block_other_calls() {
     let calls = (0..SNAPSHOTS_RECEIVED_MAX).map(|_| stall(&one, &two, going.clone()));
     let stalled = futures_util::future::join_all(calls);
     let rest = async {
-        // Wait until the stalled snapshots occupy all slots. Each of these attempts briefly takes a slot too.
+        // Wait until the stalled snapshots occupy all slots. Each of these attempts briefly takes a
+        // slot too.
         while !send_all(&one, &two, vec![]).await.contains("overloaded") {}
         let mut client = one.client_of(&two).await;
         for _ in 0..10 {
@@ -173,7 +174,8 @@ async fn stalled_snapshots_do_not_block_other_calls() {
     assert!(stalled.iter().all(Result::is_err));
 }
 
-/// openraft sends no heartbeats during a snapshot, and a follower that considers its leader lost would replace it.
+/// openraft sends no heartbeats during a snapshot, and a follower that considers its leader lost
+/// would replace it.
 #[tokio::test(flavor = "multi_thread")]
 async fn receiving_a_snapshot_counts_as_leader_contact() {
     let nodes = start_three_voters().await;
@@ -200,7 +202,8 @@ async fn receiving_a_snapshot_counts_as_leader_contact() {
     within_test_timeout(async { while !would_vote(two, three).await {} }).await;
 }
 
-/// The snapshot's state alone may look like a valid successor. Only the leaders of its log reveal a different history.
+/// The snapshot's state alone may look like a valid successor. Only the leaders of its log reveal a
+/// different history.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
     let mut nodes = [Node::start("one").await, Node::start("two").await];

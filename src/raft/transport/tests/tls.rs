@@ -65,7 +65,8 @@ struct HandshakeResult {
     answered: bool,
 }
 
-/// Connects with `client` to a server that uses the TLS settings `server` and responds with one byte.
+/// Connects with `client` to a server that uses the TLS settings `server` and responds with one
+/// byte.
 async fn connect_to_server(client: Arc<ClientConfig>, server: &ClusterTls) -> HandshakeResult {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("bind");
     let address = listener.local_addr().expect("an address");
@@ -243,7 +244,8 @@ async fn certificate_of(server: &ClusterTls) -> CertificateDer<'static> {
     let acceptor = TlsAcceptor::from(server.server_config());
     let serving = async {
         let (socket, _) = listener.accept().await.expect("a connection");
-        // Ignore the error: the server rejects the client, but only after presenting its certificate.
+        // Ignore the error: the server rejects the client, but only after presenting its
+        // certificate.
         let _ = acceptor.accept(socket).await;
     };
     let asking = async {
@@ -328,8 +330,8 @@ async fn a_certificate_is_renewed_soon_after_the_clock_is_corrected() {
 async fn nodes_stay_connected_during_a_root_key_rotation() {
     let (one, two) = (node(1, 7), node(2, 7));
     let both = |first: u8, second: u8| vec![authority(first), authority(second)];
-    // Node by node, the new authority is first trusted, then used to issue certificates. Finally, the old one is
-    // dropped.
+    // Node by node, the new authority is first trusted, then used to issue certificates. Finally,
+    // the old one is dropped.
     for (of_one, of_two) in [
         (both(7, 8), both(7, 8)),
         (both(8, 7), both(7, 8)),

@@ -1,4 +1,5 @@
-//! Tests a leader that runs a newer release. Followers recognize it, and accept the entries that they can decode.
+//! Tests a leader that runs a newer release. Followers recognize it, and accept the entries that
+//! they can decode.
 
 use std::time::Duration;
 
@@ -64,8 +65,8 @@ async fn an_entry_of_a_newer_release_causes_no_leader_change() {
     within_test_timeout(heard)
         .await
         .expect("it is heard as the leader");
-    // If the first entry is unknown, the call fails, because openraft doesn't accept a partial success without a log
-    // ID.
+    // If the first entry is unknown, the call fails, because openraft doesn't accept a partial
+    // success without a log ID.
     let refused = append(&one, &two, vec![newer(0)]).await;
     assert!(refused.is_err_and(|error| error.contains("unsupported encoding version")));
 }

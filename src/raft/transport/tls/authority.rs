@@ -1,7 +1,9 @@
-//! The cluster's certificate authority (CA), which every node derives locally from a root key or join secret.
+//! The cluster's certificate authority (CA), which every node derives locally from a root key or
+//! join secret.
 //!
-//! There is no CA key to distribute, store or lose. A node belongs to the cluster if it holds the secret. The CA
-//! certificate is identical on every node, because Ed25519 signatures are deterministic and all its fields are fixed.
+//! There is no CA key to distribute, store or lose. A node belongs to the cluster if it holds the
+//! secret. The CA certificate is identical on every node, because Ed25519 signatures are
+//! deterministic and all its fields are fixed.
 
 use std::time::{Duration, SystemTime};
 
@@ -32,16 +34,16 @@ const KEY_LABEL: &[u8] = b"kes cluster authority v1: ed25519 seed";
 
 /// How far a node's certificate is backdated.
 ///
-/// A peer whose clock is behind must not see the certificate as not yet valid. Two clocks that each jump by an hour can
-/// differ by two hours, and a hardware clock in local time instead of UTC is off by up to 14 hours. Backdating is
-/// harmless, because the key didn't exist before.
+/// A peer whose clock is behind must not see the certificate as not yet valid. Two clocks that each
+/// jump by an hour can differ by two hours, and a hardware clock in local time instead of UTC is
+/// off by up to 14 hours. Backdating is harmless, because the key didn't exist before.
 pub(super) const VALID_BEFORE: Duration = Duration::from_secs(24 * 3600);
 
-/// How long a node's certificate is valid after it was issued. This limits how long a private key stolen from a node's
-/// memory can be used.
+/// How long a node's certificate is valid after it was issued. This limits how long a private key
+/// stolen from a node's memory can be used.
 ///
-/// The certificate is renewed after [`super::RENEWAL_AGE`], one day, so six days always remain for clock errors and
-/// failed renewals.
+/// The certificate is renewed after [`super::RENEWAL_AGE`], one day, so six days always remain for
+/// clock errors and failed renewals.
 pub(super) const VALID_AFTER: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The object identifier of the extension BasicConstraints.
@@ -76,7 +78,8 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Derives the CA from `seed`. The seed is a dedicated secret, itself derived from a root key or join secret.
+    /// Derives the CA from `seed`. The seed is a dedicated secret, itself derived from a root key
+    /// or join secret.
     ///
     /// # Errors
     ///
@@ -117,8 +120,8 @@ impl Authority {
         &self.anchor
     }
 
-    /// Generates a key pair, and issues a certificate for `node`. The validity period is relative to `now`. Also
-    /// returns the certificate's proofs that the node has the root keys.
+    /// Generates a key pair, and issues a certificate for `node`. The validity period is relative
+    /// to `now`. Also returns the certificate's proofs that the node has the root keys.
     pub(super) fn issue(
         &self,
         node: NodeId,
@@ -150,8 +153,8 @@ impl Authority {
     }
 }
 
-/// Returns the parameters for a CA certificate. It must stay valid for as long as the cluster's secret is used, so it
-/// keeps rcgen's default expiry in the year 4096.
+/// Returns the parameters for a CA certificate. It must stay valid for as long as the cluster's
+/// secret is used, so it keeps rcgen's default expiry in the year 4096.
 pub(super) fn authority_params(id: AuthorityId) -> CertificateParams {
     let mut params = CertificateParams::default();
     let mut subject = DistinguishedName::new();
@@ -191,7 +194,8 @@ pub(super) fn node_params(node: NodeId, now: UnixTime) -> Result<CertificatePara
     Ok(params)
 }
 
-/// Signing key for rcgen. rcgen's own key pair type keeps a copy of the private key that is not wiped.
+/// Signing key for rcgen. rcgen's own key pair type keeps a copy of the private key that is not
+/// wiped.
 struct Signer {
     key_pair: Ed25519KeyPair,
     public_key: Ed25519Key,

@@ -1,4 +1,5 @@
-//! The URI that identifies a node in its certificate: `kes://node/` and the node ID in 16 hexadecimal digits.
+//! The URI that identifies a node in its certificate: `kes://node/` and the node ID in 16
+//! hexadecimal digits.
 
 use std::fmt;
 
@@ -15,8 +16,8 @@ impl NodeUri {
         Self(node)
     }
 
-    /// Parses a node URI. Returns `None` if `text` is not in canonical form, or if the node ID is 0, which is never
-    /// assigned.
+    /// Parses a node URI. Returns `None` if `text` is not in canonical form, or if the node ID is
+    /// 0, which is never assigned.
     pub(super) fn parse(text: &str) -> Option<NodeId> {
         let digits = text.strip_prefix(PREFIX)?;
         let node = NodeId::from_str_radix(digits, 16).ok()?;

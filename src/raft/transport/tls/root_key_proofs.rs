@@ -1,7 +1,8 @@
 //! Proofs in a node's certificate that the node has a root key.
 //!
-//! A join secret admits a node, but must not be enough to change policies, which would give access to all keys. Each
-//! proof is an HMAC of the certificate's public key, so it is useless in any other certificate.
+//! A join secret admits a node, but must not be enough to change policies, which would give access
+//! to all keys. Each proof is an HMAC of the certificate's public key, so it is useless in any
+//! other certificate.
 
 use keswick_base::secret::Key256;
 use keswick_crypto::at_rest::Keyring;
@@ -10,8 +11,8 @@ use rcgen::CustomExtension;
 use subtle::ConstantTimeEq as _;
 use x509_parser::certificate::X509Certificate;
 
-/// Object identifier of the certificate extension, below the arc for self-assigned identifiers. Older releases ignore
-/// the extension, because it is not critical.
+/// Object identifier of the certificate extension, below the arc for self-assigned identifiers.
+/// Older releases ignore the extension, because it is not critical.
 const EXTENSION: [u64; 3] = [2, 25, 0x6b65_732d_726f_6f74];
 
 /// DER tag of an OCTET STRING. The extension is a single string with all proofs.
@@ -52,7 +53,8 @@ impl ProofKeys {
     }
 }
 
-/// The unverified proofs of one certificate. They are verified at each use, because a reload changes the root keys.
+/// The unverified proofs of one certificate. They are verified at each use, because a reload
+/// changes the root keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct RootKeyProofs {
     public_key: [u8; 32],

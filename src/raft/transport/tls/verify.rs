@@ -1,8 +1,8 @@
-//! Verifies the certificates of other nodes. Only node certificates issued by a certificate authority (CA) of the
-//! cluster are accepted.
+//! Verifies the certificates of other nodes. Only node certificates issued by a certificate
+//! authority (CA) of the cluster are accepted.
 //!
-//! All checks are in this module, and client and server make the same ones. Host names, IP addresses and system roots
-//! are ignored, and certificate chains are rejected.
+//! All checks are in this module, and client and server make the same ones. Host names, IP
+//! addresses and system roots are ignored, and certificate chains are rejected.
 
 use std::sync::Arc;
 
@@ -41,10 +41,12 @@ pub enum PeerCertificateError {
     /// The peer presented no certificate.
     #[error("peer presented no certificate")]
     NoCertificate,
-    /// The peer presented a certificate chain. The cluster has no intermediate certificate authorities.
+    /// The peer presented a certificate chain. The cluster has no intermediate certificate
+    /// authorities.
     #[error("peer must present exactly one certificate, got a chain")]
     Chain,
-    /// No certificate authority of this cluster issued the certificate, or it is not currently valid.
+    /// No certificate authority of this cluster issued the certificate, or it is not currently
+    /// valid.
     #[error("{}", describe_certificate_error(.0))]
     NotValid(#[from] webpki::Error),
     /// The certificate doesn't have a node URI as its only subject alternative name.
@@ -66,8 +68,8 @@ pub enum PeerCertificateError {
     },
 }
 
-/// Describes a certificate error so that the operator can fix its cause, usually a wrong root key, join secret or
-/// clock.
+/// Describes a certificate error so that the operator can fix its cause, usually a wrong root key,
+/// join secret or clock.
 fn describe_certificate_error(error: &webpki::Error) -> String {
     let (is, time, here) = match error {
         webpki::Error::UnknownIssuer => {
@@ -117,7 +119,8 @@ impl From<PeerCertificateError> for Error {
     }
 }
 
-/// Returns why `PeerCertificateVerifier` rejected a certificate, or `None` if `error` didn't come from that verifier.
+/// Returns why `PeerCertificateVerifier` rejected a certificate, or `None` if `error` didn't come
+/// from that verifier.
 pub(super) fn rejection_reason(error: &CertificateError) -> Option<String> {
     let error = match error {
         CertificateError::UnknownIssuer => webpki::Error::UnknownIssuer,
@@ -174,12 +177,14 @@ impl TrustedAuthorities {
         self.anchors.iter().any(|(id, _)| *id == authority)
     }
 
-    /// Verifies a node certificate and returns the node that it names. Doesn't check that the peer has the private key.
+    /// Verifies a node certificate and returns the node that it names. Doesn't check that the peer
+    /// has the private key.
     ///
     /// # Errors
     ///
-    /// [`PeerCertificateError`] if the peer sent a chain or no node certificate, if the issuer is not trusted, or if the
-    /// certificate is not valid at `now` for the peer's role (client or server).
+    /// [`PeerCertificateError`] if the peer sent a chain or no node certificate, if the issuer is
+    /// not trusted, or if the certificate is not valid at `now` for the peer's role (client or
+    /// server).
     pub(super) fn verify(
         &self,
         certificate: &CertificateDer<'_>,
@@ -230,7 +235,8 @@ impl TrustedAuthorities {
             match verified {
                 Ok(_) => return Ok(*id),
                 Err(webpki::Error::UnknownIssuer) => {}
-                // The issuer name matches this authority, so this error is more specific than `UnknownIssuer`.
+                // The issuer name matches this authority, so this error is more specific than
+                // `UnknownIssuer`.
                 Err(error) => reason = error,
             }
         }
@@ -334,8 +340,8 @@ impl ServerCertVerifier for PeerCertificateVerifier {
 }
 
 impl ClientCertVerifier for PeerCertificateVerifier {
-    /// Returns no CA hints. A node has only one certificate to present, and hints would reveal to unauthenticated
-    /// clients which root keys are in use.
+    /// Returns no CA hints. A node has only one certificate to present, and hints would reveal to
+    /// unauthenticated clients which root keys are in use.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -459,7 +459,8 @@ fn restore_proposals(of: &State, restore_id: u128) -> Vec<Proposal> {
     requests.map(|(id, op)| proposal(id, op)).collect()
 }
 
-/// Returns a cluster with keys, a policy, an identity and a claim, in the middle of a root key rotation.
+/// Returns a cluster with keys, a policy, an identity and a claim, in the middle of a root key
+/// rotation.
 fn state_to_back_up() -> State {
     let mut state = bootstrapped_state();
     let old = proposal(77, create("old", key(1, 1)));

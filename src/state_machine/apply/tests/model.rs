@@ -1,4 +1,5 @@
-//! Reference model of [`State::apply`], kept as simple as possible: one proposal at a time, on standard library maps.
+//! Reference model of [`State::apply`], kept as simple as possible: one proposal at a time, on
+//! standard library maps.
 
 use std::collections::BTreeMap;
 
@@ -622,8 +623,8 @@ fn check_name(name: &str) -> Result<(), Rejection> {
     }
 }
 
-/// Checks the size of a ciphertext. The threshold need not be exact, because all samples are far below or far above the
-/// real limit.
+/// Checks the size of a ciphertext. The threshold need not be exact, because all samples are far
+/// below or far above the real limit.
 fn check_length(sealed: &Sealed) -> Result<(), Rejection> {
     match sealed.len() > 16_000 {
         true => Err(Rejection::TooLarge),

@@ -1,5 +1,5 @@
-//! Tests of the rules for removed keys. Where feature level 3 changes what an existing operation does, they also check
-//! that level 2 behaves like the release that introduced it.
+//! Tests of the rules for removed keys. Where feature level 3 changes what an existing operation
+//! does, they also check that level 2 behaves like the release that introduced it.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_REMOVED_MAX;

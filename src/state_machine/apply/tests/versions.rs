@@ -23,7 +23,8 @@ fn delete(id: RequestId, name: &str) -> Proposal {
     proposal(id, Op::DeleteKey { name })
 }
 
-/// Builds the proposal `id` that adds version `number` to the key `k`, which the request `key` created.
+/// Builds the proposal `id` that adds version `number` to the key `k`, which the request `key`
+/// created.
 pub(super) fn add(id: RequestId, key: RequestId, number: u32) -> Proposal {
     let filling = u8::try_from(number % 256).expect("a byte");
     let (name, record) = ("k".to_owned(), version(1, filling));

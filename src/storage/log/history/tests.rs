@@ -292,7 +292,8 @@ fn a_successor_state_cannot_lack_more_keys_than_were_deleted() {
     );
 }
 
-/// A repeated restore starts from scratch, so a Raft snapshot taken during it may have fewer keys than before.
+/// A repeated restore starts from scratch, so a Raft snapshot taken during it may have fewer keys
+/// than before.
 #[test]
 fn a_state_during_a_repeated_restore_may_have_fewer_keys() {
     let cluster_id = ClusterId([1; 16]);

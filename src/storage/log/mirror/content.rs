@@ -13,7 +13,8 @@ use crate::types::{LogId, Vote};
 
 const NO_MIRROR: &str = "there is no second copy of the log";
 
-/// The log and the vote of a mirror, up to its first unreadable record. The node had this log at some time.
+/// The log and the vote of a mirror, up to its first unreadable record. The node had this log at
+/// some time.
 #[derive(Default)]
 pub(crate) struct MirrorContent {
     pub(crate) vote: Option<Vote>,
@@ -32,7 +33,8 @@ enum FileEnd {
 }
 
 impl MirrorContent {
-    /// Reads the mirror of the database in `directory`. `boot_id` identifies the machine's current boot. Blocks.
+    /// Reads the mirror of the database in `directory`. `boot_id` identifies the machine's current
+    /// boot. Blocks.
     pub(crate) fn read(directory: &Path, boot_id: Option<&str>) -> Self {
         let mut content = Self::default();
         content.doubt = content.read_files(directory, boot_id).err();
@@ -82,8 +84,9 @@ impl MirrorContent {
         }
     }
 
-    /// Returns whether a release that writes no mirror has used the directory. Such a release leaves no mirror, or one
-    /// that lacks what the `witness` file records. `purged` is the last entry before the log.
+    /// Returns whether a release that writes no mirror has used the directory. Such a release
+    /// leaves no mirror, or one that lacks what the `witness` file records. `purged` is the last
+    /// entry before the log.
     pub(crate) fn shows_older_release(
         &self,
         witness: WitnessRecord,
@@ -97,8 +100,9 @@ impl MirrorContent {
         }
     }
 
-    /// Checks the entries that both the database's `log` and the mirror have. An entry with another log ID is fine if
-    /// it has replaced the mirror's entry, but then all later entries must differ too.
+    /// Checks the entries that both the database's `log` and the mirror have. An entry with another
+    /// log ID is fine if it has replaced the mirror's entry, but then all later entries must differ
+    /// too.
     pub(crate) fn check(&self, log: Scan) -> Result<(), DbError> {
         let mut replaced = None;
         for stored in log {

@@ -21,7 +21,8 @@ const DIGEST_BYTES: usize = 16;
 
 /// A decoded record.
 pub(super) enum Record<'a> {
-    /// A log entry with its index, encoded as in the database. It replaces all entries from that index on.
+    /// A log entry with its index, encoded as in the database. It replaces all entries from that
+    /// index on.
     Entry(u64, &'a [u8]),
     /// The entries from this index on were removed.
     Truncation(u64),
@@ -101,8 +102,8 @@ impl MirrorRecords {
     }
 }
 
-/// Decodes the first record of `bytes`, and returns it with the remaining bytes. Returns `None` if the record is
-/// incomplete, corrupted or of an unknown kind.
+/// Decodes the first record of `bytes`, and returns it with the remaining bytes. Returns `None` if
+/// the record is incomplete, corrupted or of an unknown kind.
 pub(super) fn split_first(bytes: &[u8]) -> Option<(Record<'_>, &[u8])> {
     let ([kind, length @ ..], _) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let length = usize::try_from(u32::from_be_bytes(*length)).ok()?;

@@ -1,5 +1,5 @@
-//! Tests of migrations between a simulated cluster and its simulated external keystore. Some tests add clients,
-//! crashes, lost responses and delayed writes.
+//! Tests of migrations between a simulated cluster and its simulated external keystore. Some tests
+//! add clients, crashes, lost responses and delayed writes.
 
 use keswick_base::tasks::task;
 use keswick_keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition, RestoreMode};
@@ -313,7 +313,8 @@ async fn keys_created_during_a_migration_survive_a_rollback() {
     }
 }
 
-/// The external keystore may list a new key minutes late, and is no longer queried after the cut-over.
+/// The external keystore may list a new key minutes late, and is no longer queried after the
+/// cut-over.
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_listed_late_is_migrated() {
     let both = MigrationFixture::new(true, SLOW);
@@ -380,7 +381,8 @@ async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() 
     }
 }
 
-/// A conflicting key in the target is neither served nor replaced, and keeps the migration from completing.
+/// A conflicting key in the target is neither served nor replaced, and keeps the migration from
+/// completing.
 #[tokio::test(start_paused = true)]
 async fn a_conflicting_key_in_the_target_is_not_replaced() {
     let both = MigrationFixture::new(false, SLOW);
@@ -421,7 +423,8 @@ async fn a_conflicting_key_in_the_target_is_not_replaced() {
     assert_eq!(stored.expose(), b"right");
 }
 
-/// After the last key was copied, the keystore is restored from an older backup or changed by an operator.
+/// After the last key was copied, the keystore is restored from an older backup or changed by an
+/// operator.
 #[tokio::test(start_paused = true)]
 async fn all_keys_are_compared_before_a_cut_over() {
     for into_cluster in [true, false] {
@@ -469,7 +472,8 @@ async fn all_keys_are_compared_before_a_cut_over() {
     }
 }
 
-/// The keys of an unreachable keystore are safe in the cluster, but can't be compared with their source.
+/// The keys of an unreachable keystore are safe in the cluster, but can't be compared with their
+/// source.
 #[tokio::test(start_paused = true)]
 async fn a_cut_over_from_an_unreachable_keystore_requires_force() {
     let both = MigrationFixture::new(true, SLOW);
@@ -486,7 +490,8 @@ async fn a_cut_over_from_an_unreachable_keystore_requires_force() {
     assert_eq!(follower.get(k).await.expect("a key").expose(), b"v");
 }
 
-/// A node may be killed between the deletions from the two keystores. That must not leave a conflicting key behind.
+/// A node may be killed between the deletions from the two keystores. That must not leave a
+/// conflicting key behind.
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
     for keys_elsewhere in [true, false] {
@@ -576,8 +581,8 @@ async fn a_missing_version_is_read_from_the_current_key_location() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(cases()))]
 
-    /// The responses to clients stay linearizable while migrations in both directions start, complete or are rolled
-    /// back.
+    /// The responses to clients stay linearizable while migrations in both directions start,
+    /// complete or are rolled back.
     #[test]
     fn every_order_of_calls_crashes_and_migrations_is_consistent(
         seed: u64,

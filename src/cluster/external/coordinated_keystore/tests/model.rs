@@ -99,7 +99,8 @@ impl Cluster {
         })
     }
 
-    /// Sets whether there is a quorum. Without one, proposals wait and are committed once it returns.
+    /// Sets whether there is a quorum. Without one, proposals wait and are committed once it
+    /// returns.
     pub(super) fn set_quorum(&self, has_quorum: bool) {
         self.has_quorum.send_replace(has_quorum);
     }
@@ -175,7 +176,8 @@ impl Node {
         drop(reached.await.expect("a node"));
     }
 
-    /// Commits `op` directly, without a quorum, and returns its outcome once this node has applied it.
+    /// Commits `op` directly, without a quorum, and returns its outcome once this node has applied
+    /// it.
     pub(super) async fn change(&self, op: Op) -> Outcome {
         let index = self.cluster.commit(Proposal { request_id: 0, op });
         self.until_applied(index).await;
@@ -234,8 +236,8 @@ impl Replica for Node {
     }
 
     fn is_stale(&self) -> bool {
-        // Report staleness so that reads catch up with the leader, and are as current as reads of the external
-        // keystore.
+        // Report staleness so that reads catch up with the leader, and are as current as reads of
+        // the external keystore.
         !self.lags.load(Ordering::Acquire)
     }
 
@@ -258,17 +260,20 @@ pub(super) struct StoreBehavior {
     pub(super) is_atomic: bool,
     /// Maximum time from a call to its last effect, even if the caller is cancelled.
     pub(super) delay: Duration,
-    /// One in this many calls fails before taking effect, and one in this many fails afterwards. 0 disables failures.
+    /// One in this many calls fails before taking effect, and one in this many fails afterwards. 0
+    /// disables failures.
     pub(super) fails_one_in: u64,
 }
 
-/// Model of an external keystore. Records a violation if a key is overwritten or a deleted key reappears.
+/// Model of an external keystore. Records a violation if a key is overwritten or a deleted key
+/// reappears.
 #[derive(Clone)]
 pub(super) struct Store {
     manner: StoreBehavior,
     random: Random,
     values: Arc<Mutex<ModelStoreState>>,
-    /// Values that a lagging replica still has. The replica serves reads of these names instead of the primary.
+    /// Values that a lagging replica still has. The replica serves reads of these names instead of
+    /// the primary.
     replica: Arc<BTreeMap<String, Vec<u8>>>,
 }
 
@@ -278,10 +283,12 @@ struct ModelStoreState {
     removed: BTreeSet<Vec<u8>>,
     has_copies: bool,
     is_down: bool,
-    /// A name that listings omit, and the time at which it appears. `lag` is the listing lag that the keystore reports.
+    /// A name that listings omit, and the time at which it appears. `lag` is the listing lag that
+    /// the keystore reports.
     late: Option<(String, Instant)>,
     lag: Duration,
-    /// How long a name stays taken after its deletion. `taken` records when each such name becomes free.
+    /// How long a name stays taken after its deletion. `taken` records when each such name becomes
+    /// free.
     deletion_timeout: Duration,
     taken: BTreeMap<String, Instant>,
     violations: Vec<String>,
@@ -319,8 +326,8 @@ impl Store {
         }
     }
 
-    /// Returns a view of this keystore through a replica that receives no further changes. Names that the replica lacks
-    /// are read from the primary.
+    /// Returns a view of this keystore through a replica that receives no further changes. Names
+    /// that the replica lacks are read from the primary.
     pub(super) fn through_lagging_replica(&self) -> Self {
         let values = self.values.lock().expect("a lock").now.clone();
         Self {
@@ -356,7 +363,8 @@ impl Store {
         self.values.lock().expect("a lock").now.clear();
     }
 
-    /// Stops treating a deleted value that reappears as a violation, because a migration may copy it again.
+    /// Stops treating a deleted value that reappears as a violation, because a migration may copy
+    /// it again.
     pub(super) fn allow_recreated_values(&self) {
         self.values.lock().expect("a lock").has_copies = true;
     }

@@ -1,5 +1,5 @@
-//! Linearizability checker for a history of client calls. A key is modelled as a register that can be created, read and
-//! deleted.
+//! Linearizability checker for a history of client calls. A key is modelled as a register that can
+//! be created, read and deleted.
 
 use std::collections::HashSet;
 
@@ -34,8 +34,8 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// Returns the register's value after applying this call to `value`, or `None` if that contradicts the recorded
-    /// response.
+    /// Returns the register's value after applying this call to `value`, or `None` if that
+    /// contradicts the recorded response.
     fn apply(&self, value: Option<u64>) -> Option<Option<u64>> {
         let (answer, next) = match (self.action, value) {
             (Action::Create(new), None) => (ClientResponse::Done, Some(new)),
@@ -56,7 +56,8 @@ impl Call {
     }
 }
 
-/// Returns whether the calls can be ordered so that each takes effect between its start and its end.
+/// Returns whether the calls can be ordered so that each takes effect between its start and its
+/// end.
 pub(super) fn is_linearizable(calls: &[Call]) -> bool {
     assert!(calls.len() <= 64, "too many to look at all orders");
     let mut seen = HashSet::new();

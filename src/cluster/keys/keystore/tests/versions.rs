@@ -14,7 +14,8 @@ fn value(text: &str) -> SecretBytes {
     SecretBytes::new(text.into())
 }
 
-/// Rotates `key`, retrying until the cluster has reached the required feature level after its first start.
+/// Rotates `key`, retrying until the cluster has reached the required feature level after its first
+/// start.
 async fn rotate(store: &SingleNodeCluster, key: &str, text: &str) -> u32 {
     let deadline = Instant::now() + polling::WAIT_TIMEOUT;
     loop {
@@ -68,7 +69,8 @@ async fn versions_are_durable_and_are_deleted_with_their_key() {
         first == value("one"),
         "who knows no versions gets the first"
     );
-    // Requesting the unknown version 4 makes the node catch up with the leader, but the version still doesn't exist.
+    // Requesting the unknown version 4 makes the node catch up with the leader, but the version
+    // still doesn't exist.
     let key = store.store.get_all(name("key"), 4).await.expect("a key");
     assert!(!key.has_version(4) && key.has_version(3));
     store.delete(name("key")).await.expect("deleted");

@@ -169,7 +169,8 @@ impl TestCluster {
         opened.collect()
     }
 
-    /// Returns all keys of `name`, decrypted and with their deadlines zeroed, because cluster clocks differ.
+    /// Returns all keys of `name`, decrypted and with their deadlines zeroed, because cluster
+    /// clocks differ.
     fn comparable(&self, name: &str) -> Vec<(WholeKey, Option<RemovedStage>)> {
         let entries = Entry::all(self.state.named_keys(name)).into_iter();
         let entries = entries.map(|Entry { mut key, removal }| {
@@ -205,7 +206,8 @@ impl TestCluster {
         compare(&snapshot.state.for_snapshot(), &self.state, &seals()).expect("a comparison")
     }
 
-    /// Merges `snapshot`, and calls `check` after each step. Applies each step twice, as after a lost response.
+    /// Merges `snapshot`, and calls `check` after each step. Applies each step twice, as after a
+    /// lost response.
     fn merge_with(&mut self, snapshot: &Self, check: impl Fn(&Self, &str)) -> MergeReport {
         let compared = self.compare(snapshot);
         for name in snapshot.state.key_names() {
@@ -263,7 +265,8 @@ fn only_missing_keys_are_created() {
     assert_eq!(cluster.compare(&snapshot).same, 2);
 }
 
-/// A migration out of the cluster keeps the key as a removed key, and the migration back gives it a new ID.
+/// A migration out of the cluster keeps the key as a removed key, and the migration back gives it a
+/// new ID.
 #[test]
 fn a_key_that_was_migrated_out_and_back_is_no_conflict() {
     let mut cluster = TestCluster::new(1, KEY_MERGES_LEVEL);
@@ -410,7 +413,8 @@ fn a_key_that_was_replaced_in_the_cluster_is_reported_until_all_its_versions_dec
     );
 }
 
-/// A schedule rotates the key between a recovery and the merge, so both sides have another version 2.
+/// A schedule rotates the key between a recovery and the merge, so both sides have another
+/// version 2.
 #[test]
 fn a_version_that_both_sides_created_is_merged_as_an_added_key() {
     let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);

@@ -1,4 +1,5 @@
-//! Tests malformed certificates, and certificates that an attacker without the root key can create or obtain.
+//! Tests malformed certificates, and certificates that an attacker without the root key can create
+//! or obtain.
 
 use std::time::Duration;
 
@@ -58,7 +59,8 @@ fn verify(certificate: &CertificateDer<'_>) -> Result<Peer, PeerCertificateError
 fn the_authority_is_the_same_on_every_node_and_in_every_version() {
     assert_eq!(authority().certificate(), authority().certificate());
     let digest = hex(authority().id().as_bytes());
-    // If this digest of the certificate authority changed, nodes of different versions would reject each other.
+    // If this digest of the certificate authority changed, nodes of different versions would reject
+    // each other.
     assert_eq!(
         digest,
         "ebbaedfd6584ce30cc597cfe32bee408eba11b35ef2d1445e20f4718ade2a13b"
@@ -104,7 +106,8 @@ fn a_node_certificate_cannot_issue_certificates() {
     let mut forged = params();
     forged.subject_alt_names = vec![uri("kes://node/0000000000005678")];
 
-    // Issue the forged certificate in the node's name, and present it with and without the node's certificate.
+    // Issue the forged certificate in the node's name, and present it with and without the node's
+    // certificate.
     let node_name = params();
     let in_its_name = Issuer::from_params(&node_name, &node_key);
     let certificate = forged.signed_by(&key(), &in_its_name).expect("signed");
