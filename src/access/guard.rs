@@ -347,7 +347,10 @@ impl Guard {
         }
 
         let decided = self.decide(&request.identity, &request.info.path);
-        let is_unknown_client = matches!(&decided, Err(reason) if matches!(reason.denied, AccessDenied::UnknownIdentity { .. }));
+        let is_unknown_client = matches!(
+            &decided,
+            Err(reason) if matches!(reason.denied, AccessDenied::UnknownIdentity { .. })
+        );
 
         let needs_no_quorum = || {
             decided.is_ok()

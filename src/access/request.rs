@@ -303,7 +303,12 @@ impl<'a> Request<'a> {
         match self.info.span.is_disabled() {
             true => Span::none(),
             false => {
-                tracing::info_span!(target: SPAN_TARGET, parent: &self.info.span, "step", otel.name = name)
+                tracing::info_span!(
+                    target: SPAN_TARGET,
+                    parent: &self.info.span,
+                    "step",
+                    otel.name = name
+                )
             }
         }
     }

@@ -29,7 +29,10 @@ pub(crate) enum Failure {
     #[error("incomplete command {0}")]
     Incomplete(String),
     /// The arguments are invalid.
-    #[error("{message}{}", hint.as_ref().map(|hint| format!(". See '{hint} --help'")).unwrap_or_default())]
+    #[error(
+        "{message}{}",
+        hint.as_ref().map(|hint| format!(". See '{hint} --help'")).unwrap_or_default()
+    )]
     Usage {
         message: String,
         /// Command whose `--help` the error message suggests.

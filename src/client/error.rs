@@ -219,7 +219,11 @@ impl ClientError {
     /// Returns whether this is an error response with this status and message, apart from a remark
     /// that the result is unknown.
     pub fn is_api(&self, status: u16, text: &str) -> bool {
-        matches!(self, Self::Api { status: s, message } if *s == status && message.split(UNKNOWN_RESULT).next() == Some(text))
+        matches!(
+            self,
+            Self::Api { status: s, message }
+                if *s == status && message.split(UNKNOWN_RESULT).next() == Some(text)
+        )
     }
 
     /// Creates the error for a failed `operation` on the file at `path`.

@@ -51,13 +51,15 @@ impl Client {
         tokio::select! {
             biased;
             result = transport.send(endpoint, call) => result,
-            () = Box::pin(self.until_silent(transport, endpoint)), if is_watched => Err(ClientError::Connection {
-                method: go_method(&call.method),
-                url: format!("{}{}", endpoint.text, call.path),
-                cause: "the server has stopped responding".to_owned(),
-                is_timeout: true,
-                is_unsent: false,
-            }),
+            () = Box::pin(self.until_silent(transport, endpoint)), if is_watched => {
+                Err(ClientError::Connection {
+                    method: go_method(&call.method),
+                    url: format!("{}{}", endpoint.text, call.path),
+                    cause: "the server has stopped responding".to_owned(),
+                    is_timeout: true,
+                    is_unsent: false,
+                })
+            }
         }
     }
 

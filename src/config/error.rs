@@ -150,7 +150,10 @@ pub enum ConfigError {
     #[error("kesconf: invalid log format '{0}'")]
     LogFormat(String),
     /// A key in `log.levels` names an unknown module.
-    #[error("kesconf: invalid log levels: unknown module '{0}'; available modules: {known}", known = Module::names())]
+    #[error(
+        "kesconf: invalid log levels: unknown module '{0}'; available modules: {known}",
+        known = Module::names()
+    )]
     LogModule(String),
     /// An API route has a negative timeout.
     #[error("kesconf: invalid timeout '{nanos}' for API '{path}'")]

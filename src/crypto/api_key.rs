@@ -253,7 +253,9 @@ mod tests {
         }
 
         #[test]
-        fn parsing_arbitrary_bytes_as_pkcs8_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn parsing_arbitrary_bytes_as_pkcs8_never_panics(
+            bytes in proptest::collection::vec(any::<u8>(), 0..80),
+        ) {
             let mut wrapped = PKCS8_HEAD.to_vec();
             wrapped.extend_from_slice(&bytes);
             ApiKey::from_pkcs8_der(&bytes);

@@ -120,7 +120,8 @@ mod tests {
         #[test]
         fn enough_shares_give_the_secret_and_fewer_do_not(
             secret in proptest::array::uniform32(0_u8..),
-            (threshold, count) in (2_u8..9).prop_flat_map(|threshold| (Just(threshold), threshold..12)),
+            (threshold, count) in (2_u8..9)
+                .prop_flat_map(|threshold| (Just(threshold), threshold..12)),
             order in Just((0..11_usize).collect::<Vec<_>>()).prop_shuffle(),
         ) {
             let secret = Key256::new(secret);

@@ -164,7 +164,9 @@ impl HttpClient {
                 biased;
                 done = in_flight.next() => match done {
                     None => return (first, failure),
-                    Some((index, Ok(response))) if is_good(&response) => return (index, Ok(response)),
+                    Some((index, Ok(response))) if is_good(&response) => {
+                        return (index, Ok(response));
+                    }
                     Some((index, result)) if index == first => failure = result,
                     Some(_) => pause = Duration::ZERO,
                 },

@@ -146,7 +146,11 @@ impl KeyError {
 
     /// Returns whether the keystore has confirmed that the key doesn't exist.
     pub fn is_not_found(&self) -> bool {
-        matches!(self, Self::Store(_, error) if matches!(**error, StoreError::NotFound | StoreError::Deleted { .. }))
+        matches!(
+            self,
+            Self::Store(_, error)
+                if matches!(**error, StoreError::NotFound | StoreError::Deleted { .. })
+        )
     }
 
     /// Returns the version that is missing or disabled, or `None` for any other error.

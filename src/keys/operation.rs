@@ -289,7 +289,13 @@ about_one_key!(
     Create, Import, Describe, Delete, Generate, Encrypt, Decrypt, Hmac, Rotate, Rewrap, Schedule,
     Disable, Enable, Remove, Restore, Purge, Edit, Sign, Verify
 );
-about_one_key!(CreateWith: Create, CreateSigning: Create, ChangeAlias: Edit, Configure: Schedule, ImportFromVault: Import);
+about_one_key!(
+    CreateWith: Create,
+    CreateSigning: Create,
+    ChangeAlias: Edit,
+    Configure: Schedule,
+    ImportFromVault: Import
+);
 
 macro_rules! about_several_keys {
     ($($request:ident),*) => {$(

@@ -58,11 +58,19 @@ pub fn not_connected(reason: &str) -> StoreError {
 /// Returns whether `error` only means that this node is still waiting for its cluster or its
 /// keystore. This doesn't count as a keystore failure.
 pub fn is_node_starting(error: &StoreError) -> bool {
-    matches!(error, StoreError::Unavailable { source, .. } if source.is::<NodeStarting>() || source.is::<NotConnected>())
+    matches!(
+        error,
+        StoreError::Unavailable { source, .. }
+            if source.is::<NodeStarting>() || source.is::<NotConnected>()
+    )
 }
 
 /// Returns whether `error` means that the cluster can't serve this node, as opposed to a failure of
 /// an external keystore.
 pub fn is_cluster_outage(error: &StoreError) -> bool {
-    matches!(error, StoreError::Unavailable { store, .. } | StoreError::Full { store, .. } if *store == CLUSTER_STORE)
+    matches!(
+        error,
+        StoreError::Unavailable { store, .. } | StoreError::Full { store, .. }
+            if *store == CLUSTER_STORE
+    )
 }

@@ -74,7 +74,10 @@ pub enum DirError {
         source: io::Error,
     },
     /// The directory is already locked, by another process or by this one.
-    #[error("data directory '{}' is in use by another process; stop the server that uses it", path.display())]
+    #[error(
+        "data directory '{}' is in use by another process; stop the server that uses it",
+        path.display()
+    )]
     InUse {
         /// Path of the data directory.
         path: PathBuf,

@@ -283,7 +283,12 @@ impl State {
             .secrets
             .keys()
             .filter(|name| !self.deleted.contains(*name));
-        let to_json = |name: &String| json!({ "id": format!("{base}/secrets/{name}"), "attributes": { "enabled": true } });
+        let to_json = |name: &String| {
+            json!({
+                "id": format!("{base}/secrets/{name}"),
+                "attributes": { "enabled": true },
+            })
+        };
         self.page(request, live, to_json, base)
     }
 
@@ -295,7 +300,13 @@ impl State {
 
     fn versions(&self, request: &FakeRequest, name: &str, base: &str) -> FakeResponse {
         let versions = self.live(name).into_iter().flatten();
-        let to_json = |(id, version): (&String, &Version)| json!({ "id": format!("{base}/secrets/{name}/{id}"), "attributes": version.attributes, "tags": self.tags.get(name) });
+        let to_json = |(id, version): (&String, &Version)| {
+            json!({
+                "id": format!("{base}/secrets/{name}/{id}"),
+                "attributes": version.attributes,
+                "tags": self.tags.get(name),
+            })
+        };
         self.page(request, versions, to_json, base)
     }
 

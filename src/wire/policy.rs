@@ -13,8 +13,12 @@ use crate::status::reader;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Patterns(
-    #[cfg_attr(feature = "schemas", schemars(with = "BTreeMap<String, Rule>"))] pub BTreeSet<String>,
+    #[cfg_attr(feature = "schemas", schemars(with = "RuleMap"))] pub BTreeSet<String>,
 );
+
+/// JSON form of [`Patterns`]: an object whose keys are the patterns.
+#[cfg(feature = "schemas")]
+type RuleMap = BTreeMap<String, Rule>;
 
 /// Response body of `/v1/policy/describe/`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

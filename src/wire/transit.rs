@@ -451,7 +451,11 @@ mod tests {
         }
         let body = ciphertext_response(&7, 3, b"hi", Some(&b"ab"[..]));
         let answer: Value = serde_json::from_slice(&body).expect("JSON");
-        let data = serde_json::json!({"ciphertext": "vault:v3:aGk=", "key_version": 3, "plaintext": "YWI="});
+        let data = serde_json::json!({
+            "ciphertext": "vault:v3:aGk=",
+            "key_version": 3,
+            "plaintext": "YWI=",
+        });
         assert_eq!(answer["data"], data);
         assert_eq!(error_response(""), b"{\"errors\":[]}\n");
         assert_eq!(error_response("a\"b"), b"{\"errors\":[\"a\\\"b\"]}\n");

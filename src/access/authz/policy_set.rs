@@ -23,7 +23,10 @@ pub enum PolicySetError {
     #[error("kes: policy '{0}' is defined multiple times")]
     DuplicatePolicy(String),
     /// A policy lists an invalid identity.
-    #[error("kes: identity '{}' is empty, too long or contains invalid characters", shorten_secret(.0.as_str()))]
+    #[error(
+        "kes: identity '{}' is empty, too long or contains invalid characters",
+        shorten_secret(.0.as_str())
+    )]
     InvalidIdentity(Identity),
     /// An identity is listed in two policies, or twice in one policy.
     #[error("kes: cannot assign policy '{policy}' to '{identity}': identity already has a policy")]

@@ -92,9 +92,10 @@ async fn sign_or_verify(
             .keys()
             .sign(Permission::of(&request.common)?, Sign(input))
             .await?;
-        return Ok(
-            json!({ "Signature": base64::encode(&signed.signature), "SigningAlgorithm": algorithm }),
-        );
+        return Ok(json!({
+            "Signature": base64::encode(&signed.signature),
+            "SigningAlgorithm": algorithm,
+        }));
     }
 
     if !(1..=SIGNATURE_BYTES_MAX).contains(&input.signature.len()) {

@@ -212,12 +212,18 @@ pub(super) fn describe_versions(
     };
 
     let versions = known.public_keys.iter().map(|key| {
-        let index = known.versions.binary_search_by_key(&key.version, |version| version.version);
-        let public_key = PublicKey { key_type, der: key.der.clone() };
+        let index = known
+            .versions
+            .binary_search_by_key(&key.version, |version| version.version);
+        let public_key = PublicKey {
+            key_type,
+            der: key.der.clone(),
+        };
         let description = json!({
             "name": name,
             "public_key": public_key.to_vault_text(),
-            "creation_time": index.map_or(&known.created_at, |index| &known.versions[index].created_at),
+            "creation_time": index
+                .map_or(&known.created_at, |index| &known.versions[index].created_at),
             "certificate_chain": "",
         });
         (key.version.to_string(), description)

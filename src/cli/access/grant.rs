@@ -122,8 +122,13 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let shown = directory.to_string_lossy();
     if args.json {
         let report = json!({
-            "policy": name, "identity": identity.as_str(), "allow": wanted.rules.allow.0, "directory": shown, "granted": is_granted,
-            "changes": changes, "login_roles": roles,
+            "policy": name,
+            "identity": identity.as_str(),
+            "allow": wanted.rules.allow.0,
+            "directory": shown,
+            "granted": is_granted,
+            "changes": changes,
+            "login_roles": roles,
         });
         output.print_json(&report, true)?;
     } else if is_granted {

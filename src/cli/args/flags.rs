@@ -109,7 +109,14 @@ pub(crate) struct ListArgs {
 #[derive(Args)]
 pub(crate) struct WatchFlag {
     /// Refresh periodically; every 2s by default
-    #[arg(long, value_name = "INTERVAL", num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_parser = duration::parse)]
+    #[arg(
+        long,
+        value_name = "INTERVAL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "2s",
+        value_parser = duration::parse
+    )]
     watch: Option<GoDuration>,
 }
 
@@ -126,7 +133,15 @@ impl WatchFlag {
 #[derive(Args)]
 pub(crate) struct WaitFlag {
     /// Wait for success, and fail after this time; 2m by default
-    #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2m", value_parser = duration::parse, conflicts_with = "watch")]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "2m",
+        value_parser = duration::parse,
+        conflicts_with = "watch"
+    )]
     wait: Option<GoDuration>,
 }
 

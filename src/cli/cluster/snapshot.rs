@@ -44,7 +44,12 @@ pub(super) async fn save(
     if json {
         let file = path.to_string_lossy();
         let may_be_old = saved.old.is_some();
-        let report = serde_json::json!({ "file": file, "bytes": saved.bytes, "may_be_old": may_be_old, "content": summary });
+        let report = serde_json::json!({
+            "file": file,
+            "bytes": saved.bytes,
+            "may_be_old": may_be_old,
+            "content": summary,
+        });
         return json_text(output, &report);
     }
     if !output.terminal {

@@ -238,8 +238,13 @@ async fn a_full_disk_is_an_outage_only_if_it_blocks_changes() {
     let partly = "● disk full on a minority; the other members accept changes";
     for (full, expected) in [("c", partly), ("a", "● disk full"), ("bc", "● disk full")] {
         let members = ["a", "b", "c"].map(|name| {
-serde_json::json!({"name": name, "voter": true, "reachable": true, "disk_full": full.contains(name)})
-});
+            serde_json::json!({
+                "name": name,
+                "voter": true,
+                "reachable": true,
+                "disk_full": full.contains(name),
+            })
+        });
         let status = serde_json::json!({"health": "disk full", "leader": "a", "members": members});
         let server = Server::start(move |_, _| json(200, &status.to_string())).await;
         let text = run_and_capture("kes cluster status", &server, &PIPE).await;

@@ -57,7 +57,10 @@ pub(crate) enum IdentityError {
     #[error("'{}' contains no API key (kes:v1:...)", .0.display())]
     NoApiKey(PathBuf),
     /// The private key is not an Ed25519 key in PKCS#8 format.
-    #[error("'{}' contains unsupported private key. Only ed25519 private keys are supported", .0.display())]
+    #[error(
+        "'{}' contains unsupported private key. Only ed25519 private keys are supported",
+        .0.display()
+    )]
     UnsupportedKey(PathBuf),
     /// The random number generator of the operating system failed.
     #[error(transparent)]

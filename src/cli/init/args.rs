@@ -26,7 +26,11 @@ pub(crate) struct InitArgs {
     pub(crate) hosts: Vec<String>,
     /// Port for clients, 7373 by default. The next port is for other nodes; each further local node
     /// adds 10
-    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..=i64::from(super::layout::PORT_MAX)))]
+    #[arg(
+        long,
+        value_name = "PORT",
+        value_parser = value_parser!(u16).range(1..=i64::from(super::layout::PORT_MAX))
+    )]
     pub(crate) port: Option<u16>,
     /// Record the clients' requests in an audit log of at most 1 GiB on each node
     #[arg(long)]
@@ -127,7 +131,12 @@ pub(crate) struct RenewArgs {
     pub(crate) directory: PathBuf,
     /// Add a host name or IP address to the certificates, such as that of a load balancer; may be
     /// repeated
-    #[arg(long, value_name = "NAME", group = "step", value_parser = |name: &str| super::layout::check_host(name).map(|()| name.to_owned()))]
+    #[arg(
+        long,
+        value_name = "NAME",
+        group = "step",
+        value_parser = |name: &str| super::layout::check_host(name).map(|()| name.to_owned())
+    )]
     pub(crate) add_name: Vec<String>,
     /// Step 1 of replacing the authority: create a new one, and add it to servers.crt
     #[arg(long, group = "step", conflicts_with = "nodes")]

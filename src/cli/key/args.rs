@@ -81,10 +81,11 @@ pub(crate) enum KeyCommand {
     #[command(
         override_usage = "kes key decrypt [options] <name> <ciphertext> [<context>]
     kes key decrypt [options] --in <file> <name>",
-        after_help = "The ciphertext, the context and the printed plaintext are in base64. The file has a ciphertext, or the
-\
+        after_help = "The ciphertext, the context and the printed plaintext are in base64. The \
+                      file has a ciphertext, or the\n\
                       JSON that 'kes key encrypt' or 'kes key dek' has printed.\n\n\
-                      Examples:\n    $ kes key decrypt --in password.json my-key\n    $ kes key decrypt --in password.json --out - my-key"
+                      Examples:\n    $ kes key decrypt --in password.json my-key\n    \
+                      $ kes key decrypt --in password.json --out - my-key"
     )]
     Decrypt(KeyDecryptArgs),
     /// Generate a data key and print it in plaintext and encrypted form

@@ -28,7 +28,12 @@ pub(crate) enum LogCommand {
 )]
 pub(crate) struct LogLevelArgs {
     /// How long the new levels stay in effect
-    #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
+    #[arg(
+        long = "for",
+        value_name = "DURATION",
+        default_value = "10m",
+        value_parser = duration::parse
+    )]
     pub(crate) time: GoDuration,
     /// Print JSON
     #[arg(long)]
@@ -51,7 +56,13 @@ pub(crate) struct LogArgs {
     pub(crate) command: Option<LogCommand>,
     /// Show audit events; the default. For the signed audit log, see 'kes audit'
     // This flag has no default value, because the command needs to know whether it was given.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
+    #[arg(
+        long,
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        value_parser = parse_bool
+    )]
     pub(crate) audit: Option<bool>,
     /// Show the error log
     #[arg(long)]

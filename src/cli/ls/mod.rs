@@ -48,7 +48,9 @@ pub(crate) async fn fetch(
 ) -> Result<Vec<String>, Failure> {
     tokio::select! {
         names = listing => names.or_failure(context),
-        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { context: Some(context.to_owned()) }),
+        _ = tokio::signal::ctrl_c() => {
+            Err(Failure::Interrupted { context: Some(context.to_owned()) })
+        }
     }
 }
 

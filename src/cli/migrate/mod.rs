@@ -353,7 +353,12 @@ impl Migration<'_> {
 
     /// Checks that the target has every valid key that the source has now.
     async fn check_complete(&self) -> Result<(), Failure> {
-        let is_missing = |key: &KeyComparison| matches!(key, KeyComparison::OnlyInOld(value) if KeyVersion::decode(value.expose()).is_ok());
+        let is_missing = |key: &KeyComparison| {
+            matches!(
+                key,
+                KeyComparison::OnlyInOld(value) if KeyVersion::decode(value.expose()).is_ok()
+            )
+        };
         let missing = find_keys(self.from, self.to, self.names().await?, is_missing, 1).await;
         match missing.map_err(MigrateError::List)?.pop() {
             Some((name, _)) => Err(MigrateError::Missing(name).into()),

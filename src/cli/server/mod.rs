@@ -135,7 +135,9 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
                 tokio::select! {
                     node = &mut starting => break node?,
                     () = signals.stop() => return Ok(StopReason::Signal),
-                    () = supervision::until_panic() => return Ok(StopReason::Died(FatalFailure::Panic)),
+                    () = supervision::until_panic() => {
+                        return Ok(StopReason::Died(FatalFailure::Panic));
+                    }
                     () = reloads.postpone_signal() => {
                         consoles.print_stderr("SIGHUP signal received. The configuration is \
                                                reloaded when the server has started. If the start \

@@ -258,8 +258,10 @@ impl<R: Replica> RaftKeyStore<R> {
     /// be restored. Returns 0 if no such migration is in progress.
     pub(crate) fn retention_hours_during_migration(&self) -> u32 {
         let keeps_keys = |state: &State| {
-            matches!(state.key_location(), KeyLocation::Migrating(migration) if !migration.into_cluster)
-                && state.level() >= KEPT_AFTER_MIGRATION_LEVEL
+            matches!(
+                state.key_location(),
+                KeyLocation::Migrating(migration) if !migration.into_cluster
+            ) && state.level() >= KEPT_AFTER_MIGRATION_LEVEL
         };
         match self.raft.with_state(keeps_keys) {
             true => self.configured_retention(),

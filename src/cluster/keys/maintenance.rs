@@ -88,9 +88,12 @@ impl DueTasks {
 
         let settings = state.all_settings().filter(|_| is_here);
         let rotations = settings.filter(|(_, settings)| settings.is_rotation_due(now));
-        let deleted = state.removed_keys_from("").filter(
-            |(_, _, deleted)| matches!(deleted.stage, RemovedStage::Kept { until } if is_over(until)),
-        );
+        let deleted = state.removed_keys_from("").filter(|(_, _, deleted)| {
+            matches!(
+                deleted.stage,
+                RemovedStage::Kept { until } if is_over(until)
+            )
+        });
 
         let versions = state
             .versions_from("")

@@ -191,10 +191,14 @@ impl ClusterAdmin {
         tokio::select! {
             reason = progress.wait_for_rejection(migration.id) => Err(reason.into()),
             ended = until_ended_or_timeout(raft, migration) => match ended {
-                Ok(()) if raft.local().with_state(State::key_location) == target(migration) => Ok(()),
+                Ok(()) if raft.local().with_state(State::key_location) == target(migration) => {
+                    Ok(())
+                }
                 // The migration was rolled back in the meantime.
                 Ok(()) => Err(MigrationError::None),
-                Err(MigrationError::Waiting(_)) if migration_in_progress(raft) == Some(migration) => {
+                Err(MigrationError::Waiting(_))
+                    if migration_in_progress(raft) == Some(migration) =>
+                {
                     let copying = progress.copying.get().unwrap_or_default();
                     Err(MigrationError::Comparing(copying.seen))
                 }

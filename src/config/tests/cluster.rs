@@ -64,9 +64,10 @@ fn the_documented_section_is_read_in_full() {
         Some("https://node1.example.org:7373")
     );
     assert_eq!(cluster.path, Path::new("/var/lib/kes"));
-    assert!(
-        matches!(cluster.root_keys.place, SharedSecretLocation::File(path) if path == Path::new("/etc/kes/root.key"))
-    );
+    assert!(matches!(
+        cluster.root_keys.place,
+        SharedSecretLocation::File(path) if path == Path::new("/etc/kes/root.key")
+    ));
     let names: Vec<&str> = cluster.members.iter().map(|(name, _)| &**name).collect();
     assert_eq!(names, ["node2", "node1", "node3"]);
     assert_eq!(cluster.members[2].1, "node3:7374");
@@ -94,7 +95,10 @@ fn most_cluster_settings_are_optional() {
     assert_eq!(cluster.api, None);
     assert!(cluster.routes.is_empty());
     assert!(
-        matches!(cluster.root_keys.place, SharedSecretLocation::Value(key) if key.expose() == "geheim"),
+        matches!(
+            cluster.root_keys.place,
+            SharedSecretLocation::Value(key) if key.expose() == "geheim"
+        ),
         "from the environment"
     );
     assert_eq!(cluster.heartbeat, Duration::from_millis(100));

@@ -51,7 +51,10 @@ fn each_mistake_gets_one_warning_with_its_line() {
     ] {
         let warnings = parsed(&valid_file_with(more)).warnings;
         assert!(
-            matches!(&warnings[..], [only] if only.starts_with("line 10: ") && only.contains(expected)),
+            matches!(
+                &warnings[..],
+                [only] if only.starts_with("line 10: ") && only.contains(expected)
+            ),
             "{more}: {warnings:?}"
         );
     }

@@ -120,9 +120,11 @@ fn the_annotated_sample_parses_to_the_expected_values() {
     assert_eq!(config.api[1].timeout, None);
     assert_eq!(config.log.audit, LogLevel::OFF);
     assert_eq!(config.keys, ["tenant-default", "tenant-backup"]);
-    assert!(
-        matches!(&config.warnings[..], [tenant, ca] if tenant.contains("no client can have") && ca.contains("'tls.auth: on'"))
-    );
+    assert!(matches!(
+        &config.warnings[..],
+        [tenant, ca]
+            if tenant.contains("no client can have") && ca.contains("'tls.auth: on'")
+    ));
 }
 
 #[test]
@@ -862,7 +864,9 @@ fn repeated_input_does_not_break_the_parser() {
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_do_not_break_the_parser(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+    fn arbitrary_bytes_do_not_break_the_parser(
+        bytes in prop::collection::vec(any::<u8>(), 0..400),
+    ) {
         let _ = parse(&bytes, &environment);
     }
 

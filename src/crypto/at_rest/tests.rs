@@ -130,7 +130,12 @@ fn any_modification_or_truncation_is_detected() {
 
 proptest! {
     #[test]
-    fn arbitrary_plaintexts_round_trip(plaintext: Vec<u8>, name: String, random: [u8; 28], epoch: u32) {
+    fn arbitrary_plaintexts_round_trip(
+        plaintext: Vec<u8>,
+        name: String,
+        random: [u8; 28],
+        epoch: u32,
+    ) {
         let sealer = Sealer::new(&root(4), CLUSTER, epoch);
         let sealed = sealer.seal("key", &name, &plaintext, &random).expect("sealed");
         prop_assert_eq!(sealed.len(), plaintext.len() + OVERHEAD);

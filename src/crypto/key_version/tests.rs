@@ -270,7 +270,9 @@ proptest! {
     }
 
     #[test]
-    fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_never_panics(
+        bytes in proptest::collection::vec(any::<u8>(), 0..200),
+    ) {
         let _ = KeyVersion::decode(&bytes);
         let _ = KeyVersion::decode(base64::encode(&bytes).as_bytes());
     }

@@ -138,7 +138,12 @@ fn verify_name(
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let names = &parsed.subject_alternative_name().ok()??.value.general_names;
         let wildcard = format!("*.{parent}");
-        Some(names.iter().any(|name| matches!(name, GeneralName::DNSName(name) if name.eq_ignore_ascii_case(&wildcard))))
+        Some(names.iter().any(|name| {
+            matches!(
+                name,
+                GeneralName::DNSName(name) if name.eq_ignore_ascii_case(&wildcard)
+            )
+        }))
     };
 
     match verify_server_name(&ParsedCertificate::try_from(certificate)?, server_name) {

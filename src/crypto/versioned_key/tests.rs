@@ -125,7 +125,8 @@ proptest! {
         let mut key = VersionedKey::from(all.first().clone());
         let mut ciphertexts = vec![seal(&key, &plaintext, &context)];
         for (version, is_used) in all.later.iter().zip(&later) {
-            let mut added = KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, "").expect("a key");
+            let mut added =
+                KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, "").expect("a key");
             added.key = version.key.clone().expect("a key");
             key.add(version.number, added, *is_used);
             ciphertexts.push(seal(&key, &plaintext, &context));

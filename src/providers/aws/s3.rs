@@ -320,7 +320,8 @@ impl Bucket for S3Bucket {
                 format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>")
             }));
             let body = format!(
-                r#"<CompleteMultipartUpload xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{parts}</CompleteMultipartUpload>"#
+                "<CompleteMultipartUpload xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
+                 {parts}</CompleteMultipartUpload>"
             );
 
             let response = self.send(Method::POST, self.upload_path(upload), |request| {

@@ -44,7 +44,13 @@ async fn secrets_and_logins_match_minio_kes() {
         json!({ "dataType": "seed", "material": "CiQKIA==", "name": "key" })
     );
     manager.open().await;
-    let log_in = |domain| json!({ "grant_type": "refresh_token", "refresh_token": REFRESH_TOKEN, "domain": domain });
+    let log_in = |domain| {
+        json!({
+            "grant_type": "refresh_token",
+            "refresh_token": REFRESH_TOKEN,
+            "domain": domain,
+        })
+    };
     assert_eq!(manager.state().log_ins, [log_in("team"), log_in("")]);
     assert_eq!(store.describe().kind, "Gemalto KeySecure");
 }

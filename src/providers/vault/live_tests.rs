@@ -369,7 +369,11 @@ async fn a_service_account_of_kubernetes_logs_in() {
         let status = json!({ "authenticated": true, "user": user });
         FakeResponse::json(
             201,
-            &json!({ "kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1", "status": status }),
+            &json!({
+                "kind": "TokenReview",
+                "apiVersion": "authentication.k8s.io/v1",
+                "status": status,
+            }),
         )
     });
     let pki = TempCertificateDirectory::generate();

@@ -241,7 +241,11 @@ impl TransitSource {
         message: &[u8],
         context: &[u8],
     ) -> Result<Vec<u8>, RemoteError> {
-        let body = json!({"plaintext": base64::encode(message), "context": base64::encode(context), "key_version": version});
+        let body = json!({
+            "plaintext": base64::encode(message),
+            "context": base64::encode(context),
+            "key_version": version,
+        });
         let text = data::<EncryptResponse>(&self.put(&["encrypt", name], &body, "encrypt").await?)?
             .ciphertext
             .0;
@@ -263,7 +267,10 @@ impl TransitSource {
         ciphertext: &[u8],
         context: &[u8],
     ) -> Result<(), RemoteError> {
-        let body = json!({"ciphertext": format!("vault:v{version}:{}", base64::encode(ciphertext)), "context": base64::encode(context)});
+        let body = json!({
+            "ciphertext": format!("vault:v{version}:{}", base64::encode(ciphertext)),
+            "context": base64::encode(context),
+        });
         data::<DecryptResponse>(&self.put(&["decrypt", name], &body, "decrypt").await?).map(drop)
     }
 

@@ -377,7 +377,9 @@ impl Membership {
         let added = tokio::select! {
             biased;
             added = tokio::time::timeout(MEMBERSHIP_TIMEOUT, added) => added,
-            () = until_leadership_lost(self.local.raft.metrics()) => return Err(self.no_majority_error(ClusterError::NotLeader).await),
+            () = until_leadership_lost(self.local.raft.metrics()) => {
+                return Err(self.no_majority_error(ClusterError::NotLeader).await);
+            }
         };
 
         match added {
@@ -557,7 +559,9 @@ impl Membership {
             };
             tokio::select! {
                 biased;
-                changed = raft.change_membership(change, keeps_removed) => changed.map_err(membership_error),
+                changed = raft.change_membership(change, keeps_removed) => {
+                    changed.map_err(membership_error)
+                }
                 () = deposed => Err(ClusterError::TimedOut.into()),
             }
         });

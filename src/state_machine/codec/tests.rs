@@ -542,7 +542,11 @@ proptest! {
     }
 
     #[test]
-    fn corrupted_encodings_do_not_cause_a_panic(proposals in proposals(), at: prop::sample::Index, byte: u8) {
+    fn corrupted_encodings_do_not_cause_a_panic(
+        proposals in proposals(),
+        at: prop::sample::Index,
+        byte: u8,
+    ) {
         let mut encoded = encode(&command(&proposals)).expect("an encoding");
         let at = at.index(encoded.len());
         encoded[at] = byte;

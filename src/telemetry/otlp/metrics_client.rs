@@ -6,9 +6,9 @@ use http::{HeaderMap, HeaderValue};
 use keswick_base::os::os_error;
 use keswick_base::os::watched_files::Reloaded;
 use keswick_crypto::tls::error_text::cause_text;
-use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_client::MetricsServiceClient;
 use opentelemetry_proto::tonic::collector::metrics::v1::{
     ExportMetricsServiceRequest, ExportMetricsServiceResponse,
+    metrics_service_client::MetricsServiceClient,
 };
 use prost::Message as _;
 use tonic::metadata::MetadataMap;

@@ -188,7 +188,11 @@ mod tests {
         ];
         let response: Value = serde_json::from_slice(&batch_response(&7, &results)).expect("JSON");
         let expected = json!([
-            { "key_version": u32::MAX, "ciphertext": "vault:v4294967295:aGk=", "reference": results[0].1 },
+            {
+                "key_version": u32::MAX,
+                "ciphertext": "vault:v4294967295:aGk=",
+                "reference": results[0].1,
+            },
             { "plaintext": "YWI=", "reference": "" },
             { "error": "a\"b", "reference": "c" },
         ]);

@@ -154,7 +154,10 @@ fn help_is_found_for_every_command() {
         ("kes update --help", "kes update"),
     ] {
         assert!(
-            matches!(read(line), Err(Failure::Help(found) | Failure::Incomplete(found)) if found == path),
+            matches!(
+                read(line),
+                Err(Failure::Help(found) | Failure::Incomplete(found)) if found == path
+            ),
             "{line}"
         );
         assert!(

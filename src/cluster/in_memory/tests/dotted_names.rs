@@ -55,7 +55,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 8))]
 
     #[test]
-    fn random_key_operations_keep_similar_names_apart(steps in prop::collection::vec(model::step_with(&NAMES), 1..60)) {
+    fn random_key_operations_keep_similar_names_apart(
+        steps in prop::collection::vec(model::step_with(&NAMES), 1..60),
+    ) {
         let mut harness = ModelHarness { names: &NAMES, ..run_steps(&[]) };
         steps.iter().for_each(|step| harness.run(step));
     }

@@ -128,7 +128,8 @@ pub(crate) fn step_with(names: &'static [&'static str]) -> impl Strategy<Value =
         5 => of().prop_map(Step::Delete),
         6 => of().prop_map(Step::Rotate),
         8 => of().prop_map(Step::Encrypt),
-        8 => (of(), number(), change).prop_map(|(of, number, change)| Step::Version(of, number, change)),
+        8 => (of(), number(), change)
+            .prop_map(|(of, number, change)| Step::Version(of, number, change)),
         3 => (of(), setting).prop_map(|(of, change)| Step::Setting(of, change)),
         2 => (of(), number()).prop_map(|(of, number)| Step::PurgeVersion(of, number)),
         6 => (of(), 0..3_usize, how).prop_map(|(of, place, how)| Step::Restore(of, place, how)),
@@ -507,8 +508,8 @@ fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> StepResult {
         (Some(VersionChange::Disable), KeyVersionStage::Enabled) if number == encrypting => {
             return StepResult::Refused;
         }
-        (Some(VersionChange::Disable), KeyVersionStage::Enabled | KeyVersionStage::Disabled)
-        | (Some(VersionChange::Restore), KeyVersionStage::Disabled | KeyVersionStage::Removed(_)) => {
+        (Some(VersionChange::Restore), KeyVersionStage::Disabled | KeyVersionStage::Removed(_))
+        | (Some(VersionChange::Disable), KeyVersionStage::Enabled | KeyVersionStage::Disabled) => {
             KeyVersionStage::Disabled
         }
         (Some(VersionChange::Enable), KeyVersionStage::Enabled | KeyVersionStage::Disabled) => {

@@ -27,7 +27,12 @@ pub(crate) fn loss_since(
     seals: &RecordSealer,
 ) -> Result<Option<Loss>, SealError> {
     let new = current.for_snapshot();
-    let is_restorable = |key: &RemovedKeyRecord| matches!(key.stage, RemovedStage::Kept { until } if until > current.hours());
+    let is_restorable = |key: &RemovedKeyRecord| {
+        matches!(
+            key.stage,
+            RemovedStage::Kept { until } if until > current.hours()
+        )
+    };
 
     let mut has_lost_settings = false;
     let mut has_unknown_removed_key = false;

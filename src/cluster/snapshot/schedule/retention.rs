@@ -191,7 +191,11 @@ impl ClusterSnapshots {
 
         let added = self.storage.add(&name, &saved, seals);
         added.map_err(|error| self.error(error))?;
-        tracing::debug!(file = %self.storage.path_of(&name), keys = saved.counts().keys, "scheduled snapshot written");
+        tracing::debug!(
+            file = %self.storage.path_of(&name),
+            keys = saved.counts().keys,
+            "scheduled snapshot written"
+        );
 
         let is_new_file =
             |file: &SnapshotFile| file.name == name && file.state == SnapshotState::Verified;

@@ -280,7 +280,9 @@ fn read_all(pem: &[u8]) {
 
 proptest! {
     #[test]
-    fn parsing_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn parsing_arbitrary_bytes_never_panics(
+        bytes in proptest::collection::vec(any::<u8>(), 0..200),
+    ) {
         read_all(&bytes);
         let label = "-----BEGIN PRIVATE KEY-----\n".as_bytes();
         read_all(&[label, &bytes, b"\n-----END PRIVATE KEY-----"].concat());

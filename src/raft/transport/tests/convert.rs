@@ -87,7 +87,8 @@ proptest! {
         let back = convert::vote_request_from(round_trip(&convert::vote_request_to(&request)));
         prop_assert_eq!(back.expect("a request"), request);
         let response = VoteResponse { vote, vote_granted: granted, last_log_id: last };
-        let back = convert::vote_response_from(round_trip(&convert::vote_response_to(&response, None, false)));
+        let message = convert::vote_response_to(&response, None, false);
+        let back = convert::vote_response_from(round_trip(&message));
         prop_assert_eq!(back.expect("a response"), response);
     }
 
@@ -103,14 +104,16 @@ proptest! {
         let entries: Vec<Entry> = (first..).zip(payloads).map(|(index, (terms, node, payload))| {
             // Leader IDs never decrease along the log.
             if terms > 0 {
-                leader = CommittedLeaderId::new(leader.term.saturating_add(terms), node).max(leader);
+                leader =
+                    CommittedLeaderId::new(leader.term.saturating_add(terms), node).max(leader);
             }
             Entry { log_id: LogId::new(leader, index), payload }
         }).collect();
         let request = AppendEntriesRequest {
             vote, prev_log_id: prev, entries, leader_commit: commit,
         };
-        let message = convert::append_request_to(&request, vec![1, 2], usize::MAX).expect("a message");
+        let message =
+            convert::append_request_to(&request, vec![1, 2], usize::MAX).expect("a message");
         let back = convert::append_request_from(round_trip(&message)).expect("a request");
         prop_assert_eq!(back.vote, request.vote);
         prop_assert_eq!(back.prev_log_id, request.prev_log_id);
@@ -118,7 +121,8 @@ proptest! {
         prop_assert_eq!(&back.entries, &request.entries);
         // With any size limit, the message has a prefix of the entries, and at least one entry.
         for bytes_max in [0, 40, 200] {
-            let message = convert::append_request_to(&request, Vec::new(), bytes_max).expect("a message");
+            let message =
+                convert::append_request_to(&request, Vec::new(), bytes_max).expect("a message");
             let taken = convert::append_request_from(message).expect("a request").entries;
             prop_assert!(request.entries.starts_with(&taken));
             prop_assert_eq!(taken.is_empty(), request.entries.is_empty());
@@ -133,7 +137,8 @@ proptest! {
             AppendEntriesResponse::Conflict,
             AppendEntriesResponse::HigherVote(vote),
         ] {
-            let back = convert::append_response_from(round_trip(&convert::append_response_to(&response)));
+            let message = convert::append_response_to(&response);
+            let back = convert::append_response_from(round_trip(&message));
             prop_assert_eq!(back.expect("a response"), response);
         }
     }
@@ -141,7 +146,8 @@ proptest! {
     #[test]
     fn snapshot_headers_round_trip(
         vote in leader(), last in log_id(), at in prop::option::of(log_id()),
-        membership in prop_oneof![membership(), Just(Membership::default())], id in "[a-z0-9-]{0,40}", bytes: u64,
+        membership in prop_oneof![membership(), Just(Membership::default())],
+        id in "[a-z0-9-]{0,40}", bytes: u64,
         firsts in prop::collection::btree_map(1..99_u64, 1..9_u64, 0..9),
     ) {
         let meta = SnapshotMeta {

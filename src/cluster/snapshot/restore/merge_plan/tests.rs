@@ -619,7 +619,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn a_merge_into_an_empty_cluster_copies_every_key_and_never_enables_anything(history in history()) {
+    fn a_merge_into_an_empty_cluster_copies_every_key_and_never_enables_anything(
+        history in history(),
+    ) {
         let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
         history.into_iter().for_each(|action| act(&mut snapshot, action));
         let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
@@ -663,8 +665,11 @@ proptest! {
         for (key, _) in snapshot.comparable("key").iter().filter(|_| !is_reported) {
             let Some((own, _)) = find(key.id()) else {
                 // The cluster has purged the key, or the key that it was part of.
-                let owner = snapshot.state.removed_record("key", key.id()).expect("a removed key").stage.added_to();
-                prop_assert!(owner.into_iter().chain([key.id()]).any(|id| cluster.state.has_deleted(id)));
+                let removed = snapshot.state.removed_record("key", key.id());
+                let owner = removed.expect("a removed key").stage.added_to();
+                prop_assert!(
+                    owner.into_iter().chain([key.id()]).any(|id| cluster.state.has_deleted(id))
+                );
                 continue;
             };
             for (number, version) in later_versions(key) {
