@@ -10,6 +10,7 @@ mod proto_digest;
 mod real_time;
 mod shells;
 mod test_folders;
+mod width;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
