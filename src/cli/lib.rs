@@ -89,6 +89,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
     // Harden the process: most commands handle API keys, root keys or plaintexts, and some handle
     // every key.
     harden(true);
+
     match &cli.command {
         _ if cli.version => version::run(false),
         _ if cli.auto_completion => {

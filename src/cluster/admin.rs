@@ -154,6 +154,7 @@ impl ClusterAdmin {
             Arc::clone(&kept),
             runtime.clone(),
         );
+
         Self {
             backups,
             scheduled: Published::new(None),

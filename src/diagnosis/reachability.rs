@@ -105,6 +105,7 @@ fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<F
 
 fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Finding {
     let severity = Severity::critical_if(observed.surveys.is_empty());
+
     match failure {
         SurveyFailure::Unsupported => Finding::new(
             observed.members().next().map_or(Warning, |_| Note),

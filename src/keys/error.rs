@@ -169,6 +169,7 @@ impl KeyError {
     /// Returns the status and message for the client.
     pub fn status_and_message(&self) -> StatusAndMessage {
         let fixed = |status: u16, message: &'static str| (status, Cow::Borrowed(message));
+
         match self {
             Self::Refused(refusal) => (refusal.status(), refusal.to_string().into()),
             Self::InvalidName(name) => (400, invalid_name("key name", name).into()),

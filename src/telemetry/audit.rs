@@ -59,6 +59,7 @@ impl AuditMetrics {
             "Number of times another process changed, replaced or deleted the audit file.",
             self.foreign_changes.get(),
         );
+
         families.gauge(
             "kes_audit_writable",
             "1 if the audit file is writable, otherwise 0.",

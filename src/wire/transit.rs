@@ -147,6 +147,7 @@ impl TransitRequest {
         } else {
             return Ok(false);
         }
+
         Ok(true)
     }
 }

@@ -129,6 +129,7 @@ impl Failure for ApiError {
 
 pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
     let fixed = |status: u16, message: &'static str| (status, Cow::Borrowed(message));
+
     match error {
         ApiError::Refused(refusal) => (refusal.status(), refusal.to_string().into()),
         ApiError::ObjectStoreDenied => fixed(
@@ -300,6 +301,7 @@ fn policy_change_error(error: &PolicyChangeError) -> (u16, Cow<'static, str>) {
         }
         PolicyChangeError::Propose(_) => return (502, Cow::Borrowed("failed to change policies")),
     };
+
     (status, error.to_string().into())
 }
 
@@ -342,6 +344,7 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
         RestoreError::Storage(_) => 500,
         RestoreError::NoCluster | RestoreError::Propose(_) | RestoreError::Cluster(_) => 503,
     };
+
     (status, error.to_string().into())
 }
 

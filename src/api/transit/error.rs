@@ -40,6 +40,7 @@ pub(super) fn status_and_text(
     error: &ApiError,
 ) -> (u16, Cow<'static, str>) {
     let fixed = |status: u16, text: &'static str| (status, Cow::Borrowed(text));
+
     match error {
         ApiError::Refused(Refusal::NotAuthenticated(_) | Refusal::NotAllowed) => {
             fixed(403, "permission denied")

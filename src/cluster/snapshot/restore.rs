@@ -347,6 +347,7 @@ impl RestoreCoordinator {
     ) -> Result<Vec<Outcome>, RestoreError> {
         let deadline = Instant::now() + RESTORE_RETRY_TIMEOUT;
         let mut is_logged = false;
+
         loop {
             match self
                 .raft

@@ -190,6 +190,7 @@ fn read_vault(reader: &mut Reader<'_>, section: &mut Section) -> RawVaultConfig 
 /// Reads the Vault settings that keystores and wrapping keys have in common.
 fn read_vault_access(reader: &mut Reader<'_>, section: &mut Section) -> RawVaultConfig {
     let (tls_key, tls_cert, ca) = read_client_tls(reader, section);
+
     RawVaultConfig {
         endpoints: reader.comma_separated(section, "endpoint"),
         engine: String::new(),

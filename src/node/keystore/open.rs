@@ -90,6 +90,7 @@ impl UnconnectedKeystore {
     /// [`NodeError`] if this build doesn't include the keystore, or a setting is wrong.
     pub(crate) async fn new(config: KeystoreConfig) -> Result<Self, NodeError> {
         config.check_supported()?;
+
         match config {
             KeystoreConfig::Fs(fs) => FsStore::open(&fs.path).map(Self::ready).map_err(open_error),
             KeystoreConfig::EncryptedFs(fs) => {
@@ -202,6 +203,7 @@ pub(crate) fn wrapping_key(
     section: &str,
 ) -> Result<Box<dyn WrappingKey>, NodeError> {
     let invalid = |error: RestOpenError| NodeError::Cluster(error.message_for_section(section));
+
     Ok(match config {
         WrappingKeyConfig::Vault(vault) => {
             Box::new(VaultWrappingKey::new(*vault).map_err(invalid)?)

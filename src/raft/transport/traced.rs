@@ -87,6 +87,7 @@ impl ReplicationSpans {
             };
             (id, resume(Some(place), open))
         });
+
         Self(spans.collect())
     }
 
