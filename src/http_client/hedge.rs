@@ -151,6 +151,14 @@ impl HttpClient {
             return done;
         }
 
+        let is_final = |index, response: &RemoteResponse| match response.status {
+            // The caller retries these at the same address, so a silent hedge must not delay them.
+            429 | 500 => index == first,
+            // The other server may be configured wrongly, while the first one is only slow.
+            401 | 403 if index != first => false,
+            _ => is_good(response),
+        };
+
         let mut in_flight = FuturesUnordered::from_iter([Either::Left(original)]);
         let mut next = first + 1;
         let mut pause = Duration::ZERO;
@@ -164,7 +172,7 @@ impl HttpClient {
                 biased;
                 done = in_flight.next() => match done {
                     None => return (first, failure),
-                    Some((index, Ok(response))) if is_good(&response) => {
+                    Some((index, Ok(response))) if is_final(index, &response) => {
                         return (index, Ok(response));
                     }
                     Some((index, result)) if index == first => failure = result,

@@ -39,7 +39,7 @@ async fn reads_that_occupy_all_slots_at_a_silent_address_move_to_the_next() {
 
 #[tokio::test]
 async fn a_quick_failure_does_not_win() {
-    for status in [429, 500, 503] {
+    for status in [401, 403, 429, 500, 503] {
         let failing = server_with(&Fault::Answer(FakeResponse::empty(status)));
         for (first, last) in [(SLOW, Fault::Hang), (Fault::Hang, SLOW)] {
             let first = server_with(&first);
@@ -50,6 +50,20 @@ async fn a_quick_failure_does_not_win() {
             assert_eq!(client.circuit().retries, 0);
         }
     }
+}
+
+#[tokio::test]
+async fn a_silent_hedge_does_not_delay_the_retry_at_a_busy_server() {
+    let busy = FakeServer::start(|_| FakeResponse::empty(429));
+    busy.inject(&SLOW, 1);
+    busy.inject(&Fault::Answer(FakeResponse::empty(200)), 1);
+    let silent = server_with(&Fault::Hang);
+    let client = client(&[&busy, &silent]);
+
+    let before_any_timeout = Duration::from_secs(3);
+    tokio::time::timeout(before_any_timeout, assert_reads(&client, 1))
+        .await
+        .expect("a response");
 }
 
 #[tokio::test]
