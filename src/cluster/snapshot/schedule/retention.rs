@@ -147,6 +147,17 @@ pub(super) fn newest_verified<'a>(
     verified.max_by_key(|file| (plausible_time(file, now), file.time))
 }
 
+/// An older file that the cleanup has to open.
+struct Review {
+    file: SnapshotFile,
+    /// Whether the file was the newest one until now.
+    is_previous: bool,
+    is_expired: bool,
+    /// Whether a refused removal is a failure. A bucket may protect `keep` regular files, and the
+    /// early files between them.
+    must_be_removable: bool,
+}
+
 impl ClusterSnapshots {
     /// Lists the files, newest first.
     pub(super) fn list(&self) -> Result<Vec<SnapshotFile>, SnapshotFileError> {
@@ -220,10 +231,14 @@ impl ClusterSnapshots {
         // Move the files from the future to the end.
         older.sort_by_key(|file| plausible_time(file, now).is_none());
 
-        let exceeds_keep = older.len() >= self.keep;
+        let regular_files = older
+            .iter()
+            .filter(|file| FileKind::of(file) == FileKind::Regular);
         let mut newer_regular = usize::from(added == FileKind::Regular);
+        let exceeds_keep = regular_files.count() + newer_regular > self.keep;
+
         let mut has_seen_previous = false;
-        let mut failure = None;
+        let [mut previous_early, mut regular, mut early] = [const { Vec::new() }; 3];
         for file in older {
             let is_verified = file.state == SnapshotState::Verified;
             let is_early = FileKind::of(&file) == FileKind::Early;
@@ -237,6 +252,42 @@ impl ClusterSnapshots {
                 continue;
             }
 
+            let group = match (is_early, is_previous) {
+                (true, true) => &mut previous_early,
+                (true, false) => &mut early,
+                (false, _) => &mut regular,
+            };
+            group.push(Review {
+                file,
+                is_previous,
+                is_expired,
+                must_be_removable: exceeds_keep && !is_early,
+            });
+        }
+
+        // A bucket may refuse to remove recent files. That must not protect the older ones.
+        early.reverse();
+        let failures =
+            [previous_early, regular, early].map(|group| self.review(group, state, seals));
+        failures.into_iter().flatten().next_back()
+    }
+
+    /// Removes or keeps each file of `group`, until the storage refuses a change. Returns the last
+    /// failure, if any.
+    fn review(
+        &self,
+        group: Vec<Review>,
+        state: &State,
+        seals: &RecordSealer,
+    ) -> Option<CleanupFailure> {
+        let mut failure = None;
+        for Review {
+            file,
+            is_previous,
+            is_expired,
+            must_be_removable,
+        } in group
+        {
             let opened = self.storage.open(&file.name, seals);
             let was_read = opened.is_ok();
             let mut is_needed = true;
@@ -250,8 +301,7 @@ impl ClusterSnapshots {
             if let Err(error) = reviewed
                 && error.kind() != io::ErrorKind::NotFound
             {
-                // A bucket may refuse removals while it has at most `keep` files.
-                if !is_needed && !exceeds_keep {
+                if !is_needed && !must_be_removable {
                     break;
                 }
 

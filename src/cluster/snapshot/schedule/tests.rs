@@ -742,3 +742,21 @@ async fn an_early_file_with_a_lost_key_is_kept() {
     assert!(site.open(&site.files("lost-keys")[0]).key("lost").is_some());
     assert_eq!(site.overview().await.files_with_lost_keys, 1);
 }
+
+#[tokio::test]
+async fn a_protected_early_file_does_not_protect_older_files() {
+    let (mut site, bucket) = Site::with_bucket();
+    site.pass(INTERVAL).await;
+
+    for step in 0..2 * KEEP {
+        site.create(&format!("key-{step}"));
+        pass_early_pause(&mut site).await;
+        let early = site.overview().await.files.remove(0).name;
+        bucket.content().failing = vec![format!("delete {early}")];
+        site.pass(INTERVAL - 60).await;
+    }
+
+    let overview = site.overview().await;
+    assert_eq!(overview.cleanup_error, None);
+    assert_eq!(overview.files.len(), KEEP + 1);
+}
