@@ -108,7 +108,9 @@ impl WrittenEnvironment {
     fn value(&self, variable: &str) -> Option<&str> {
         let mut lines = self.0.expose().lines().rev();
         let value = lines.find_map(|line| {
-            line.trim_start_matches("export ")
+            line.trim_start()
+                .trim_start_matches("export ")
+                .trim_start()
                 .strip_prefix(variable)?
                 .strip_prefix('=')
         })?;
@@ -146,10 +148,18 @@ impl WrittenEnvironment {
     pub(crate) fn default_key(&self) -> Option<&str> {
         let name = self
             .value(DEFAULT_KEY)?
+            // A comment or another command may follow.
+            .split([' ', '\t', ';'])
+            .next()?
             .rsplit(":-")
             .next()?
-            .trim_end_matches('}');
+            .trim_end_matches(['}', '\'', '"']);
         is_valid_key_name(name).then_some(name)
+    }
+
+    /// Returns whether the file sets MinIO's default key to something else than a plain name.
+    pub(crate) fn computes_default_key(&self) -> bool {
+        self.value(DEFAULT_KEY).is_some() && self.default_key().is_none()
     }
 
     /// Returns the lines after those of [`EnvironmentFile`]: the default key, and what the user has
@@ -203,6 +213,21 @@ pub(crate) fn absolute_directory(directory: &Path) -> Result<(PathBuf, String), 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_key_is_found_in_an_edited_line() {
+        for line in [
+            format!("{} # was :-other", default_key_line("old").trim_end()),
+            format!("  export  {DEFAULT_KEY}='old'\t# keep"),
+            format!("{DEFAULT_KEY}=old; export {DEFAULT_KEY}\r"),
+        ] {
+            let file = WrittenEnvironment(SecretString::new(line.clone()));
+            assert_eq!(file.default_key(), Some("old"), "{line}");
+        }
+
+        let computed = SecretString::new(format!("{DEFAULT_KEY}=$(cat name)"));
+        assert!(WrittenEnvironment(computed).computes_default_key());
+    }
 
     #[test]
     fn a_server_is_added_once() {

@@ -234,7 +234,20 @@ impl Credentials {
     fn write_service_file(&self, file: &ServiceFile<'_>) -> Result<Option<String>, Failure> {
         let path = self.directory.join(SERVICE_FILE);
         let old = read_variables(&path)?;
-        if let Some(former) = old.as_ref().and_then(WrittenEnvironment::default_key)
+        let former = old.as_ref().and_then(WrittenEnvironment::default_key);
+
+        // If `env` computes the name, only this file says which key MinIO uses.
+        let is_computed = self
+            .environment
+            .as_ref()
+            .is_some_and(WrittenEnvironment::computes_default_key);
+        let kept = former.filter(|_| is_computed);
+        let file = ServiceFile {
+            default_key: file.default_key.map(|key| kept.unwrap_or(key)),
+            ..*file
+        };
+
+        if let Some(former) = former
             && let Some(key) = file.default_key.filter(|key| *key != former)
         {
             let warning = format!(
