@@ -39,7 +39,7 @@ pub(crate) fn read_copy<T>(
                 %error,
                 "failed to make a temporary copy of the database; checking the original instead, \
                  which can destroy more of it if it is corrupted"
-            )
+            );
         });
     });
 
