@@ -15,7 +15,7 @@ pub(super) fn follow(manual: &Manual) {
     reader.until_servers_run();
     reader.assert_works(". kes-cluster/admin.env");
     reader.until_cluster_status("Level *5");
-    let printed = reader.run_block(PAGE, ". kes-cluster/admin.env       # sets");
+    let printed = reader.run_block(PAGE, ". kes-cluster/admin.env\nkes key create");
     assert!(printed.ends_with("hello\n"), "{printed}");
     reader.run_block(PAGE, "kes access grant");
     let printed = reader.run_block(PAGE, ". my-app-access/env");
@@ -28,7 +28,7 @@ pub(super) fn follow(manual: &Manual) {
     reader.assert_works("kes cluster add --files-only node2; kes cluster add --files-only node3");
     reader.run_block(PAGE, "kes server --config kes-cluster/node2");
     reader.run_block(PAGE, "kes cluster add");
-    let printed = reader.run_block(PAGE, ". kes-cluster/admin.env       # now");
+    let printed = reader.run_block(PAGE, ". kes-cluster/admin.env\nkes cluster status");
     assert_eq!(printed.matches(" yes ").count(), 3, "{printed}");
     assert_eq!(printed.matches("added the server").count(), 2, "{printed}");
     renew_certificates(&mut reader);
