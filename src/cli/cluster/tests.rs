@@ -466,7 +466,10 @@ async fn results_are_printed_as_rows_or_as_json() {
         (&save, format!("Saved 6.0B to '{file}'\n"), ""),
         (
             &restore,
-            format!("Restored '{file}'\n  Keys       3\n  Policies   2\n  Identities 1\n"),
+            format!(
+                "Restored '{file}'\n  Keys       3\n  Policies   2\n  Identities 1\n\
+                 Restart the object stores that use this cluster, if there are any.\n"
+            ),
             "{\"keys\":3,\"policies\":2,\"identities\":1}\n",
         ),
     ] {

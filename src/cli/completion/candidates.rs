@@ -264,7 +264,7 @@ mod tests {
             ("kes key restore --as ", &[]),
             ("kes key restore --as new ", &["removed"]),
             ("kes key -k ls --j", &["--json"]),
-            ("kes s", &["server", "status"]),
+            ("kes s", &["server", "status", "sidecar"]),
             ("kes nothing ", &[]),
             ("kes key create my-key ", &[]),
         ] {
