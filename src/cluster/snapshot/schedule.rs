@@ -595,9 +595,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         let now = self.node.now() + self.clock_correction;
         let pause = EARLY_PAUSE_MIN.max(self.write_duration * EARLY_PAUSE_PER_WORK);
+        // The listing may lack a file that another member has just written.
         let has_paused = files
             .iter()
-            .all(|file| now.abs_diff(file.time) >= pause.as_secs());
+            .map(|file| now.abs_diff(file.time))
+            .chain(self.youngest_age(others))
+            .all(|age| age >= pause.as_secs());
 
         let early = files
             .iter()
