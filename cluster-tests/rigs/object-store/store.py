@@ -32,6 +32,17 @@ def request(method: str, path: str, body: bytes | None = None, port: int = FIRST
     return content
 
 
+def put_if_connected(path: str, body: bytes, port: int) -> bool:
+    """Writes an object. Returns False if the process has not reached the disks of the others yet, which its health check ignores."""
+    try:
+        request("PUT", path, body, port)
+    except OSError as error:
+        if "<Code>SlowDownWrite</Code>" in str(error):
+            return False
+        raise
+    return True
+
+
 def is_healthy(port: int) -> bool:
     with suppress(OSError):
         request("GET", "/minio/health/cluster", port=port)
@@ -104,7 +115,7 @@ class Store:
         """Writes an object, and checks that its text is on no disk."""
         path = f"/{bucket}/{uuid.uuid4().hex}"
         mark = uuid.uuid4().hex.encode()
-        request("PUT", path, mark * 8, port)
+        wait_for("MinIO to connect to its disks", partial(put_if_connected, path, mark * 8, port))
         self.objects[path] = mark * 8
 
         files = [file for file in Path().glob(f"disk*{path}/**/*") if file.is_file()]
