@@ -421,8 +421,10 @@ async fn timed_a_frozen_server_is_skipped_while_connecting() {
     );
     let rotated = tokio::time::timeout(CONNECT_TIMEOUT, client.rotate_key("k")).await;
     assert_eq!(rotated.expect("a failover").expect("a version"), 2);
+
+    // One connection is for the request, and one for the test whether the server is silent.
     frozen.set_nonblocking(true).expect("a socket");
-    assert_eq!(frozen.incoming().map_while(Result::ok).count(), 1);
+    assert_eq!(frozen.incoming().map_while(Result::ok).count(), 2);
 }
 
 #[tokio::test]
