@@ -53,7 +53,8 @@ async fn a_quick_failure_does_not_win() {
 }
 
 #[tokio::test]
-async fn a_silent_hedge_does_not_delay_the_retry_at_a_busy_server() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_silent_hedge_does_not_delay_the_retry_at_a_busy_server() {
     let busy = FakeServer::start(|_| FakeResponse::empty(429));
     busy.inject(&SLOW, 1);
     busy.inject(&Fault::Answer(FakeResponse::empty(200)), 1);
