@@ -254,29 +254,32 @@ async fn a_subscriber_that_does_not_read_blocks_no_requests() {
 /// The server's `LOG_SUBSCRIBERS_MAX`.
 const SUBSCRIBERS_MAX: usize = 256;
 
-/// Fills all subscriber slots with clients that never read, and then makes 10,000 more attempts to subscribe.
+/// The logs take turns, because a server with 1024 open files has too few connections for the subscribers of both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn excess_subscribers_are_refused_without_affecting_other_clients() {
+    exceed_subscribers("/v1/log/audit").await;
+    exceed_subscribers("/v1/log/error").await;
+}
+
+/// Fills all subscriber slots with clients that never read, and then makes 5,000 more attempts to subscribe.
+async fn exceed_subscribers(path: &'static str) {
     let server = Server::with_two_workers(recorded_config("http.yml"));
     let admin = ClientSettings::named(server.port, "admin");
-    let paths = ["/v1/log/audit", "/v1/log/error"];
     let mut deaf = Vec::new();
-    for path in paths {
-        for _ in 0..SUBSCRIBERS_MAX {
-            deaf.push(subscribe(&admin, path).await);
-        }
+    for _ in 0..SUBSCRIBERS_MAX {
+        deaf.push(subscribe(&admin, path).await);
     }
     let before = server.resident_bytes();
     let request = Request::new("GET", "/v1/key/describe/predefined-key");
     let witness = BackgroundClient::start(admin.clone(), request);
     // Refused clients keep their connection and retry on it.
     let mut clients = tokio::task::JoinSet::new();
-    for client in 0..8 {
+    for _ in 0..8 {
         let dial = admin.clone();
         clients.spawn(async move {
             let mut connection = dial.connect().await.expect("connect");
-            let request = Request::new("GET", paths[client % 2]);
-            for number in 0..1250 {
+            let request = Request::new("GET", path);
+            for number in 0..625 {
                 let answer = connection.exchange(&request).await.expect("answer");
                 assert_eq!(answer.status, 503, "{number}: {}", answer.text());
             }
@@ -285,24 +288,22 @@ async fn excess_subscribers_are_refused_without_affecting_other_clients() {
     clients.join_all().await;
     change(&admin, "PUT", "/v1/key/create/beside-subscribers").await;
     witness
-        .assert_served("beside 10,000 subscribers", BLOCKED_THRESHOLD)
+        .assert_served("beside 5,000 subscribers", BLOCKED_THRESHOLD)
         .await;
     let growth = server.resident_bytes().saturating_sub(before);
-    assert!(growth < 32 * 1024 * 1024, "grew by {growth} bytes");
-    eprintln!("512 subscribers, 10,000 refused: grew by {growth} bytes");
+    assert!(growth < 16 * 1024 * 1024, "grew by {growth} bytes");
+    eprintln!("256 subscribers, 5,000 refused: grew by {growth} bytes");
     drop(deaf);
 
     let wait = Wait::up_to(WAIT_TIMEOUT);
-    for path in paths {
-        let is_free = async || {
-            let mut stream = admin.connect().await.expect("connect");
-            let head = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
-            stream.send(head.as_bytes()).await;
-            let head = stream.read_head(Instant::now() + WAIT_TIMEOUT).await;
-            head.expect("head").status == 200
-        };
-        while !is_free().await {
-            wait.assert_time_left(format!("{path}: places are never free again"));
-        }
+    let is_free = async || {
+        let mut stream = admin.connect().await.expect("connect");
+        let head = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
+        stream.send(head.as_bytes()).await;
+        let head = stream.read_head(Instant::now() + WAIT_TIMEOUT).await;
+        head.expect("head").status == 200
+    };
+    while !is_free().await {
+        wait.assert_time_left(format!("{path}: places are never free again"));
     }
 }

@@ -22,7 +22,14 @@ pub(super) fn copy_directory(from: &Path, to: &Path) {
         if entry.file_type().expect("type").is_dir() {
             copy_directory(&entry.path(), &target);
         } else {
-            std::fs::copy(entry.path(), target).expect("copy");
+            match std::fs::copy(entry.path(), target) {
+                // Another thread has renamed or removed the file, so the listing is outdated.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                    std::fs::remove_dir_all(to).expect("removed");
+                    return copy_directory(from, to);
+                }
+                copied => drop(copied.expect("copy")),
+            }
         }
     }
 }
