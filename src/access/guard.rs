@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keswick_base::identity::Identity;
 use keswick_telemetry::metrics::Rejection;
@@ -21,6 +22,9 @@ use crate::request::{Failure, Request, RequestInfo};
 /// Reason for denying what no policy can grant.
 const NOT_ADMIN: &str = "the client is not the admin";
 
+/// How often the right to an idle stream is checked.
+const STREAM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Which clients may call a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
@@ -30,8 +34,10 @@ pub enum Access {
     Identified,
     /// Clients that the policies allow.
     Authorized,
-    /// Only the admin, regardless of policies.
+    /// Only the configured admin and named admins, regardless of policies.
     Admin,
+    /// Only the configured admin, because the effect would outlast the revocation of a named admin.
+    ConfiguredAdmin,
 }
 
 /// Why a request is rejected.
@@ -168,7 +174,7 @@ impl Guard {
         (self.is_reserved)(name)
     }
 
-    /// Returns whether `identity` is the admin.
+    /// Returns whether `identity` is the configured admin.
     pub fn is_admin(&self, identity: &Identity) -> bool {
         self.authorizer.policies().is_admin(identity)
     }
@@ -213,15 +219,22 @@ impl Guard {
                 request.identity = request.info.peer.identity_or_unknown();
                 request.is_unknown_client = !self.authorizer.is_known_identity(&request.identity);
             }
-            Access::Authorized | Access::Admin => {
-                let needs_admin = match request.info.key_at {
-                    Some(at) if self.is_reserved(&request.info.path[at..]) => true,
-                    _ => access == Access::Admin,
+            Access::Authorized | Access::Admin | Access::ConfiguredAdmin => {
+                let access = match request.info.key_at {
+                    Some(at) if self.is_reserved(&request.info.path[at..]) => {
+                        Access::ConfiguredAdmin
+                    }
+                    _ => access,
                 };
-                self.authorize(request, needs_admin)?;
+                self.authorize(request, access != Access::Authorized)?;
 
-                // No policy can grant what is restricted to the admin.
-                if needs_admin && !self.is_admin(&request.identity) {
+                // No policy can grant what is restricted to admins.
+                let is_permitted = match access {
+                    Access::Admin => self.authorizer.policies().is_any_admin(&request.identity),
+                    Access::ConfiguredAdmin => self.is_admin(&request.identity),
+                    _ => true,
+                };
+                if !is_permitted {
                     request.is_authorized = false;
                     self.log_rejection(request, &NOT_ADMIN, false);
                     return Err(Refusal::NotAllowed);
@@ -265,6 +278,13 @@ impl Guard {
         match self.authorizer.needs_read_barrier(identity, &decided) {
             true => self.authorizer.catch_up().await && self.decide(identity, path).is_ok(),
             false => decided.is_ok(),
+        }
+    }
+
+    /// Waits until `identity` may no longer call `path`, so that an idle stream ends too.
+    pub async fn until_denied(self, identity: Identity, path: &str) {
+        while self.still_allows(&identity, path).await {
+            tokio::time::sleep(STREAM_CHECK_INTERVAL).await;
         }
     }
 
@@ -355,7 +375,8 @@ impl Guard {
         let needs_no_quorum = || {
             decided.is_ok()
                 && request.info.works_without_quorum
-                && self.authorizer.allows_without_quorum(&request.identity)
+                && (self.authorizer.allows_without_quorum(&request.identity)
+                    || request.info.is_status_only && self.authorizer.is_monitor(&request.identity))
         };
         if self.is_undecided(request, &decided) && !needs_no_quorum() {
             request.is_unknown_client = is_unknown_client;

@@ -277,6 +277,8 @@ impl FrontEndOperation for Operation {
                 Box::pin(cluster::remove_essential_key(api, request, &body)).await
             }
             Self::RemoveMember => Box::pin(cluster::remove(api, request, &body)).await,
+            Self::ReplaceMember => Box::pin(cluster::replace(api, request)).await,
+            Self::AddAdmin => Box::pin(identity::add_admin(api, request, body)).await,
             Self::LeaveCluster => Box::pin(cluster::leave(api, request, &body)).await,
             Self::SaveSnapshot => Box::pin(snapshot::save(api, request)).await,
             Self::SaveSnapshotAlone => Box::pin(snapshot::save_local(api, request)).await,

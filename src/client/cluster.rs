@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use keswick_base::secret::SecretString;
 use keswick_wire::cluster::{
     self, ClusterStatus, JoinRequest, KeyShareStatus, MemberChangeRequest, RotationSummary,
@@ -29,6 +31,44 @@ impl Client {
     pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
         self.get(STATUS, RESPONSE_BYTES_MAX, cluster::parse_cluster_status)
             .await
+    }
+
+    /// Returns a client of the first server that responds as a member with a quorum, and its
+    /// status. Without such a server, returns the most informative result.
+    pub async fn find_member(&self) -> Result<(Self, ClusterStatus), ClientError> {
+        let query = async |server: Self| {
+            let call = Call::new(Method::GET, STATUS);
+            let response = server
+                .attempt_with(&server.transport, &server.endpoints[0], &call)
+                .await?;
+            let status = read(response, RESPONSE_BYTES_MAX, cluster::parse_cluster_status).await?;
+            Ok((server, status))
+        };
+        let rank = |result: &Result<(Self, ClusterStatus), ClientError>| match result {
+            Ok((_, status)) if status.has_quorum() => 4,
+            Ok((_, status)) if status.is_from_member() => 3,
+            Ok(_) => 2,
+            Err(ClientError::Connection { .. }) => 0,
+            Err(_) => 1,
+        };
+
+        let mut responses = FuturesUnordered::from_iter(self.servers().into_iter().map(query));
+        let mut results = Vec::new();
+        while let Some(result) = responses.next().await {
+            match result {
+                Ok((server, status)) if status.has_quorum() => return Ok((server, status)),
+                other => results.push(other),
+            }
+        }
+
+        let best = results.into_iter().max_by_key(rank);
+        best.unwrap_or(Err(ClientError::NotClustered))
+    }
+
+    /// `POST /v1/cluster/replace/`: replaces a member that has lost its disk.
+    pub async fn replace_member(&self, name: &str) -> Result<(), ClientError> {
+        let path = path("/v1/cluster/replace/", NameKind::Member, name)?;
+        self.send_expecting_success(membership_call(&path)).await
     }
 
     /// `POST /v1/cluster/bootstrap`: founds an empty cluster on nodes that wait because of

@@ -58,21 +58,16 @@ impl Client {
         }
     }
 
-    /// Returns the server's login roles by the name of their policy, for all names that start with
-    /// `prefix`. The policies need not exist.
-    pub async fn login_roles(
-        &self,
-        prefix: &str,
-    ) -> Result<std::collections::BTreeMap<String, Vec<String>>, ClientError> {
+    /// Returns the first page of the policies whose names start with `prefix`. It has all matching
+    /// login roles and named admins.
+    pub async fn roles_and_admins(&self, prefix: &str) -> Result<policy::PolicyList, ClientError> {
         let path = path(
             "/v1/policy/list/",
             NameKind::Pattern,
             if prefix.is_empty() { "*" } else { prefix },
         )?;
-        Ok(self
-            .get(&path, RESPONSE_BYTES_MAX, policy::parse_policy_list)
-            .await?
-            .login_roles)
+        self.get(&path, RESPONSE_BYTES_MAX, policy::parse_policy_list)
+            .await
     }
 
     /// Lists the names of all policies that start with `prefix`. A trailing `*` in `prefix` is a

@@ -29,6 +29,13 @@ impl Client {
             .await
     }
 
+    /// `POST /v1/cluster/admin/add/`: makes an identity a named admin.
+    pub async fn add_admin(&self, name: &str, identity: &str) -> Result<(), ClientError> {
+        let path = path("/v1/cluster/admin/add/", NameKind::Policy, name)?;
+        self.post_json(&path, policy_request::assign_request(identity))
+            .await
+    }
+
     /// `DELETE /v1/policy/delete/`: deletes a policy and all its assignments.
     pub async fn delete_policy(&self, name: &str) -> Result<(), ClientError> {
         let path = path("/v1/policy/delete/", NameKind::Policy, name)?;
@@ -45,7 +52,8 @@ impl Client {
             .await
     }
 
-    /// `DELETE /v1/identity/delete/`: removes the policy assignment of an identity.
+    /// `DELETE /v1/identity/delete/`: removes the policy assignment of an identity, or revokes a
+    /// named admin.
     pub async fn delete_identity(&self, identity: &str) -> Result<(), ClientError> {
         let path = path("/v1/identity/delete/", NameKind::Identity, identity)?;
         self.send_expecting_success(Call::new(Method::DELETE, path))

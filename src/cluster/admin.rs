@@ -390,6 +390,15 @@ impl ClusterAdmin {
         self.raft.membership().admit(name, address, as_voter).await
     }
 
+    /// Replaces the member `name`, which has lost its disk, with the empty node at its address.
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError`] if the change is rejected or cannot be committed.
+    pub async fn replace(&self, name: &str) -> Result<(), MembershipError> {
+        self.raft.membership().replace(name).await
+    }
+
     /// Promotes the learner `name` to voter. With `force`, the learner may be unreachable.
     ///
     /// # Errors

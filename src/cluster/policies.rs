@@ -16,9 +16,12 @@ use keswick_access::authz::{Authorizer, ClusterPolicySource};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
+use keswick_state_machine::level::NAMED_ADMINS_LEVEL;
 use keswick_state_machine::{
-    AssignmentRecord, Op, PolicyChanges, PolicyRecord, RecordId, RecordKind, Rejection, State,
+    AdminRecord, AssignmentRecord, Op, PolicyChanges, PolicyRecord, RecordId, RecordKind,
+    Rejection, State,
 };
+use keswick_wire::audit_search::policy_of_admin;
 use keswick_wire::error::POLICY_IN_USE;
 use tokio::sync::watch;
 
@@ -56,6 +59,27 @@ pub enum PolicyChangeError {
     /// The assignment is defined in the configuration file.
     #[error("identity '{0}' is assigned in the configuration file and can be changed only there")]
     ConfiguredIdentity(Identity),
+    /// The configuration file overrides a policy or an assignment that the cluster stores.
+    #[error(
+        "{0}. The cluster also stores an entry of this name, which applies once the file has none; \
+         repeat this command then"
+    )]
+    Overridden(Box<Self>),
+    /// Only admins may revoke a named admin.
+    #[error("only an admin can revoke an admin")]
+    RevokeAdmin,
+    /// The name or the identity of a new admin has other rights.
+    #[error(
+        "the name or the API key belongs to an application or to an existing admin; choose another \
+         name, or run 'kes access revoke' first"
+    )]
+    AdminConflict,
+    /// The feature level of the cluster is too low for named admins.
+    #[error(
+        "named admins require feature level {NAMED_ADMINS_LEVEL}; update all members, then run \
+         'kes cluster upgrade'"
+    )]
+    LevelTooLow,
     /// The policy is still assigned, and the request was to delete it only if unused.
     #[error("policy '{policy}' {} {assignees}", POLICY_IN_USE)]
     InUse {
@@ -75,11 +99,22 @@ pub enum PolicyChangeError {
     Propose(ProposeError),
 }
 
+impl PolicyChangeError {
+    /// Extends an error about a configured entry, if an entry of the same name `is_stored`.
+    fn overriding(self, is_stored: bool) -> Self {
+        match is_stored {
+            true => Self::Overridden(Box::new(self)),
+            false => self,
+        }
+    }
+}
+
 impl From<ProposeError> for PolicyChangeError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::Rejected(Rejection::PolicyNotFound) => Self::PolicyNotFound,
             ProposeError::Rejected(Rejection::TooLarge) => Self::TooLarge,
+            ProposeError::Rejected(Rejection::Exists) => Self::AdminConflict,
             ProposeError::Rejected(Rejection::TooMany) => Self::TooMany,
             ProposeError::Rejected(Rejection::RestoreInProgress) => {
                 Self::Propose(ClusterError::Restoring.into())
@@ -184,6 +219,11 @@ impl ClusterPolicySource for EnforcedRevisionTracker {
             *self.revision.borrow() >= applied.revision()
                 && state.keeps_rights(identity.as_str(), policy)
         })
+    }
+
+    fn is_member(&self) -> bool {
+        let recovery = self.raft.recovery();
+        !recovery.is_removed() && !recovery.is_excluded()
     }
 
     fn catch_up(&self) -> BoxFuture<'_, bool> {
@@ -301,7 +341,7 @@ impl PolicyAdmin {
         if identity == by {
             return Err(PolicyChangeError::SelfAssignment);
         }
-        if self.authorizer.policies().is_admin(identity) {
+        if self.authorizer.policies().is_any_admin(identity) {
             return Err(PolicyChangeError::AssignAdmin);
         }
         self.check_policy(policy)?;
@@ -321,32 +361,84 @@ impl PolicyAdmin {
         self.change(op).await
     }
 
-    /// Removes an identity's policy assignment. The identity doesn't need to be normalized.
+    /// Makes `identity` the named admin `name`. The caller checks that `by` is the configured
+    /// admin.
+    ///
+    /// # Errors
+    ///
+    /// [`PolicyChangeError`] if the name or the identity has other rights, the feature level is too
+    /// low, or the change is not committed.
+    pub async fn add_admin(
+        &self,
+        name: &str,
+        identity: &Identity,
+        by: &Identity,
+    ) -> Result<(), PolicyChangeError> {
+        if identity == by {
+            return Err(PolicyChangeError::AdminConflict);
+        }
+        self.check_policy(name)?;
+        self.check_identity(identity)?;
+
+        let has_level = self.raft.levels().until_first_level().await;
+        has_level.map_err(ProposeError::from)?;
+        self.catch_up().await?;
+        if self.raft.local().with_state(State::level) < NAMED_ADMINS_LEVEL {
+            return Err(PolicyChangeError::LevelTooLow);
+        }
+
+        let admin = AdminRecord {
+            name: name.to_owned(),
+            created_at: Timestamp::now(),
+            created_by: by.to_string(),
+        };
+        let identity = identity.to_string();
+        self.change(Op::AddAdmin { identity, admin }).await
+    }
+
+    /// Removes an identity's policy assignment, or revokes a named admin if `by` is an admin. The
+    /// identity doesn't need to be normalized.
     ///
     /// # Errors
     ///
     /// [`PolicyChangeError`] if the identity has no assignment, is defined in the configuration
     /// file, or the change is not committed.
-    pub async fn delete_identity(&self, identity: &Identity) -> Result<(), PolicyChangeError> {
+    pub async fn delete_identity(
+        &self,
+        identity: &Identity,
+        by: &Identity,
+    ) -> Result<(), PolicyChangeError> {
         let meant = Identity::from_user_input(identity.as_str());
         // Try the exact spelling first, because older releases stored identities as they were
         // typed.
-        match self.delete_exactly(identity).await {
+        match self.delete_exactly(identity, by).await {
             Err(PolicyChangeError::IdentityNotFound) if meant != *identity => {
-                self.delete_exactly(&meant).await
+                self.delete_exactly(&meant, by).await
             }
             deleted => deleted,
         }
     }
 
-    async fn delete_exactly(&self, identity: &Identity) -> Result<(), PolicyChangeError> {
+    async fn delete_exactly(
+        &self,
+        identity: &Identity,
+        by: &Identity,
+    ) -> Result<(), PolicyChangeError> {
         if self.authorizer.policies().is_admin(identity) {
             return Err(PolicyChangeError::DeleteAdmin);
         }
         self.check_identity(identity)?;
 
+        // Catch up first, because another node may just have added the admin.
+        self.catch_up().await?;
         let identity = identity.to_string();
-        let deleted = self.change(Op::DeleteIdentity { identity }).await;
+        let op = match self.raft.local().state().admin(&identity) {
+            None => Op::DeleteIdentity { identity },
+            Some(_) if self.authorizer.policies().is_any_admin(by) => Op::RemoveAdmin { identity },
+            Some(_) => return Err(PolicyChangeError::RevokeAdmin),
+        };
+
+        let deleted = self.change(op).await;
         deleted.map_err(|error| replace_not_found(error, PolicyChangeError::IdentityNotFound))
     }
 
@@ -371,7 +463,8 @@ impl PolicyAdmin {
     fn check_policy(&self, name: &str) -> Result<(), PolicyChangeError> {
         match self.authorizer.policies().policy(name) {
             Some(PolicyDefinition { origin, .. }) if !origin.is_replicated => {
-                Err(PolicyChangeError::ConfiguredPolicy(name.to_owned()))
+                let is_stored = self.raft.local().state().policy(name).is_some();
+                Err(PolicyChangeError::ConfiguredPolicy(name.to_owned()).overriding(is_stored))
             }
             _ => Ok(()),
         }
@@ -381,7 +474,10 @@ impl PolicyAdmin {
     fn check_identity(&self, identity: &Identity) -> Result<(), PolicyChangeError> {
         match self.authorizer.policies().assigned_policy(identity) {
             Some(AssignedPolicy { origin, .. }) if !origin.is_replicated => {
-                Err(PolicyChangeError::ConfiguredIdentity(identity.clone()))
+                let state = self.raft.local().state();
+                let name = identity.as_str();
+                let is_stored = state.identity(name).is_some() || state.admin(name).is_some();
+                Err(PolicyChangeError::ConfiguredIdentity(identity.clone()).overriding(is_stored))
             }
             _ => Ok(()),
         }
@@ -435,7 +531,10 @@ pub fn replicated_policies(state: &State) -> ReplicatedPolicies {
     let policies = policies.map(|(name, record)| policy_change(name, Some(record)));
     let identities = state.identities();
     let identities = identities.map(|(identity, record)| identity_change(identity, Some(record)));
-    policies.chain(identities).collect()
+    let admins = state
+        .admins()
+        .map(|(identity, record)| admin_change(identity, Some(record)));
+    policies.chain(identities).chain(admins).collect()
 }
 
 /// Converts a stored policy or assignment into an update for the authorizer. Returns `None` for
@@ -445,6 +544,7 @@ fn change_of(state: &State, id: &RecordId) -> Option<ReplicatedChange> {
     match id.kind {
         RecordKind::Policy => Some(policy_change(name, state.policy(name))),
         RecordKind::Identity => Some(identity_change(name, state.identity(name))),
+        RecordKind::Admin => Some(admin_change(name, state.admin(name))),
         RecordKind::Header
         | RecordKind::Key
         | RecordKind::ClaimRecord
@@ -481,6 +581,14 @@ fn identity_change(identity: &str, record: Option<&AssignmentRecord>) -> Replica
         origin: origin(record.created_at, &record.created_by),
     });
     ReplicatedChange::Assignment(identity.into(), assignment)
+}
+
+fn admin_change(identity: &str, record: Option<&AdminRecord>) -> ReplicatedChange {
+    let admin = record.map(|record| Assignment {
+        policy: policy_of_admin(&record.name).into(),
+        origin: origin(record.created_at, &record.created_by),
+    });
+    ReplicatedChange::Admin(identity.into(), admin)
 }
 
 fn origin(created_at: Timestamp, created_by: &str) -> Origin {

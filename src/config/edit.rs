@@ -1,6 +1,7 @@
 //! Reads and changes single settings in the text of a configuration file. Comments and all other
 //! lines stay as they are.
 
+use std::collections::HashSet;
 use std::rc::Rc;
 
 use keswick_base::secret::SecretString;
@@ -51,6 +52,39 @@ pub fn keys(text: &str, section: &[&str]) -> Result<Vec<String>, EditError> {
     Ok(found
         .filter_map(|(key, _)| Some(key.scalar()?.text.to_string()))
         .collect())
+}
+
+/// Returns each value that begins with a slash, after the path of its setting, such as `tls.ca`.
+///
+/// # Errors
+///
+/// [`EditError`] if `text` is not valid YAML.
+pub fn absolute_paths(text: &str) -> Result<Vec<(String, String)>, EditError> {
+    let root = parse_document(text)?.root;
+    let mut pending: Vec<(String, &Node)> = vec![(String::new(), &root)];
+    // Aliases can lead to one node any number of times.
+    let mut visited = HashSet::new();
+
+    let mut paths = Vec::new();
+    while let Some((setting, node)) = pending.pop() {
+        match &node.kind {
+            _ if !visited.insert(std::ptr::from_ref(node)) => {}
+            Kind::Scalar(value) if value.text.starts_with('/') => {
+                paths.push((
+                    setting.trim_start_matches('.').to_owned(),
+                    value.text.to_string(),
+                ));
+            }
+            Kind::Scalar(_) => {}
+            Kind::Sequence(items) => {
+                pending.extend(items.iter().map(|item| (setting.clone(), &**item)))
+            }
+            Kind::Mapping(entries) => pending.extend(entries.iter().filter_map(|(key, value)| {
+                Some((format!("{setting}.{}", *key.scalar()?.text), &**value))
+            })),
+        }
+    }
+    Ok(paths)
 }
 
 /// Returns `text` with the setting `key` of `section` set to the string `value`. `key` must need no

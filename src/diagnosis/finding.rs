@@ -50,7 +50,8 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub(crate) fn new(
+    /// Creates a finding that affects the whole cluster.
+    pub fn new(
         severity: Severity,
         code: &'static str,
         message: impl Into<String>,
@@ -68,7 +69,7 @@ impl Finding {
     }
 
     /// Adds affected nodes.
-    pub(crate) fn on<'a>(mut self, nodes: impl IntoIterator<Item = &'a str>) -> Self {
+    pub fn on<'a>(mut self, nodes: impl IntoIterator<Item = &'a str>) -> Self {
         self.nodes.extend(nodes.into_iter().map(str::to_owned));
         self
     }

@@ -30,6 +30,7 @@ const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
     unable_unseal_services,
     unconfigured_unseal_services,
     repeated_root_key,
+    plain_root_key,
     duplicate_cluster,
     keystore,
     logins,
@@ -165,6 +166,17 @@ fn repeated_root_key(report: &NodeReport) -> Option<Finding> {
     let message = report.config.secrets.as_ref()?.repetition.as_ref()?;
     let action = "keep one line, and reload; 'kes server --check' says what opens each line";
     Some(Finding::new(Warning, "root_key_repeated", message, action))
+}
+
+fn plain_root_key(report: &NodeReport) -> Option<Finding> {
+    let message = report.config.secrets.as_ref()?.plain_copy.as_ref()?;
+    let action = "check that the node restarts, and then delete that file from its host";
+    Some(Finding::new(
+        Warning,
+        "root_key_in_plain_text",
+        message,
+        action,
+    ))
 }
 
 fn duplicate_cluster(report: &NodeReport) -> Option<Finding> {

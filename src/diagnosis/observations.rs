@@ -80,6 +80,12 @@ impl<'a> Observations<'a> {
             })
     }
 
+    /// Returns whether one of the queried servers is a ready node of a cluster.
+    pub fn has_ready_member(&self) -> bool {
+        let mut servers = self.surveys.iter().map(|survey| &survey.server);
+        servers.any(|server| server.cluster.is_some() && server.not_ready.is_empty())
+    }
+
     /// Returns the names of the members that have reported to no server.
     pub fn silent_members(&self) -> BTreeSet<&'a str> {
         let members = self.surveys.iter().flat_map(|survey| &survey.members);

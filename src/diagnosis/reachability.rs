@@ -24,13 +24,19 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         .collect()
 }
 
-/// Returns the surveys of the servers whose members a takeover has not replaced.
+/// Returns the surveys of the servers that were neither removed nor replaced by a takeover.
 fn current_surveys<'a>(observed: &Observations<'a>) -> impl Iterator<Item = &'a Survey> {
     observed
         .surveys
         .iter()
         .copied()
         .filter(|survey| !must_rejoin(&survey.server))
+        .filter(|survey| {
+            !survey
+                .server
+                .not_ready
+                .contains_key(Phase::Removed.as_str())
+        })
 }
 
 /// Removes the voters that have a warning of their own from the finding `failure_tolerance`.
@@ -117,8 +123,7 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
             severity,
             "server_rejects_diagnosis",
             format!("rejects the request: {error}"),
-            "use the admin, or a policy in this server's configuration file that allows \
-             /v1/diagnose",
+            "use the configured admin, or credentials with the preset 'monitor'",
         ),
         SurveyFailure::Unreachable(error) => Finding::new(
             severity,
@@ -165,7 +170,7 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
                 "enter key shares with 'kes cluster unseal'; see deploy/key-shares.md"
             }
             (_, Some(AbsenceCause::OtherDataDirectory)) => {
-                "mount its volume; if that is lost, see 'Replace a member' in operate/members.md"
+                "mount its volume; if that is lost, run 'kes cluster replace NAME'"
             }
             (Some(_), _) => {
                 "the node runs: check its load and the network; see 'Size and ports' in \

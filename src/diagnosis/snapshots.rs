@@ -133,6 +133,18 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
             many_files(scheduled, &observed.nodes[name].folders).map(|finding| finding.on([name])),
         );
 
+        if let Some(path) = &scheduled.predecessor {
+            let message = format!(
+                "'{path}' is from an earlier cluster, and has data that this cluster lacks"
+            );
+            let action = "stop the clients. If the nodes have started without their volumes, mount \
+                          those. Otherwise restore or merge the file, or move that cluster's \
+                          snapshots away; see operate/backup.md";
+            findings.push(
+                Finding::new(Critical, "snapshot_of_predecessor", message, action).on([name]),
+            );
+        }
+
         if scheduled.files_with_lost_keys > 0 {
             let message = format!(
                 "the snapshots marked as lost-keys in '{}' have keys, or settings of keys, that \

@@ -63,7 +63,7 @@ pub(crate) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> 
 }
 
 /// Returns the settings that decide whether a client is served and recorded.
-fn access_settings(config: &Config) -> Settings {
+pub(crate) fn access_settings(config: &Config) -> Settings {
     let switch = |is_on| String::from(if is_on { "on" } else { "off" });
     let transit = config.transit.as_ref();
     vec![
@@ -81,7 +81,7 @@ fn access_settings(config: &Config) -> Settings {
 }
 
 /// Returns the settings that decide whether a node accepts the login tokens of another node.
-fn login_settings(logins: &Logins) -> Settings {
+pub(crate) fn login_settings(logins: &Logins) -> Settings {
     let ids = Vec::from_iter(logins.secret_ids().iter().map(ToString::to_string));
     let roles = match logins.mounts() {
         [] => "off".to_owned(),
@@ -94,7 +94,7 @@ fn login_settings(logins: &Logins) -> Settings {
     ]
 }
 
-fn startup_settings(cluster: &ClusterConfig) -> Settings {
+pub(crate) fn startup_settings(cluster: &ClusterConfig) -> Settings {
     vec![
         ("cluster.stale_reads", format!("{:?}", cluster.stale_reads)),
         (

@@ -32,6 +32,7 @@ pub use error::NodeError;
 pub use listen::{DEFAULT_ADDRESS, listen_address};
 pub use logs::Telemetry;
 pub use offline::check::check;
+pub use offline::kept_config::KeptConfig;
 pub use offline::recover::{RecoveryMode, RecoveryPreview, recover};
 pub use offline::root_keys::{OpenedRootKey, RootKeySettings};
 pub use offline::snapshot_file::{open_snapshot, open_snapshot_file};

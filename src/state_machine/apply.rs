@@ -90,6 +90,8 @@ impl Batch<'_> {
                 assignment,
             } => self.assign(identity, assignment),
             Op::DeleteIdentity { identity } => self.delete_identity(identity),
+            Op::AddAdmin { identity, admin } => self.add_admin(identity, admin),
+            Op::RemoveAdmin { identity } => self.remove_admin(identity),
             Op::BeginRootRotation { root } => self.begin_rotation(root),
             Op::Reseal {
                 name,

@@ -7,6 +7,7 @@ use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::{ClusterId, Epoch};
 use serde::{Deserialize, Serialize};
 
+use crate::admins::AdminRecord;
 use crate::keys::attributes::{KeyAttributes, KeyEdit};
 use crate::keys::essential::EssentialChange;
 use crate::keys::merge::MergedKey;
@@ -36,7 +37,7 @@ pub struct Command {
 }
 
 impl Command {
-    /// Returns whether the command may change policies or their assignments.
+    /// Returns whether the command may change policies, their assignments or admins.
     pub fn changes_policies(&self) -> bool {
         self.proposals.iter().any(|proposal| {
             matches!(
@@ -45,6 +46,8 @@ impl Command {
                     | Op::DeletePolicy { .. }
                     | Op::AssignIdentity { .. }
                     | Op::DeleteIdentity { .. }
+                    | Op::AddAdmin { .. }
+                    | Op::RemoveAdmin { .. }
                     | Op::BeginRestore { .. }
                     | Op::LoadPolicy { .. }
                     | Op::LoadIdentity { .. }
@@ -740,6 +743,22 @@ pub enum Op {
     ChangeSites {
         /// The change to make.
         change: SiteChange,
+    },
+    /// Makes an identity a named admin. Requires level 6.
+    ///
+    /// Rejections: `Exists` if the name or the identity has other rights, `TooMany`.
+    AddAdmin {
+        /// Identity of the admin.
+        identity: String,
+        /// Name and origin of the admin.
+        admin: AdminRecord,
+    },
+    /// Ends all rights of a named admin. Requires level 6.
+    ///
+    /// Rejections: `NotFound`.
+    RemoveAdmin {
+        /// Identity of the admin.
+        identity: String,
     },
     /// Stores a dummy text. Only available at the test-only feature level.
     #[cfg(debug_assertions)]

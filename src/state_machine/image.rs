@@ -19,6 +19,7 @@ use std::io::{self, Read, Write};
 use keswick_base::limits::{CLUSTER_KEYS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX};
 use sha2::{Digest, Sha256};
 
+use crate::admins::AdminRecord;
 use crate::codec::CodecError;
 use crate::keys::attributes::KeyAttributes;
 use crate::keys::essential::ESSENTIAL_KEYS_MAX;
@@ -34,17 +35,18 @@ use crate::state::{Record as _, RecordCounts, State};
 const MAGIC: [u8; 8] = *b"kes-imag";
 
 /// The image format versions, each with the number of record kinds that it supports.
-const VERSIONS: [(u8, usize); 6] = [
+const VERSIONS: [(u8, usize); 7] = [
     (1, 6),
     (2, 11),
     (3, 12),
     (4, 13),
     (5, 15),
+    (6, 15),
     (FULL_VERSION, RecordKind::ALL.len()),
 ];
 
 /// Image version that supports all record kinds.
-const FULL_VERSION: u8 = 6;
+const FULL_VERSION: u8 = 7;
 
 /// First image version of releases that can use keys from Vault.
 const IMPORTED_KEYS_VERSION: u8 = 4;
@@ -200,6 +202,7 @@ pub fn read_counts<R: Read>(reader: &mut R) -> Result<RecordCounts, ImageError> 
             | RecordKind::Member
             | RecordKind::Essential
             | RecordKind::Sites
+            | RecordKind::Admin
             | RecordKind::RemovedVersion => {}
         }
     }
@@ -238,6 +241,7 @@ fn count(state: &State, kind: RecordKind) -> u64 {
         RecordKind::Member => state.members.size(),
         RecordKind::Essential => state.essential.size(),
         RecordKind::Sites => state.sites.size(),
+        RecordKind::Admin => state.admins.size(),
         RecordKind::Attributes => state.attributes.size(),
         RecordKind::Deleted => counts.deleted,
         RecordKind::RemovedVersion => state.removed_versions.size(),
@@ -248,6 +252,7 @@ fn count(state: &State, kind: RecordKind) -> u64 {
 fn count_max(kind: RecordKind) -> u64 {
     match kind {
         RecordKind::Header | RecordKind::Sites => 1,
+        RecordKind::Admin => AdminRecord::COUNT_MAX as u64,
         RecordKind::Essential => ESSENTIAL_KEYS_MAX as u64,
         RecordKind::Member => MemberRecord::COUNT_MAX as u64,
         RecordKind::Policy => CLUSTER_POLICIES_MAX as u64,

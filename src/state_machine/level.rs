@@ -21,13 +21,14 @@ const RELEASES: &[&str] = &[
     "0.4.0",
     "0.5.0",
     "0.6.0",
+    "0.7.0",
     // Fictitious release for the test-only level. See `override_supported`.
     #[cfg(debug_assertions)]
     "999.0.0",
 ];
 
 /// Feature level of this release.
-const RELEASE_LEVEL: Level = TAKEOVER_RESTORES_LEVEL;
+const RELEASE_LEVEL: Level = NAMED_ADMINS_LEVEL;
 
 /// Feature level that introduced key versions.
 pub const KEY_VERSIONS_LEVEL: Level = 2;
@@ -81,6 +82,12 @@ pub(crate) const USE_RECORDING_LEVEL: Level = 5;
 
 /// Feature level that introduced signing keys.
 pub const SIGNING_KEYS_LEVEL: Level = 5;
+
+/// Feature level that introduced named admins.
+pub const NAMED_ADMINS_LEVEL: Level = 6;
+
+/// Feature level from which the state knows that a new node replaces a voter.
+pub const REPLACEMENTS_LEVEL: Level = 6;
 
 /// Test-only feature level of `Op::Note`. Only builds with debug assertions can support it.
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;

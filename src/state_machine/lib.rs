@@ -9,6 +9,7 @@
 //! A [`Command`] carries operations ([`Op`]), and applying it to the [`State`] gives an [`Outcome`]
 //! for each. Start with `command.rs`, then read `apply.rs`.
 
+mod admins;
 mod apply;
 mod claims;
 pub mod codec;
@@ -30,6 +31,7 @@ mod state;
 mod test_samples;
 mod unconfirmed;
 
+pub use admins::AdminRecord;
 pub use command::{Command, Op, Proposal, RequestId, RestoreId};
 pub use keys::added_keys::ADDED_KEYS_MAX;
 pub use keys::aliases::AliasTarget;

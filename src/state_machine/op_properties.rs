@@ -10,7 +10,7 @@ use crate::keys::merge::MergedKey;
 use crate::level::TEST_ONLY_LEVEL;
 use crate::level::{
     ESSENTIAL_KEYS_LEVEL, KEPT_AFTER_MIGRATION_LEVEL, KEY_ATTRIBUTES_LEVEL, KEY_MERGES_LEVEL,
-    KEY_VERSIONS_LEVEL, Level, MEMBER_RECORDS_LEVEL, REMOVED_KEY_RULES_LEVEL, SITES_LEVEL,
+    KEY_VERSIONS_LEVEL, Level, MEMBER_RECORDS_LEVEL, NAMED_ADMINS_LEVEL, REMOVED_KEY_RULES_LEVEL,
     level_of_name,
 };
 use crate::record::{Sealed, SealedVersion};
@@ -126,6 +126,8 @@ impl Op {
             | Self::CompleteDeletion { .. }
             | Self::ExpireMember { .. }
             | Self::ChangeSites { .. }
+            | Self::AddAdmin { .. }
+            | Self::RemoveAdmin { .. }
             | Self::PassHour { .. } => KeyEffect::Independent,
             #[cfg(debug_assertions)]
             Self::Note { .. } => KeyEffect::Independent,
@@ -138,7 +140,8 @@ impl Op {
             Self::RaiseLevel { level } => *level,
             Self::Exclude { .. } => 1,
             Self::ExpireMember { .. } | Self::ChangeEssentialKey { .. } => ESSENTIAL_KEYS_LEVEL,
-            Self::ChangeSites { .. } => SITES_LEVEL,
+            Self::ChangeSites { change } => change.level(),
+            Self::AddAdmin { .. } | Self::RemoveAdmin { .. } => NAMED_ADMINS_LEVEL,
             Self::PutMember { .. }
             | Self::ConfirmMemberStopped { .. }
             | Self::CompleteDeletion { .. } => MEMBER_RECORDS_LEVEL,
@@ -282,6 +285,8 @@ impl Op {
             | Self::ExpireMember { .. }
             | Self::ChangeEssentialKey { .. }
             | Self::ChangeSites { .. }
+            | Self::AddAdmin { .. }
+            | Self::RemoveAdmin { .. }
             | Self::PassHour { .. } => (&[], None),
             #[cfg(debug_assertions)]
             Self::Note { .. } => (&[], None),
@@ -377,6 +382,8 @@ impl Op {
                 | Self::ExpireMember { .. }
                 | Self::ChangeEssentialKey { .. }
                 | Self::ChangeSites { .. }
+                | Self::AddAdmin { .. }
+                | Self::RemoveAdmin { .. }
                 | Self::EndRestore { .. } => FIXED,
                 Self::PutMember { record } => record.name.len() + record.address.len(),
                 Self::EditKey { edit, .. } => FIXED + edit.bytes(),

@@ -25,13 +25,16 @@ pub trait TrackedKinds {
     fn includes(change: &Change) -> bool;
 }
 
-/// Record kinds for access control: policies and their assignments.
+/// Record kinds for access control: policies, their assignments, and admins.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Policies;
 
 impl TrackedKinds for Policies {
     fn includes(change: &Change) -> bool {
-        matches!(change.id.kind, RecordKind::Policy | RecordKind::Identity)
+        matches!(
+            change.id.kind,
+            RecordKind::Policy | RecordKind::Identity | RecordKind::Admin
+        )
     }
 }
 

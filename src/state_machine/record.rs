@@ -517,11 +517,13 @@ pub enum RecordKind {
     Essential,
     /// The only [`Sites`](crate::Sites) record.
     Sites,
+    /// An [`AdminRecord`](crate::AdminRecord), stored by identity.
+    Admin,
 }
 
 impl RecordKind {
     /// All kinds, in sort order.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Header,
         Self::Policy,
         Self::Identity,
@@ -537,15 +539,19 @@ impl RecordKind {
         Self::Member,
         Self::Essential,
         Self::Sites,
+        Self::Admin,
     ];
 
     /// Returns whether `name` is valid for a record of this kind.
     pub(crate) fn is_name(self, name: &str) -> bool {
         match self {
             Self::Header => name.is_empty(),
-            Self::Policy | Self::Identity | Self::Member | Self::Answer | Self::Sites => {
-                is_valid_name(name)
-            }
+            Self::Policy
+            | Self::Identity
+            | Self::Member
+            | Self::Answer
+            | Self::Sites
+            | Self::Admin => is_valid_name(name),
             Self::Key | Self::ClaimRecord | Self::Settings | Self::Essential => {
                 is_valid_key_name(name)
             }
@@ -573,6 +579,7 @@ impl RecordKind {
             Self::Member => 13,
             Self::Essential => 14,
             Self::Sites => 15,
+            Self::Admin => 16,
         }
     }
 }
@@ -603,6 +610,7 @@ impl RecordId {
             | RecordKind::Identity
             | RecordKind::Answer
             | RecordKind::Sites
+            | RecordKind::Admin
             | RecordKind::Member => None,
             RecordKind::Key
             | RecordKind::ClaimRecord
@@ -616,7 +624,7 @@ impl RecordId {
         }
     }
 
-    /// Encodes the ID as one byte for the kind (1 to 15), followed by the name. The encoding
+    /// Encodes the ID as one byte for the kind (1 to 16), followed by the name. The encoding
     /// preserves the sort order. The storage layer may use other first bytes for its own data.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1 + self.name.len());

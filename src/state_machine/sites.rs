@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::apply::Batch;
 use crate::command::{Op, RequestId};
-use crate::level::TAKEOVER_RESTORES_LEVEL;
+use crate::level::{Level, REPLACEMENTS_LEVEL, SITES_LEVEL, TAKEOVER_RESTORES_LEVEL};
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{KeyLocation, RecordKind};
 use crate::state::{Map, Record, State};
@@ -30,7 +30,8 @@ pub struct Sites {
     /// Members that stay learners if an interrupted membership change takes their vote. Other
     /// voters are removed.
     pub demoted: BTreeSet<u64>,
-    /// Learners that the leader promotes once they are ready, because their site has taken over.
+    /// Learners that the leader promotes once they are ready, because their site has taken over, or
+    /// because they replace a voter.
     pub future_voters: BTreeSet<u64>,
     /// Names of the members that a takeover has excluded, until the operator ends the takeover.
     /// They may have keys that the cluster lacks.
@@ -42,7 +43,7 @@ pub struct Sites {
 pub enum SiteChange {
     /// Replaces the sites of all members.
     SetLabels(BTreeMap<u64, String>),
-    /// Announces that this voter will become a learner.
+    /// Announces that this voter will become a learner, or that this node replaces a learner.
     AnnounceDemotion(u64),
     /// Announces that this member will be removed.
     AnnounceRemoval(u64),
@@ -55,6 +56,18 @@ pub enum SiteChange {
     },
     /// Declares that no more keys will be merged, so that names and version numbers are free again.
     EndTakeover,
+    /// Announces that this node, which is about to join, replaces a voter.
+    AnnouncePromotion(u64),
+}
+
+impl SiteChange {
+    /// Returns the feature level that a node must support to apply this change.
+    pub fn level(&self) -> Level {
+        match self {
+            Self::AnnouncePromotion(_) => REPLACEMENTS_LEVEL,
+            _ => SITES_LEVEL,
+        }
+    }
 }
 
 impl Sites {
@@ -97,6 +110,10 @@ impl Batch<'_> {
             SiteChange::AnnounceDemotion(node) => {
                 sites.demoted.insert(*node);
                 sites.future_voters.remove(node);
+            }
+            SiteChange::AnnouncePromotion(node) => {
+                sites.demoted.remove(node);
+                sites.future_voters.insert(*node);
             }
             SiteChange::AnnounceRemoval(node) => {
                 sites.demoted.remove(node);

@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
+use crate::admins::AdminRecord;
 use crate::codec::{self, CodecError};
 use crate::command::{RequestId, RestoreId};
 use crate::image;
@@ -57,6 +58,7 @@ pub struct State {
     pub(crate) members: Map<MemberRecord>,
     pub(crate) essential: Map<EssentialMark>,
     pub(crate) sites: Map<Sites>,
+    pub(crate) admins: Map<AdminRecord>,
     /// Index of `attributes`: the name of the record that contains each alias.
     pub(crate) aliases: Map<String>,
     /// Total size of `attributes`.
@@ -344,6 +346,7 @@ impl State {
             members: Map::default(),
             essential: Map::default(),
             sites: Map::default(),
+            admins: Map::default(),
         }
     }
 
@@ -412,6 +415,7 @@ impl State {
             .chain(records_of(&self.members))
             .chain(records_of(&self.essential))
             .chain(records_of(&self.sites))
+            .chain(records_of(&self.admins))
     }
 
     /// Returns whether the header is stored as a record. The default header is not, so an empty
@@ -481,6 +485,7 @@ impl State {
             RecordKind::Deleted => self.deleted.insert_mut(name, codec::decode(value)?),
             RecordKind::Member => self.members.insert_mut(name, codec::decode(value)?),
             RecordKind::Essential => self.essential.insert_mut(name, codec::decode(value)?),
+            RecordKind::Admin => self.admins.insert_mut(name, codec::decode(value)?),
             RecordKind::Sites => self.sites.insert_mut(name, codec::decode(value)?),
             RecordKind::Attributes => {
                 let attributes = codec::decode(value)?;

@@ -71,7 +71,9 @@ impl UnconfirmedState {
 
     /// Returns whether `identity` still has all rights that `policy` gives it in the applied state.
     pub fn keeps_rights(&self, identity: &str, policy: &str) -> bool {
-        self.keeps(RecordKind::Identity, identity) && self.keeps(RecordKind::Policy, policy)
+        self.keeps(RecordKind::Identity, identity)
+            && self.keeps(RecordKind::Admin, identity)
+            && self.keeps(RecordKind::Policy, policy)
     }
 
     fn keeps(&self, kind: RecordKind, name: &str) -> bool {
@@ -93,6 +95,7 @@ impl UnconfirmedState {
                 let assignments = before.identity(name).zip(after.identity(name));
                 assignments.is_some_and(|(before, after)| before.policy == after.policy)
             }
+            RecordKind::Admin => after.admin(name).is_some(),
             RecordKind::Essential => {
                 let mark = after.essential_mark(name);
                 mark.is_some_and(|mark| mark.ended_by.is_none())

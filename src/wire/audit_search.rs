@@ -10,6 +10,16 @@ pub const AUDIT_SEARCH_PATH: &str = "/v1/log/search";
 /// Value of `policy` in the records of the admin. No policy can have this name.
 pub const ADMIN_POLICY: &str = "(admin)";
 
+/// Returns the value of `policy` for the named admin `name`. No policy can have such a name.
+pub fn policy_of_admin(name: &str) -> String {
+    format!("(admin:{name})")
+}
+
+/// Returns the name in a result of [`policy_of_admin`], or `None` for any other `policy`.
+pub fn admin_of_policy(policy: &str) -> Option<&str> {
+    policy.strip_prefix("(admin:")?.strip_suffix(')')
+}
+
 /// Conditions that a record must meet. An omitted field matches every record.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -79,7 +89,7 @@ pub struct SearchedServer {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Activity {
-    /// Name of the client's policy, `(admin)`, `(server)`, or empty.
+    /// Name of the client's policy, `(admin)`, `(admin:NAME)`, `(server)`, or empty.
     pub policy: String,
     /// Identity of the client, or empty.
     pub identity: String,

@@ -113,6 +113,23 @@ pub struct ClusterStatus {
     pub takeover_excluded: Vec<String>,
 }
 
+impl ClusterStatus {
+    /// Returns the member called `name`, if there is one.
+    pub fn member(&self, name: &str) -> Option<&MemberStatus> {
+        self.members.iter().find(|member| member.name == name)
+    }
+
+    /// Returns whether the responding node is a member of a cluster.
+    pub fn is_from_member(&self) -> bool {
+        !self.cluster_id.is_empty() && self.health != ClusterHealth::NotAMember
+    }
+
+    /// Returns whether the responding node is a member with a quorum, so that its view is current.
+    pub fn has_quorum(&self) -> bool {
+        self.is_from_member() && self.health != ClusterHealth::NoQuorum
+    }
+}
+
 /// How far the most up-to-date member of a site is behind the responding node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

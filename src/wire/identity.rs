@@ -11,10 +11,10 @@ use crate::status::reader;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct IdentityDescription {
-    /// Whether the identity is the admin; omitted if false.
+    /// Whether the identity is an admin; omitted if false.
     #[serde(default, skip_serializing_if = "is_false")]
     pub admin: bool,
-    /// Name of the assigned policy; omitted if empty.
+    /// Name of the assigned policy, or `(admin:NAME)` for a named admin; omitted if empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub policy: String,
     /// Creation time in RFC 3339 format, in the server's time zone.
@@ -36,7 +36,7 @@ pub struct IdentityDescription {
 pub struct SelfDescription {
     /// Identity of the caller.
     pub identity: String,
-    /// Whether the caller is the admin; omitted if false.
+    /// Whether the caller is an admin; omitted if false.
     #[serde(skip_serializing_if = "is_false")]
     pub admin: bool,
     /// Creation time in RFC 3339 format, in the server's time zone.

@@ -70,6 +70,9 @@ pub struct PolicyList {
     /// missing. Omitted if no role names a matching policy.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub login_roles: BTreeMap<String, Vec<String>>,
+    /// Identities of the named admins whose names match, by name. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub admins: BTreeMap<String, String>,
 }
 
 reader!(parse_policy_description -> PolicyDescription, "/v1/policy/describe/");
@@ -181,6 +184,7 @@ mod tests {
         );
         let list = PolicyList {
             login_roles: BTreeMap::new(),
+            admins: BTreeMap::new(),
             names: vec!["app".to_owned()],
             continue_at: String::new(),
         };

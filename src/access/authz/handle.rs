@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use keswick_base::identity::Identity;
 use keswick_base::tasks::published::Published;
 use keswick_wire::audit_search::ADMIN_POLICY;
+use keswick_wire::diagnosis::DIAGNOSE_PATH;
 use tokio::sync::Semaphore;
 
 use super::pattern::Pattern;
@@ -75,6 +76,11 @@ pub trait ClusterPolicySource: Send + Sync + 'static {
     /// Returns whether this node is in the phase `decrypt only`, and has no reason to doubt the
     /// rights that `policy` gives to `identity`.
     fn allows_without_quorum(&self, _identity: &Identity, _policy: &str) -> bool {
+        false
+    }
+
+    /// Returns whether this node is a member, as far as it knows.
+    fn is_member(&self) -> bool {
         false
     }
 
@@ -171,6 +177,14 @@ impl Authorizer {
             .zip(policies.assigned_policy(identity));
         known
             .is_some_and(|(source, assigned)| source.allows_without_quorum(identity, assigned.name))
+    }
+
+    /// Returns whether this node is a member, and its last policies allow `identity` a diagnosis.
+    /// Such a client must see the status during an outage.
+    pub(crate) fn is_monitor(&self, identity: &Identity) -> bool {
+        let source = self.cluster.source.get();
+        source.is_some_and(|source| source.is_member())
+            && self.authorize(identity, DIAGNOSE_PATH).is_ok()
     }
 
     /// Returns whether `identity` is the admin or has a policy.

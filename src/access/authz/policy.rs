@@ -22,6 +22,14 @@ impl Policy {
         }
     }
 
+    /// Returns the policy that allows every path.
+    pub(super) fn unrestricted() -> Self {
+        let text = |path| String::from_utf8_lossy(path).into_owned();
+        let explicit = EXPLICIT_ONLY_OPERATIONS.map(|operation| text(operation) + "*");
+        let others = ["/*".to_owned(), text(CLUSTER_STATUS)];
+        Self::new(explicit.into_iter().chain(others), [])
+    }
+
     /// Returns whether `path` is allowed: no deny rule matches it, and an allow rule grants it.
     ///
     /// `path` is the percent-decoded URL path with its leading slash. Hot path: allocates nothing.

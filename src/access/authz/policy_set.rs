@@ -3,12 +3,13 @@
 //! that shares the unchanged parts.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::name::is_valid_name;
 use keswick_base::text::misplaced_secret::shorten_secret;
+use keswick_wire::audit_search::admin_of_policy;
 
 use super::replicated::{Assignment, ReplicatedPolicies};
 use crate::authz::policy::Policy;
@@ -239,10 +240,35 @@ impl PolicySet {
         &self.replicated
     }
 
-    /// Returns whether `identity` is the admin, who may do everything. The unknown identity is
-    /// never the admin.
+    /// Returns whether `identity` is the configured admin, who may do everything. The unknown
+    /// identity is never the admin.
     pub fn is_admin(&self, identity: &Identity) -> bool {
         !identity.is_unknown() && self.configured.admin.as_ref() == Some(identity)
+    }
+
+    /// Returns whether `identity` is the configured admin or a named admin.
+    pub fn is_any_admin(&self, identity: &Identity) -> bool {
+        let is_named = |assigned: AssignedPolicy<'_>| admin_of_policy(assigned.name).is_some();
+        self.is_admin(identity) || self.assigned_policy(identity).is_some_and(is_named)
+    }
+
+    /// Iterates over the name and the identity of each named admin, in arbitrary order.
+    pub fn named_admins(&self) -> impl Iterator<Item = (&str, &Identity)> {
+        let admins = self.replicated.admins.iter();
+        admins.filter_map(|(identity, admin)| Some((admin_of_policy(&admin.policy)?, identity)))
+    }
+
+    /// Returns the rights of `identity` as a named admin, or `None` if it is not one. They have the
+    /// form of a cluster policy, so a node trusts them only as long as it trusts such policies.
+    fn policy_of_named_admin(&self, identity: &Identity) -> Option<AssignedPolicy<'_>> {
+        static UNRESTRICTED: LazyLock<Policy> = LazyLock::new(Policy::unrestricted);
+
+        let admin = self.replicated.admins.get(identity)?;
+        Some(AssignedPolicy {
+            name: &admin.policy,
+            policy: &UNRESTRICTED,
+            origin: &admin.origin,
+        })
     }
 
     /// Returns the policy of `identity`, or `None` if it has none. Hot path.
@@ -265,10 +291,12 @@ impl PolicySet {
             });
         }
 
-        let assignment = self.replicated.assignment(identity)?;
         if self.is_admin(identity) {
             return None;
         }
+        let Some(assignment) = self.replicated.assignment(identity) else {
+            return self.policy_of_named_admin(identity);
+        };
 
         // Look the policy up by name, so that the identity always gets its current rules.
         let defined = self.replicated_policy(&assignment.policy)?;
@@ -329,8 +357,7 @@ impl PolicySet {
         names.into_iter()
     }
 
-    /// Returns the identities that start with `prefix`, sorted bytewise. Includes the admin, if
-    /// there is one.
+    /// Returns the identities that start with `prefix`, sorted bytewise. Includes all admins.
     pub fn identities<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Identity> {
         let configured = self.configured.assigned.keys();
         let replicated = self.replicated.assignments();
@@ -339,7 +366,10 @@ impl PolicySet {
             .map(|(identity, _)| identity);
         let admin = self.configured.admin.iter();
 
-        let everybody = admin.chain(configured).chain(replicated);
+        let everybody = admin
+            .chain(self.replicated.admins.keys())
+            .chain(configured)
+            .chain(replicated);
         let found: BTreeSet<&Identity> = everybody
             .filter(|identity| identity.as_str().starts_with(prefix))
             .collect();

@@ -14,6 +14,8 @@ use super::policy_set::{Origin, PolicyDefinition};
 pub struct ReplicatedPolicies {
     policies: HashTrieMapSync<Arc<str>, PolicyDefinition>,
     assignments: HashTrieMapSync<Identity, Assignment>,
+    /// The named admins, each with a policy name of the form `(admin:NAME)`.
+    pub(super) admins: HashTrieMapSync<Identity, Assignment>,
 }
 
 /// The assignment of a policy to an identity.
@@ -32,6 +34,8 @@ pub enum ReplicatedChange {
     Policy(Arc<str>, Option<PolicyDefinition>),
     /// Sets or deletes the assignment of this identity.
     Assignment(Identity, Option<Assignment>),
+    /// Sets or deletes the named admin with this identity.
+    Admin(Identity, Option<Assignment>),
 }
 
 /// An update of the cluster's policies.
@@ -60,6 +64,12 @@ impl ReplicatedPolicies {
             }
             ReplicatedChange::Assignment(identity, None) => {
                 self.assignments.remove_mut(&identity);
+            }
+            ReplicatedChange::Admin(identity, Some(admin)) => {
+                self.admins.insert_mut(identity, admin);
+            }
+            ReplicatedChange::Admin(identity, None) => {
+                self.admins.remove_mut(&identity);
             }
         }
     }

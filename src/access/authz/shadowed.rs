@@ -42,6 +42,7 @@ impl ShadowedEntries {
                 let is_shadowed = policy.is_some() && set.overrides_policy(name);
                 set_membership(&mut self.policies, name, is_shadowed)
             }
+            ReplicatedChange::Admin(..) => false,
             ReplicatedChange::Assignment(identity, assigned) => {
                 let overrules = |assigned| set.overrides_assignment(identity, assigned);
                 let is_shadowed = assigned.as_ref().is_some_and(overrules);

@@ -259,7 +259,7 @@ async fn authenticate_client(
 }
 
 /// Derives a secret of `client` from the HMAC input `message`. Also returns whether the secret can
-/// be trusted: the admin's can't if an ordinary client has created `clients_key`.
+/// be trusted: an admin's can't if an ordinary client has created `clients_key`.
 async fn derive_secret(
     api: &Api,
     clients_key: KeyName<'_>,
@@ -269,7 +269,7 @@ async fn derive_secret(
     let keys = api.keys();
     let hmac = Hmac { message };
 
-    if !api.guard().is_admin(client) {
+    if !api.authorizer.policies().is_any_admin(client) {
         let mac = keys.hmac_for_server(clients_key, hmac).await?;
         return Ok((secret_of(&mac.sum), true));
     }

@@ -72,7 +72,9 @@ pub(crate) async fn search_log(
     };
     background::spawn("audit-search", work).map_err(|_| ApiError::Overloaded)?;
 
+    let client = request.common.identity().clone();
     let lines = stream::poll_fn(move |context| parts.poll_recv(context))
+        .take_until(api.guard().clone().until_denied(client, request.route.path))
         .take_until(api.draining.clone().wait_until_begun());
     Ok(Reply {
         content_type: Some(STREAM_TYPE),

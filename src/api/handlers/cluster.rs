@@ -133,6 +133,14 @@ pub(crate) async fn promote(
     .await
 }
 
+pub(crate) async fn replace(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let name = request.resource().to_owned();
+    run_membership_change(api, request, "replace member", name, |cluster, name| {
+        Box::pin(cluster.replace(name))
+    })
+    .await
+}
+
 pub(crate) async fn demote(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = request.resource().to_owned();
     run_membership_change(api, request, "demote member", name, |cluster, name| {

@@ -1,15 +1,20 @@
-//! Handlers of `/v1/identity/`.
+//! Handlers of `/v1/identity/`, and of the route that adds an admin.
 
+use keswick_access::audit::Detail;
 use keswick_access::authz::policy_set::PolicySet;
 use keswick_base::identity::Identity;
 use keswick_base::name::is_valid_name;
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::identity::{IdentityDescription, IdentityList, SelfDescription};
 use keswick_wire::policy::Patterns;
+use keswick_wire::policy_request::parse_assign_request;
 
 use crate::context::Api;
-use crate::handlers::policy::{Source, pattern, policies_for_lookup, policy_admin, rules};
+use crate::handlers::policy::{
+    Source, pattern, policies_for_lookup, policy_admin, policy_name, rules,
+};
 use crate::message::error::ApiError;
+use crate::message::incoming::Body;
 use crate::message::reply::Reply;
 use crate::request::audited::run_audited;
 use crate::request::routed_request::RoutedRequest;
@@ -41,18 +46,42 @@ pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<R
         .assigned_policy(&identity)
         .ok_or(ApiError::IdentityNotFound)?;
     Ok(Reply::json(to_go_json(&IdentityDescription {
-        admin: false,
+        admin: policies.is_any_admin(&identity),
         policy: assigned.name.to_string(),
         created_at: assigned.origin.created_at.to_rfc3339_local(),
         created_by: assigned.origin.created_by.to_string(),
     })))
 }
 
+pub(crate) async fn add_admin(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    body: Body,
+) -> Result<Reply, ApiError> {
+    let name = policy_name(request)?.to_owned();
+    let parsed = parse_assign_request(&body.complete()?).map_err(|_| ApiError::InvalidBody)?;
+    let identity = Identity::from_user_input(&parsed.identity);
+    if !identity.is_key_hash() {
+        return Err(ApiError::InvalidIdentity(parsed.identity));
+    }
+
+    let policies = policy_admin(api)?.clone();
+    let by = request.common.identity().clone();
+    let message = format!("identity '{identity}' added as admin '{name}'");
+    request
+        .common
+        .add_detail("assignee", Detail::text(identity.as_str()));
+
+    let add = async move { Ok(policies.add_admin(&name, &identity, &by).await?) };
+    run_audited(api, request, message, add).await
+}
+
 pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let identity = named_identity(request)?;
     let policies = policy_admin(api)?.clone();
     let message = format!("identity '{identity}' deleted");
-    let delete = async move { Ok(policies.delete_identity(&identity).await?) };
+    let by = request.common.identity().clone();
+    let delete = async move { Ok(policies.delete_identity(&identity, &by).await?) };
     run_audited(api, request, message, delete).await
 }
 
@@ -102,7 +131,7 @@ pub(crate) async fn describe_self(
         policy: assigned.name.to_string(),
         allow: rules(assigned.policy.allow()),
         deny: rules(assigned.policy.deny()),
-        admin: false,
+        admin: policies.is_any_admin(who),
     })))
 }
 

@@ -73,6 +73,16 @@ fn stream_reply<T: Clone + Send + 'static>(
     let client = Some(request.common.identity().clone());
     let client = client.filter(|_| request.common.is_authorized());
 
+    let denied = client
+        .clone()
+        .map(|client| guard.clone().until_denied(client, path));
+    let chunks = chunks.take_until(async move {
+        match denied {
+            Some(denied) => denied.await,
+            None => std::future::pending().await,
+        }
+    });
+
     let chunks = chunks.take_while(move |_| {
         let guard = guard.clone();
         let client = client.clone();

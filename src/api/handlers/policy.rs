@@ -72,7 +72,12 @@ pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
             .push(Identity::of_login(mount, role, "*").to_string());
     }
 
+    let admins = policies
+        .named_admins()
+        .filter(|(name, _)| name.starts_with(pattern.prefix))
+        .map(|(name, identity)| (name.to_owned(), identity.to_string()));
     Ok(Reply::json(to_go_json(&PolicyList {
+        admins: admins.collect(),
         login_roles,
         names,
         continue_at: String::new(),
@@ -220,7 +225,7 @@ pub(crate) fn pattern<'a>(request: &'a RoutedRequest<'_>) -> Result<ListPattern<
         .ok_or_else(|| ApiError::InvalidPattern(request.resource().to_owned()))
 }
 
-fn policy_name<'a>(request: &'a RoutedRequest<'_>) -> Result<&'a str, ApiError> {
+pub(crate) fn policy_name<'a>(request: &'a RoutedRequest<'_>) -> Result<&'a str, ApiError> {
     let name = request.resource();
     if is_valid_name(name) {
         Ok(name)

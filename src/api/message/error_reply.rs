@@ -284,10 +284,13 @@ fn policy_change_error(error: &PolicyChangeError) -> (u16, Cow<'static, str>) {
         PolicyChangeError::UnknownIdentity
         | PolicyChangeError::AssignAdmin
         | PolicyChangeError::DeleteAdmin => 400,
-        PolicyChangeError::SelfAssignment => 403,
+        PolicyChangeError::SelfAssignment | PolicyChangeError::RevokeAdmin => 403,
         PolicyChangeError::ConfiguredPolicy(_)
         | PolicyChangeError::ConfiguredIdentity(_)
         | PolicyChangeError::InUse { .. }
+        | PolicyChangeError::Overridden(_)
+        | PolicyChangeError::AdminConflict
+        | PolicyChangeError::LevelTooLow
         | PolicyChangeError::TooMany => 409,
         PolicyChangeError::TooLarge => 413,
         PolicyChangeError::Propose(ProposeError::Cluster(ClusterError::Overloaded)) => {

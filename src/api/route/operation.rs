@@ -39,6 +39,8 @@ pub(crate) enum Operation {
     AddEssentialKey,
     RemoveEssentialKey,
     RemoveMember,
+    ReplaceMember,
+    AddAdmin,
     LeaveCluster,
     SaveSnapshot,
     SaveSnapshotAlone,
@@ -73,7 +75,12 @@ impl Operation {
             Self::Key(operation) => operation.works_without_quorum(),
             _ => matches!(
                 self,
-                Self::Ready | Self::Status | Self::Metrics | Self::Diagnose | Self::ListRoutes
+                Self::Ready
+                    | Self::Status
+                    | Self::Metrics
+                    | Self::Diagnose
+                    | Self::ListRoutes
+                    | Self::ClusterStatus
             ),
         }
     }

@@ -149,7 +149,7 @@ const fn policy_route(
 }
 
 /// All routes. The most frequently called ones come first.
-pub(crate) static ROUTES: [Route; 70] = [
+pub(crate) static ROUTES: [Route; 72] = [
     key_route(keswick_keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
     key_route(keswick_keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
     key_route(keswick_keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
@@ -218,7 +218,7 @@ pub(crate) static ROUTES: [Route; 70] = [
     },
     Route {
         method: "POST",
-        access: Access::Admin,
+        access: Access::ConfiguredAdmin,
         body_bytes_max: CHANGE_BYTES_MAX,
         ..server_route(Operation::ChangeAwsSecrets, AWS_SECRETS_PATH, 60, false)
     },
@@ -255,6 +255,16 @@ pub(crate) static ROUTES: [Route; 70] = [
     member_route(Operation::PromoteMember, "/v1/cluster/promote/"),
     member_route(Operation::RemoveMember, "/v1/cluster/remove/"),
     member_route(Operation::LeaveCluster, "/v1/cluster/leave"),
+    cluster_route(
+        Operation::ReplaceMember,
+        "POST",
+        "/v1/cluster/replace/",
+        120,
+    ),
+    Route {
+        access: Access::ConfiguredAdmin,
+        ..member_route(Operation::AddAdmin, "/v1/cluster/admin/add/")
+    },
     cluster_route(Operation::DemoteMember, "POST", "/v1/cluster/demote/", 120),
     cluster_route(
         Operation::TransferLeadership,
@@ -294,12 +304,15 @@ pub(crate) static ROUTES: [Route; 70] = [
             15,
         )
     },
-    cluster_route(
-        Operation::BeginRestore,
-        "POST",
-        "/v1/cluster/restore/begin",
-        15,
-    ),
+    Route {
+        access: Access::ConfiguredAdmin,
+        ..cluster_route(
+            Operation::BeginRestore,
+            "POST",
+            "/v1/cluster/restore/begin",
+            15,
+        )
+    },
     Route {
         body_bytes_max: RESTORE_CHUNK_BYTES_MAX,
         ..cluster_route(
@@ -309,12 +322,15 @@ pub(crate) static ROUTES: [Route; 70] = [
             15,
         )
     },
-    cluster_route(
-        Operation::CommitRestore,
-        "POST",
-        "/v1/cluster/restore/commit/",
-        30 * 60,
-    ),
+    Route {
+        access: Access::ConfiguredAdmin,
+        ..cluster_route(
+            Operation::CommitRestore,
+            "POST",
+            "/v1/cluster/restore/commit/",
+            30 * 60,
+        )
+    },
     cluster_route(Operation::BeginMerge, "POST", "/v1/cluster/merge/begin", 15),
     cluster_route(
         Operation::CompareMerge,

@@ -10,6 +10,7 @@
 
 mod bucket;
 mod directory;
+mod predecessor;
 mod retention;
 mod storage;
 
@@ -33,6 +34,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::bucket::SnapshotBucket;
 use self::directory::SnapshotDirectory;
+use self::predecessor::PredecessorSearch;
 pub use self::retention::scheduled_snapshot_time;
 use self::retention::{
     CLOCK_TOLERANCE_SECONDS, CleanupFailure, ClusterSnapshots, FileKind, LatestFile,
@@ -183,6 +185,8 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     clock_correction: i64,
     /// Time that this node took to write and verify its last file.
     write_duration: Duration,
+    /// Result of the last search for a predecessor, or `None` if a search is due.
+    predecessor: Option<PredecessorSearch>,
 }
 
 impl<N: SnapshotNode> SnapshotScheduler<N> {
@@ -216,6 +220,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             is_covered_file_unusable: false,
             clock_correction: 0,
             write_duration: Duration::ZERO,
+            predecessor: None,
         }
     }
 
@@ -226,6 +231,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             let former = std::mem::replace(&mut current, schedule.load_full());
             if !Arc::ptr_eq(&former, &current) {
                 self.listing = None;
+                self.predecessor = None;
             }
 
             let (Some(current), Some(cluster)) = (&*current, self.node.cluster_id()) else {
@@ -236,6 +242,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 continue;
             };
             self.check(current, cluster).await;
+            self.search_predecessor(current).await;
 
             // The jitter keeps two members from withdrawing at the same time again and again.
             let pause = (current.interval / 10)
@@ -256,6 +263,34 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         }
 
         self.listing = None;
+        self.predecessor = None;
+    }
+
+    /// Looks for snapshots of an earlier cluster, until a search finds none that is still needed.
+    async fn search_predecessor(&mut self, schedule: &SnapshotSchedule) {
+        let last = self.predecessor.clone();
+        if self.is_unreadable || last.as_ref().is_some_and(|last| last.found.is_none()) {
+            return;
+        }
+        let Some(state) = self.node.confirmed_state().await else {
+            return;
+        };
+
+        let storage = self.storage(&schedule.destination);
+        let seals = Arc::clone(&self.seals);
+        let search = move || Ok(last.unwrap_or_default().repeat(&*storage, &state, &seals));
+        // After an error, keep the last result. The files of another cluster may be unreadable,
+        // which must not count as a failure of this cluster's snapshots.
+        let Some(Ok(search)) = self.run_file_operation(search).await else {
+            return;
+        };
+
+        let known = Option::clone(&self.overview.load());
+        self.overview.publish(known.map(|known| ScheduledSnapshots {
+            predecessor: search.found.clone(),
+            ..known
+        }));
+        self.predecessor = Some(search);
     }
 
     /// Writes a file if one is due and it is this node's turn.
@@ -443,6 +478,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             files: files.into_iter().take(LISTED_FILES_MAX).collect(),
             more_files,
             bucket_encryption: self.bucket_encryption.clone(),
+            predecessor: self.predecessor.clone().unwrap_or_default().found,
         }));
 
         others

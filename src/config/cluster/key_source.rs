@@ -92,7 +92,16 @@ impl SharedSecretKind {
 /// Reads a file with one key per line, without validating the keys. The error is a message for the
 /// user.
 pub fn read_key_file(path: &Path) -> Result<Vec<SecretString>, String> {
-    parse_key_lines(&decoding::utf8(&read_file(path)?)).map_err(|_| "not a text file".to_owned())
+    parse_key_file(&read_file(path)?)
+}
+
+/// Returns the keys in the `content` of a file, without comments.
+///
+/// # Errors
+///
+/// A message for the user if the content is not text.
+pub fn parse_key_file(content: &[u8]) -> Result<Vec<SecretString>, String> {
+    parse_key_lines(&decoding::utf8(content)).map_err(|_| "not a text file".to_owned())
 }
 
 /// Reads the file at `path`, up to the size limit. The error is a message for the user.

@@ -14,7 +14,7 @@ use keswick_crypto::at_rest::ClusterId;
 
 use crate::keystore::WrappingKeyConfig;
 pub(crate) use file::RawClusterConfig;
-pub use key_source::read_key_file;
+pub use key_source::{parse_key_file, read_key_file};
 pub use snapshots::{S3Config, S3Url, SnapshotPlace, SnapshotsConfig};
 
 /// Settings of the `cluster` section. Doesn't implement `Debug`, because it may hold a root key.

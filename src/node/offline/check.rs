@@ -20,6 +20,7 @@ use keswick_storage::{DataDir, DirError};
 
 use crate::error::NodeError;
 use crate::keystore::{MIGRATE_FROM, open};
+use crate::secrets::root_key_file::{plain_copy, read_protections};
 use crate::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
 use crate::startup::prepare::{NonKeystoreConfig, key_creator};
 use crate::startup::writable::{check_created_directory, check_directory};
@@ -53,9 +54,17 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
         audit_log: audit_log::settings(&config).map(|audit| audit.file.path),
     };
 
+    let root_keys = config.cluster.as_ref().map(|cluster| &cluster.root_keys);
+    let plain_copy = root_keys.and_then(|source| {
+        // A pipe can be read only once.
+        let file = source.file().filter(|file| file.is_file())?;
+        plain_copy(file, &read_protections(source).ok()?)
+    });
+
     let checked = check_config(config, address).await;
     let mut findings = checked.map_err(|error| files.explain(error))?;
     findings.warnings.extend(files.warnings());
+    findings.warnings.extend(plain_copy);
     Ok(findings)
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use keswick_base::secret::SecretString;
 use keswick_config::KeySource;
-use keswick_config::cluster::read_key_file;
+use keswick_config::cluster::{parse_key_file, read_key_file};
 use keswick_crypto::at_rest::{
     RootKey, RootKeyError, RootKeyId, WRAPPED_KEY_PREFIX, WrappedRootKey,
 };
@@ -15,6 +15,9 @@ use crate::error::NodeError;
 
 /// Placeholder in the root key list for lost keys that the running node still has in memory.
 pub(crate) const IN_MEMORY: &str = "in-memory";
+
+/// Maximum number of files that are searched for a plain root key.
+const NEIGHBOURS_MAX: usize = 200;
 
 /// One line in a root key file.
 pub(crate) enum RootKeyLine {
@@ -97,7 +100,22 @@ impl RootKeyFile {
         let place = format!("{origin}: {}", path.display());
         let texts =
             read_key_file(path).map_err(|error| NodeError::Cluster(format!("{place}: {error}")))?;
-        let lines = parse(&texts, &place)?;
+        Self::of_lines(&place, &texts)
+    }
+
+    /// Parses the `content` of a file. Errors begin with `place`.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Cluster`] if the file has an invalid line, or no key.
+    pub fn parse(place: &str, content: &[u8]) -> Result<Self, NodeError> {
+        let texts = parse_key_file(content)
+            .map_err(|error| NodeError::Cluster(format!("{place}: {error}")))?;
+        Self::of_lines(place, &texts)
+    }
+
+    fn of_lines(place: &str, texts: &[SecretString]) -> Result<Self, NodeError> {
+        let lines = parse(texts, place)?;
         if lines.iter().all(|line| line.id().is_none()) {
             return Err(NodeError::Cluster(format!(
                 "{place}: {}",
@@ -112,6 +130,12 @@ impl RootKeyFile {
         })
     }
 
+    /// Iterates over what opens each key, and the text of its line.
+    pub fn keys(&self) -> impl Iterator<Item = (KeyProtection, &str)> {
+        let lines = self.lines.iter().zip(self.text.expose().lines());
+        lines.filter_map(|(line, text)| Some((line.protection()?, text)))
+    }
+
     /// Returns what opens each key.
     pub fn protections(&self) -> Vec<KeyProtection> {
         self.lines
@@ -119,4 +143,36 @@ impl RootKeyFile {
             .filter_map(RootKeyLine::protection)
             .collect()
     }
+}
+
+/// Returns a warning if a file beside the root key file `path` has one of the protected `keys` in
+/// plain text, such as the backup of an editor. Blocks.
+pub(crate) fn plain_copy(path: &Path, keys: &[KeyProtection]) -> Option<String> {
+    let protected = keys.iter().filter(|key| key.wrapped().is_some());
+    let ids = Vec::from_iter(protected.map(KeyProtection::id));
+    if ids.is_empty() {
+        return None;
+    }
+
+    let path = std::path::absolute(path).ok()?;
+    let entries = path
+        .parent()?
+        .read_dir()
+        .ok()?
+        .flatten()
+        .take(NEIGHBOURS_MAX);
+    let mut files = entries
+        .map(|entry| entry.path())
+        .filter(|file| *file != path && file.is_file());
+
+    files.find_map(|file| {
+        let lines = read_key_file(&file).ok()?;
+        let mut plain = lines.iter().flat_map(|line| RootKey::parse(line.expose()));
+        let id = plain.find(|key| ids.contains(&key.id()))?.id();
+        Some(format!(
+            "'{}' has root key {id} in plain text, which opens all keys without a service or key \
+             shares",
+            file.display()
+        ))
+    })
 }

@@ -19,12 +19,15 @@ use keswick_wire::diagnosis::ConfiguredSecrets;
 
 use crate::secrets::join_secrets::JoinSecrets;
 use crate::secrets::protection::{KeyProtection, repetition};
-use crate::secrets::root_key_file::read_protections;
+use crate::secrets::root_key_file::{plain_copy, read_protections};
 use crate::tls::TlsSettings;
 use crate::{logins, policies, routes};
 
 /// How often a server looks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Number of checks after which a server looks for plain copies of its root key again.
+const CHECKS_PER_SEARCH: u32 = 60;
 
 const INVALID_CONFIG: &str = "its configuration file is missing or invalid";
 
@@ -35,6 +38,10 @@ struct FileCheck {
     problem: Option<&'static str>,
     /// The configured root keys, or `None` if they were not read.
     root_keys: Option<Vec<KeyProtection>>,
+    /// Path of the root key file, if there is one.
+    root_key_file: Option<PathBuf>,
+    /// Warning about a plain copy of a protected root key, if there is one.
+    plain_copy: Option<String>,
     /// Names of the unseal services.
     services: Vec<String>,
     /// IDs of the join secrets.
@@ -46,13 +53,19 @@ struct FileCheck {
 /// standalone server.
 pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc<ConfigHealth>) {
     let mut last: Option<FileCheck> = None;
-    loop {
-        let _ = tokio::time::timeout(CHECK_INTERVAL, health.until_check_is_requested()).await;
+    for round in (0..CHECKS_PER_SEARCH).cycle() {
+        let request = tokio::time::timeout(CHECK_INTERVAL, health.until_check_is_requested());
+        let is_search_due = request.await.is_ok() || round == 0;
 
         let path = path.clone();
         let check = move || {
-            last.take_if(FileCheck::is_current)
-                .unwrap_or_else(|| FileCheck::run(&path))
+            let unchanged = last.take_if(FileCheck::is_current);
+            let mut check = unchanged.unwrap_or_else(|| FileCheck::run(&path));
+            if is_search_due {
+                let keys = check.root_key_file.as_ref().zip(check.root_keys.as_ref());
+                check.plain_copy = keys.and_then(|(file, keys)| plain_copy(file, keys));
+            }
+            check
         };
         // This fails when the runtime shuts down.
         let Ok(check) = task::spawn_blocking(check).await else {
@@ -79,6 +92,8 @@ impl FileCheck {
             files: Vec::new(),
             problem: None,
             root_keys: None,
+            root_key_file: None,
+            plain_copy: None,
             services: Vec::new(),
             join_secrets: Vec::new(),
             cluster_id: None,
@@ -130,6 +145,7 @@ impl FileCheck {
         if let Some(cluster) = &config.cluster {
             let keys = read_protections(&cluster.root_keys);
             self.root_keys = Some(keys.map_err(|_| "'cluster.root_key' is missing or invalid")?);
+            self.root_key_file = cluster.root_keys.file().map(Path::to_owned);
             self.services = cluster
                 .unseal
                 .iter()
@@ -183,6 +199,8 @@ impl FileCheck {
             root_keys: keys.iter().map(|key| key.id().to_string()).collect(),
             join_secrets: self.join_secrets.clone(),
             repetition: repetition(keys),
+            protections: keys.iter().map(ToString::to_string).collect(),
+            plain_copy: self.plain_copy.clone(),
             unconfigured_services: active
                 .filter(|key| !key.unconfigured_services(&self.services).is_empty())
                 .map(|key| key.describe_for(&self.services)),

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::Members;
 use super::settings::MemberSettings;
 use super::withdrawals::with_margin;
-use crate::error::ProposeError;
+use crate::error::{ClusterError, ProposeError};
 use crate::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::local_node::LocalNode;
 use crate::peers::{NodeDescription, PeerClient};
@@ -175,6 +175,15 @@ impl MemberRecorder {
         match committed.outcomes.first() {
             Some(Outcome::Rejected(rejection)) => Err(ProposeError::Rejected(*rejection)),
             _ => Ok(()),
+        }
+    }
+
+    /// Changes the record of the sites through the leader, which may be another node.
+    pub(crate) async fn request_site_change(&self, change: SiteChange) -> Result<(), ClusterError> {
+        match self.writes.propose(Op::ChangeSites { change }).await {
+            Ok(_) => Ok(()),
+            Err(ProposeError::Cluster(error)) => Err(error),
+            Err(error) => Err(ClusterError::proposal_failed(error)),
         }
     }
 

@@ -73,9 +73,9 @@ pub(crate) enum BootstrapWaitReason {
     /// A cluster already exists.
     #[error(
         "this node waits to be added: {member} already belongs to a cluster, but the data \
-         directory of this node is empty; add this node with `kes cluster join {name} {address}` \
-         (at a second site, with `--learner`). If it has lost its disk, first remove the old \
-         member with `kes cluster remove {name}`"
+         directory of this node is empty. If this node was a member, mount its volume; if that is \
+         lost, run `kes cluster replace {name}`. A new node is added by `kes cluster add`, or by \
+         `kes cluster join {name} {address}` (at a second site, with `--learner`)"
     )]
     ClusterExists {
         /// Name of the initial member that already belongs to a cluster.

@@ -164,7 +164,10 @@ impl Membership {
         .await
     }
 
-    async fn request_removal(&self, removal: &RemovalRequest) -> Result<(), MembershipError> {
+    pub(super) async fn request_removal(
+        &self,
+        removal: &RemovalRequest,
+    ) -> Result<(), MembershipError> {
         let log_id = match self.leader_for_changes().await? {
             None => self.remove_as_leader(removal).await?,
             Some((id, member)) => {
@@ -221,26 +224,7 @@ impl Membership {
         address: &str,
         as_voter: bool,
     ) -> Result<LogId, MembershipError> {
-        let described = self.dialer.describe(address, DESCRIBE_TIMEOUT).await;
-        let described = described.map_err(|error| unreachable_at(address, error))?;
-        if described.member.name != name {
-            let found = described.member.name;
-            return Err(MembershipError::Conflict(format!(
-                "the node at {address} is named '{found}', expected '{name}'"
-            )));
-        }
-
-        self.check_level(&described)?;
-        let is_migrating = self
-            .local
-            .with_state(|state| matches!(state.key_location(), KeyLocation::Migrating(_)));
-        if is_migrating && !described.can_migrate {
-            return Err(MembershipError::Conflict(format!(
-                "keys are being migrated, and '{name}' is not configured for that; add the \
-                 `keystore` there, set `cluster.migrate: true`, reload it, and try again"
-            )));
-        }
-
+        let described = self.describe_joining_node(name, address).await?;
         let can_join = described.can_join(self.local.with_state(|state| state.cluster_id()));
         let member = Member {
             cluster_address: address.to_owned(),
@@ -270,7 +254,8 @@ impl Membership {
             Some(known) if known.id == id => {}
             Some(_) => {
                 return Err(MembershipError::Conflict(format!(
-                    "member '{name}' already exists; remove it first"
+                    "member '{name}' already exists; remove it first, or, if it has lost its disk, \
+                     run 'kes cluster replace {name}'"
                 )));
             }
             None if !can_join => {
@@ -292,6 +277,35 @@ impl Membership {
         }
 
         Ok(log_id)
+    }
+
+    /// Queries the node at `address`, and checks its name, its release and its keystore.
+    pub(super) async fn describe_joining_node(
+        &self,
+        name: &str,
+        address: &str,
+    ) -> Result<NodeDescription, MembershipError> {
+        let described = self.dialer.describe(address, DESCRIBE_TIMEOUT).await;
+        let described = described.map_err(|error| unreachable_at(address, error))?;
+        if described.member.name != name {
+            let found = described.member.name;
+            return Err(MembershipError::Conflict(format!(
+                "the node at {address} is named '{found}', expected '{name}'"
+            )));
+        }
+
+        self.check_level(&described)?;
+        let is_migrating = self
+            .local
+            .with_state(|state| matches!(state.key_location(), KeyLocation::Migrating(_)));
+        if is_migrating && !described.can_migrate {
+            return Err(MembershipError::Conflict(format!(
+                "keys are being migrated, and '{name}' is not configured for that; add the \
+                 `keystore` there, set `cluster.migrate: true`, reload it, and try again"
+            )));
+        }
+
+        Ok(described)
     }
 
     /// Checks that the learner `id` has all of the cluster's root keys (see
@@ -318,7 +332,11 @@ impl Membership {
     /// Checks that a node has all of the cluster's root keys. A voter that lacks one would count
     /// towards the majority, but couldn't decrypt records. An empty `known` list is accepted,
     /// because older releases don't report their keys.
-    fn check_root_keys(&self, name: &str, known: &[RootKeyId]) -> Result<(), MembershipError> {
+    pub(super) fn check_root_keys(
+        &self,
+        name: &str,
+        known: &[RootKeyId],
+    ) -> Result<(), MembershipError> {
         let is_missing = |id: &RootKeyId| !known.is_empty() && !known.contains(id);
         let missing = self.local.with_state(|state| {
             let mut used = state.roots().iter().map(|root| RootKeyId(root.key_id));

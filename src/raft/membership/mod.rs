@@ -6,6 +6,7 @@ pub(crate) mod changes;
 pub(crate) mod joint_consensus;
 mod leader_removal;
 pub(crate) mod majority;
+mod replacement;
 mod roles;
 pub(crate) mod wildcard_addresses;
 

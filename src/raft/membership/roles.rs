@@ -156,7 +156,8 @@ impl Membership {
         }
     }
 
-    /// Promotes the ready learners of a site that has taken over, if this node is the leader.
+    /// Promotes the ready learners that a takeover or a replacement has chosen as voters, if this
+    /// node is the leader.
     pub(super) async fn promote_future_voters(&self) {
         let waiting = || {
             let view = self.local.view();
@@ -194,7 +195,7 @@ impl Membership {
             return;
         }
 
-        tracing::info!("promoting the learners of this site after its takeover");
+        tracing::info!("promoting learners after a takeover or a replacement");
         if let Err(error) = self
             .change(
                 turn,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use keswick_base::limits::MEMBERSHIP_TIMEOUT;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_state_machine::Command;
-use keswick_state_machine::level::ROOT_KEY_PROOFS_LEVEL;
+use keswick_state_machine::level::{Level, ROOT_KEY_PROOFS_LEVEL};
 use keswick_storage::{
     Contradiction, Entry, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
 };
@@ -186,9 +186,11 @@ impl NodeServer {
 
     /// Checks that `peer` may change policies, as a leader or with a proposal. A join secret is not
     /// enough for that.
-    fn ensure_may_change_policies(&self, peer: &Peer) -> Result<(), Status> {
+    ///
+    /// `needed` is the feature level of the change. An empty node doesn't know that of its cluster.
+    fn ensure_may_change_policies(&self, peer: &Peer, needed: Level) -> Result<(), Status> {
         let level = self.storage.applied().load().state.level();
-        match level < ROOT_KEY_PROOFS_LEVEL || self.tls.has_root_key(peer) {
+        match level.max(needed) < ROOT_KEY_PROOFS_LEVEL || self.tls.has_root_key(peer) {
             true => Ok(()),
             false => Err(no_common_root_key()),
         }

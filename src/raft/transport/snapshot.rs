@@ -101,6 +101,8 @@ pub(super) struct ReceivedSnapshot {
     pub(super) snapshot: Snapshot,
     /// Whether the snapshot could be a later version of this node's state.
     pub(super) fits: bool,
+    /// Whether the snapshot has named admins.
+    pub(super) has_admins: bool,
     /// History of the leaders that wrote the log entries in the snapshot.
     pub(super) leaders: LeaderHistory,
 }
@@ -163,8 +165,12 @@ async fn verify_snapshot(
     let own = storage.applied().load_full();
     // An I/O error is this node's failure. Any other error means that the received data is invalid.
     let verified = blocking(storage, move || {
-        match file.verify_as_successor(&described, &own) {
-            Ok(fits) => Ok(Ok((file, fits))),
+        let mut has_admins = false;
+        let verified = file.verify_as_successor(&described, &own, |state| {
+            has_admins = state.admins().next().is_some();
+        });
+        match verified {
+            Ok(fits) => Ok(Ok((file, fits, has_admins))),
             Err(error @ (DbError::Io { .. } | DbError::Closed)) => Err(error),
             Err(error) => {
                 if error.is_from_newer_version() {
@@ -177,7 +183,7 @@ async fn verify_snapshot(
             }
         }
     });
-    let (file, fits) = verified.await??;
+    let (file, fits, has_admins) = verified.await??;
 
     let snapshot = RaftSnapshot {
         meta: header.meta,
@@ -187,6 +193,7 @@ async fn verify_snapshot(
         vote: header.vote,
         snapshot,
         fits,
+        has_admins,
         leaders: header.leaders,
     })
 }

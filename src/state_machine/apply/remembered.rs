@@ -133,6 +133,8 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::DeletePolicy { .. }
         | Op::AssignIdentity { .. }
         | Op::DeleteIdentity { .. }
+        | Op::AddAdmin { .. }
+        | Op::RemoveAdmin { .. }
         | Op::ReleaseClaim { .. }
         | Op::BeginRestore { .. }
         | Op::RemoveKey { .. }
@@ -222,6 +224,8 @@ fn must_remember_rejection(proposal: &Proposal, rejection: Rejection) -> bool {
             | Op::DeletePolicy { .. }
             | Op::AssignIdentity { .. }
             | Op::DeleteIdentity { .. }
+            | Op::AddAdmin { .. }
+            | Op::RemoveAdmin { .. }
     );
 
     // After `WrongEpoch`, the node encrypts the key again and proposes it under the same request

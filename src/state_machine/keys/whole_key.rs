@@ -224,6 +224,7 @@ impl State {
             attribute_bytes: _,
             essential: _,
             sites: _,
+            admins: _,
         } = self;
 
         let ids = versions

@@ -150,7 +150,7 @@ impl RaftSnapshotFile {
     }
 
     /// Verifies the snapshot, and returns whether its contents could be a later version of this
-    /// node's state.
+    /// node's state. Passes the contents to `inspect`.
     ///
     /// # Errors
     ///
@@ -159,8 +159,11 @@ impl RaftSnapshotFile {
         &self,
         meta: &SnapshotMeta,
         own: &AppliedState,
+        inspect: impl FnOnce(&State),
     ) -> Result<bool, DbError> {
         let state = self.load(meta)?;
+        inspect(&state);
+
         let is_older = next_index(meta.last_log_id) <= next_index(own.last_applied);
         // An older snapshot is harmless, because Raft never installs it.
         Ok(is_older || is_possible_successor(&own.state, &state))

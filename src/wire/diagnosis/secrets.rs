@@ -57,4 +57,8 @@ pub struct ConfiguredSecrets {
     pub unconfigured_services: Option<String>,
     /// Message about a root key with several lines, if there is one.
     pub repetition: Option<String>,
+    /// What opens each root key, in the configured order. Empty if the release doesn't report it.
+    pub protections: Vec<String>,
+    /// Message about a file with the plain text of a protected root key, if there is one.
+    pub plain_copy: Option<String>,
 }

@@ -40,6 +40,9 @@ pub struct ScheduledSnapshots {
     /// Set if the object store encrypts the latest snapshot with a key that may come from this
     /// cluster.
     pub bucket_encryption: Option<BucketEncryption>,
+    /// Path of the latest snapshot of another cluster with the same root key, if this cluster lacks
+    /// its content.
+    pub predecessor: Option<String>,
 }
 
 /// The key with which an object store encrypts a snapshot.

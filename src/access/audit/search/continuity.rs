@@ -16,9 +16,9 @@ const REMARKS_MAX: usize = 100;
 /// its log.
 const LONG_STOP_SECONDS: i64 = 10 * 60;
 
-/// Finds the record of `kes cluster remove`.
+/// Finds the record of `kes cluster remove` and `replace`, and a few others.
 static MEMBER_REMOVAL: LazyLock<Finder<'_>> =
-    LazyLock::new(|| Finder::new(r#""path":"/v1/cluster/remove/"#));
+    LazyLock::new(|| Finder::new(r#""path":"/v1/cluster/re"#));
 
 /// What the lines of a log have shown so far.
 #[derive(Default)]
@@ -93,9 +93,10 @@ impl Continuity {
         match kind {
             b"request" if MEMBER_REMOVAL.find(start.rest).is_some() && *self.since <= *time => {
                 let record = record();
-                let name = record["path"]
-                    .as_str()
-                    .and_then(|path| path.rsplit('/').next());
+                let name = record["path"].as_str().and_then(|path| {
+                    path.strip_prefix("/v1/cluster/remove/")
+                        .or(path.strip_prefix("/v1/cluster/replace/"))
+                });
                 if let Some(name) = name.filter(|_| record["outcome"] == "allowed") {
                     push(&mut self.removed_members, name.to_owned());
                 }

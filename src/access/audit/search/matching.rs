@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use keswick_wire::audit_search::{
-    ADMIN_POLICY, Activity, ActivityCount, AuditQuery, RecordPeriod, SearchPart,
+    ADMIN_POLICY, Activity, ActivityCount, AuditQuery, RecordPeriod, SearchPart, admin_of_policy,
 };
 use memchr::memmem::Finder;
 use serde_json::Value;
@@ -154,6 +154,8 @@ impl<'a> Matcher<'a> {
 
         activity.policy == wanted
             || (&*activity.policy, wanted) == (ADMIN_POLICY, "admin")
+            || admin_of_policy(&activity.policy)
+                .is_some_and(|name| [name, "admin"].contains(&wanted))
             || is_long && activity.identity.starts_with(wanted)
     }
 

@@ -60,3 +60,14 @@ pub(crate) fn loss_since(
     let undecided = has_unknown_removed_key.then_some(Loss::Undecided);
     Ok(has_lost_settings.then_some(Loss::Settings).or(undecided))
 }
+
+/// Returns whether the state `other` of another cluster has keys that `current` lacks. With an
+/// external keystore, policies count instead.
+pub(crate) fn lacks_keys_of(other: &State, current: &State, seals: &RecordSealer) -> bool {
+    let is_known =
+        |name| plan(other, current, seals, name).is_ok_and(|plan| !plan.has_unknown_secret);
+    match current.keys_elsewhere() {
+        true => current.counts().policies == 0 && other.counts().policies > 0,
+        false => !other.key_names().into_iter().all(is_known),
+    }
+}

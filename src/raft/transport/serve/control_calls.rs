@@ -98,7 +98,7 @@ impl ControlService for NodeServer {
         };
         if scope == ReportScope::Bundle {
             // A join secret alone must not reveal this node's settings and log.
-            self.ensure_may_change_policies(&peer)?;
+            self.ensure_may_change_policies(&peer, 0)?;
         }
 
         let report = self.control.report(scope);
@@ -128,7 +128,7 @@ impl ControlService for NodeServer {
         };
 
         if command.changes_policies() {
-            self.ensure_may_change_policies(&peer)?;
+            self.ensure_may_change_policies(&peer, command.level())?;
         }
 
         let timeout = Duration::from_millis(request.timeout_ms.into()).min(PROPOSE_TIMEOUT);

@@ -7,6 +7,7 @@ use keswick_base::log_throttle::LogThrottle;
 use keswick_base::version::VERSION;
 use keswick_state_machine::LoggedCommand;
 use keswick_state_machine::codec::CodecError;
+use keswick_state_machine::level::{Level, NAMED_ADMINS_LEVEL};
 use keswick_storage::{Entry, LogId, NodeId, TypeConfig};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -90,13 +91,13 @@ impl RaftApi {
     }
 }
 
-/// Returns whether `entry` may change policies. That includes commands that only a newer release
-/// can read.
-fn changes_policies(entry: &Entry) -> bool {
+/// Returns the feature level of `entry`, or `None` if it changes no policies. A command that only a
+/// newer release can read may change them.
+fn level_of_policy_change(entry: &Entry) -> Option<Level> {
     match &entry.payload {
-        EntryPayload::Normal(LoggedCommand::Known(command)) => command.changes_policies(),
-        EntryPayload::Normal(LoggedCommand::Newer(_)) => true,
-        EntryPayload::Blank | EntryPayload::Membership(_) => false,
+        EntryPayload::Normal(LoggedCommand::Known(command)) if !command.changes_policies() => None,
+        EntryPayload::Normal(command) => Some(command.level()),
+        EntryPayload::Blank | EntryPayload::Membership(_) => None,
     }
 }
 
@@ -149,8 +150,9 @@ impl RaftService for RaftApi {
 
         let (request, unknown) = convert::decodable_append_request_from(request)?;
         NodeServer::ensure_sender(&request.vote, peer.node)?;
-        if request.entries.iter().any(changes_policies) {
-            self.node.ensure_may_change_policies(&peer)?;
+        let policy_changes = request.entries.iter().filter_map(level_of_policy_change);
+        if let Some(level) = policy_changes.max() {
+            self.node.ensure_may_change_policies(&peer, level)?;
         }
 
         // Record that the leader is alive before appending, because the disk may be slow.
@@ -208,7 +210,7 @@ impl RaftService for RaftApi {
         request: Request<Streaming<proto::InstallSnapshotRequest>>,
     ) -> Result<Response<proto::InstallSnapshotResponse>, Status> {
         let peer = self.node.raft_peer(&request)?;
-        self.node.ensure_may_change_policies(&peer)?;
+        self.node.ensure_may_change_policies(&peer, 0)?;
 
         if self.node.storage.is_nearly_full() {
             return Err(error_status(ClusterError::DiskFull(
@@ -229,8 +231,13 @@ impl RaftService for RaftApi {
             vote,
             snapshot,
             fits,
+            has_admins,
             leaders,
         } = received.await?;
+        if has_admins {
+            self.node
+                .ensure_may_change_policies(&peer, NAMED_ADMINS_LEVEL)?;
+        }
 
         self.node
             .refused

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use keswick_base::clock::Timestamp;
 use keswick_base::secret::Key256;
 use keswick_crypto::at_rest::{ClusterId, FIRST_EPOCH, Keyring, RootKey};
-use keswick_state_machine::level::ROOT_KEY_PROOFS_LEVEL;
-use keswick_state_machine::{Command, Op, Proposal, RootKeyInfo};
+use keswick_state_machine::level::{NAMED_ADMINS_LEVEL, ROOT_KEY_PROOFS_LEVEL};
+use keswick_state_machine::{AdminRecord, Command, Op, Proposal, RootKeyInfo};
 use keswick_storage::{Entry, LogId, Vote};
 use openraft::network::RaftNetwork as _;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, EntryPayload};
 
-use super::harness::{Node, form_cluster, option};
+use super::harness::{Node, form_cluster, option, within_test_timeout};
 use crate::peers::PeerClient as _;
 
 fn keyring(seed: u8) -> Keyring {
@@ -26,13 +27,8 @@ fn command(ops: impl IntoIterator<Item = Op>) -> Command {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
-    let nodes = [Node::start("a").await, Node::start("b").await];
-    let [leader, peer] = &nodes;
-    leader.tls.prove_root_keys(&keyring(1)).expect("proven");
-    form_cluster(&nodes).await;
-    let found = Op::Bootstrap {
+fn bootstrap() -> Op {
+    Op::Bootstrap {
         cluster_id: ClusterId([1; 16]),
         root: RootKeyInfo {
             epoch: FIRST_EPOCH,
@@ -40,9 +36,17 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
             check: [0; 32],
         },
         keys_elsewhere: false,
-    };
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
+    let nodes = [Node::start("a").await, Node::start("b").await];
+    let [leader, peer] = &nodes;
+    leader.tls.prove_root_keys(&keyring(1)).expect("proven");
+    form_cluster(&nodes).await;
     let level = ROOT_KEY_PROOFS_LEVEL;
-    let raise = command([found, Op::RaiseLevel { level }]);
+    let raise = command([bootstrap(), Op::RaiseLevel { level }]);
     leader
         .raft
         .client_write(raise.into())
@@ -81,5 +85,69 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
         let appended = client.append_entries(append.clone(), option(10_000)).await;
         let is_refused = format!("{appended:?}").contains("no root key in common");
         assert_eq!(is_refused, !is_accepted, "{root_key:?}: {appended:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_node_takes_no_admin_from_a_node_without_the_root_key() {
+    let nodes = [Node::start("a").await];
+    let [sender] = &nodes;
+    let empty = Node::start("b").await;
+    empty.tls.prove_root_keys(&keyring(1)).expect("proven");
+    form_cluster(&nodes).await;
+
+    let admin = AdminRecord {
+        name: "eve".to_owned(),
+        created_at: Timestamp::ZERO,
+        created_by: String::new(),
+    };
+    let identity = "e".repeat(64);
+    let level = NAMED_ADMINS_LEVEL;
+    let change = command([
+        bootstrap(),
+        Op::RaiseLevel { level },
+        Op::AddAdmin { identity, admin },
+    ]);
+    let written = sender.raft.client_write(change.clone().into()).await;
+    let log_id = written.expect("written").log_id;
+    sender.raft.trigger().snapshot().await.expect("requested");
+    within_test_timeout(sender.raft.wait(None).snapshot(log_id, "built"))
+        .await
+        .expect("built");
+
+    let vote = sender.raft.metrics().borrow().vote;
+    let append = AppendEntriesRequest {
+        vote,
+        prev_log_id: Some(LogId::new(log_id.leader_id, log_id.index - 1)),
+        entries: vec![Entry {
+            log_id,
+            payload: EntryPayload::Normal(change.into()),
+        }],
+        leader_commit: None,
+    };
+    for has_root_key in [false, true] {
+        if has_root_key {
+            sender.tls.prove_root_keys(&keyring(1)).expect("proven");
+        }
+
+        let mut client = sender.client_of(&empty).await;
+        let appended = client.append_entries(append.clone(), option(10_000)).await;
+        let snapshot = sender
+            .raft
+            .get_snapshot()
+            .await
+            .expect("read")
+            .expect("a snapshot");
+        let installed = client
+            .full_snapshot(vote, snapshot, std::future::pending(), option(10_000))
+            .await;
+
+        for result in [format!("{appended:?}"), format!("{installed:?}")] {
+            assert_eq!(
+                result.contains("no root key in common"),
+                !has_root_key,
+                "{result}"
+            );
+        }
     }
 }

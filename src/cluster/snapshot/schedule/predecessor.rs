@@ -1,0 +1,84 @@
+//! Notices a new cluster beside the snapshots of its predecessor. Nodes form such a cluster if all
+//! of them start without their data and without `cluster.id`.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use keswick_state_machine::{RecordCounts, State};
+
+use super::retention::scheduled_snapshot_time;
+use super::storage::SnapshotStorage;
+use crate::root_key::seals::RecordSealer;
+use crate::snapshot::restore::loss::lacks_keys_of;
+
+/// Maximum number of other clusters whose latest file is read.
+const OTHER_CLUSTERS_MAX: usize = 16;
+
+/// The result of a search for a predecessor.
+#[derive(Clone, Default)]
+pub(super) struct PredecessorSearch {
+    /// Path of the file whose content the cluster lacks, if there is one.
+    pub(super) found: Option<String>,
+    /// Names of the files that were compared.
+    files: Vec<String>,
+    /// Size of the cluster at that time.
+    counts: RecordCounts,
+}
+
+impl PredecessorSearch {
+    /// Searches again, unless the files and the size of `state` are unchanged. A file that the root
+    /// keys don't open belongs to an unrelated cluster. Blocks.
+    pub(super) fn repeat(
+        self,
+        storage: &dyn SnapshotStorage,
+        state: &State,
+        seals: &RecordSealer,
+    ) -> io::Result<Self> {
+        let files = latest_of_other_clusters(storage, state)?;
+        let counts = state.counts();
+        if files == self.files && counts == self.counts {
+            return Ok(self);
+        }
+
+        let mut found = None;
+        for name in &files {
+            if let (Ok(other), _) = storage.open(name, seals)?
+                && lacks_keys_of(other.state(), state, seals)
+            {
+                found = Some(storage.path_of(name));
+                break;
+            }
+        }
+        Ok(Self {
+            found,
+            files,
+            counts,
+        })
+    }
+}
+
+/// Returns the name of the latest file of each cluster but that of `state`, newest first.
+fn latest_of_other_clusters(
+    storage: &dyn SnapshotStorage,
+    state: &State,
+) -> io::Result<Vec<String>> {
+    let mut latest = BTreeMap::new();
+    for file in storage.list("kes-")? {
+        if let Some(time) = scheduled_snapshot_time(&file.name)
+            && let Some(cluster) = file.name.split('-').nth(1)
+            && state
+                .cluster_id()
+                .is_some_and(|own| own.to_string() != cluster)
+        {
+            let known: &mut (i64, String) = latest.entry(cluster.to_owned()).or_default();
+            if time > known.0 {
+                *known = (time, file.name);
+            }
+        }
+    }
+
+    let mut files = Vec::from_iter(latest.into_values());
+    files.sort_unstable();
+    let newest = files.into_iter().rev().take(OTHER_CLUSTERS_MAX);
+    Ok(newest.map(|(_, name)| name).collect())
+}

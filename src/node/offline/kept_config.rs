@@ -1,0 +1,101 @@
+//! Predicts what a node would report, from a copy of its files on another machine.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use keswick_base::secret::SecretString;
+use keswick_base::text::redaction::redact_keys;
+use keswick_config::{self as config, Config, SharedSecretLocation, edit};
+use sha2::{Digest as _, Sha256};
+
+use crate::config_summary::{access_settings, login_settings, startup_settings};
+use crate::logins;
+use crate::secrets::join_secrets::JoinSecrets;
+use crate::secrets::protection::KeyProtection;
+use crate::secrets::root_key_file::read_protections;
+
+/// Sections that no report covers, and that often need the variables or files of the node's host.
+const IGNORED: [(&[&str], &str); 5] = [
+    (&[], "keystore"),
+    (&[], "telemetry"),
+    (&["cluster"], "migrate"),
+    (&["cluster"], "snapshots"),
+    (&["cluster", "root_key"], "unseal"),
+];
+
+/// The facts that follow from a copy of a node's files. Whatever depends on a variable or on a
+/// missing file is unknown.
+#[derive(Default)]
+pub struct KeptConfig {
+    /// The known values of the settings that should be the same on all members.
+    pub settings: BTreeMap<&'static str, String>,
+    /// What opens each root key, or `None` if that is unknown.
+    pub root_keys: Option<Vec<KeyProtection>>,
+    /// IDs of the join secrets, or `None` if they are unknown.
+    pub join_secrets: Option<Vec<String>>,
+}
+
+impl KeptConfig {
+    /// Evaluates the configuration `text`, with the files in `directory`. Returns `None` if it is
+    /// invalid without the variables of its host. Must be called on a runtime.
+    pub fn evaluate(text: &str, directory: &Path) -> Option<Self> {
+        let mut text = SecretString::new(text.to_owned());
+        for (section, key) in IGNORED {
+            text = edit::comment_out(text.expose(), section, key, "# ").unwrap_or(text);
+        }
+
+        // Invent two sets of values for the variables. A result is known if both sets give it.
+        let [first, second] = ["a", "b"].map(|salt| {
+            let invent = |name: &str| {
+                let digest = Sha256::digest([salt, name].concat());
+                Some(digest.iter().map(|byte| format!("{byte:02x}")).collect())
+            };
+            Self::of(
+                config::parse(text.expose().as_bytes(), &invent).ok()?,
+                directory,
+            )
+        });
+
+        let (mut known, other) = first.zip(second)?;
+        known
+            .settings
+            .retain(|name, value| other.settings.get(name) == Some(value));
+        Some(known)
+    }
+
+    fn of(mut config: Config, directory: &Path) -> Option<Self> {
+        let mut cluster = config.cluster.take()?;
+        let locate =
+            |path: &mut PathBuf| *path = directory.join(path.file_name().unwrap_or_default());
+        for secret in cluster
+            .join_secrets
+            .iter_mut()
+            .chain([&mut cluster.root_keys])
+        {
+            if let SharedSecretLocation::File(path) = &mut secret.place {
+                locate(path);
+            }
+        }
+        if let Some(transit) = &mut config.transit {
+            transit.token_secrets.iter_mut().for_each(locate);
+        }
+
+        let logins = logins::load(&config, &[]).map(|logins| login_settings(&logins));
+        let settings = [
+            access_settings(&config),
+            logins.unwrap_or_default(),
+            startup_settings(&cluster),
+        ];
+        let settings = settings.into_iter().flatten();
+
+        Some(Self {
+            settings: settings
+                .map(|(name, value)| (name, redact_keys(&value).into_owned()))
+                .collect(),
+            root_keys: read_protections(&cluster.root_keys).ok(),
+            join_secrets: JoinSecrets::load(&cluster)
+                .ok()
+                .map(|secrets| secrets.ids()),
+        })
+    }
+}

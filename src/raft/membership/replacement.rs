@@ -1,0 +1,115 @@
+//! Replaces a member that has lost its disk with the empty node at its address.
+//!
+//! The role of the new node is announced in the log before its predecessor is removed, so that a
+//! repetition knows the role.
+
+use keswick_state_machine::{SiteChange, State};
+
+use crate::membership::Membership;
+use crate::membership::changes::{MembershipError, RemovalRequest};
+use crate::peers::NodeDescription;
+use crate::view::MemberView;
+
+impl Membership {
+    /// Replaces the member `name`, or finishes its replacement. Changes nothing if the member has
+    /// its data.
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError`] if no suitable empty node runs at the member's address, or if the
+    /// removal or the admission fails.
+    pub async fn replace(&self, name: &str) -> Result<(), MembershipError> {
+        self.leader_for_changes().await?;
+        self.reads.read_barrier().await?;
+
+        let member = self.member(name);
+        let address = match &member {
+            Ok(known) => known.member.cluster_address.clone(),
+            Err(_) => self.former_address(name)?,
+        };
+        let node = self.describe_joining_node(name, &address).await?;
+
+        let state = self.local.state();
+        let is_announced_voter = |id| state.sites().future_voters.contains(&id);
+        let as_voter = match &member {
+            Ok(known) => known.is_voter || is_announced_voter(known.id),
+            Err(_) => is_announced_voter(node.id) || self.votes_by_default(&node, &state),
+        };
+
+        if let Some(predecessor) = member.ok().filter(|known| known.id != node.id) {
+            self.check_successor(&predecessor, &node, &state)?;
+
+            let role = match as_voter {
+                true => SiteChange::AnnouncePromotion(node.id),
+                false => SiteChange::AnnounceDemotion(node.id),
+            };
+            if role.level() <= state.level() {
+                self.records.request_site_change(role).await?;
+            }
+
+            let removal = RemovalRequest {
+                name: name.to_owned(),
+                id: Some(predecessor.id),
+                force: false,
+            };
+            self.request_removal(&removal).await?;
+        }
+
+        self.admit(name, &address, as_voter).await
+    }
+
+    /// Returns the last known address of `name`, which is not a member anymore.
+    fn former_address(&self, name: &str) -> Result<String, MembershipError> {
+        let state = self.local.state();
+        let recorded = state
+            .member_records()
+            .map(|record| (&record.name, &record.address));
+        let founders = self.local.settings().founders.iter();
+        let mut known = recorded.chain(founders.map(|(name, address)| (name, address)));
+
+        match known.find(|(other, _)| *other == name) {
+            Some((_, address)) => Ok(address.clone()),
+            None => Err(MembershipError::NoSuchMember(format!(
+                "member '{name}' not found; add a new node with 'kes cluster add' or 'join'"
+            ))),
+        }
+    }
+
+    /// Returns whether `node` is neither announced as a learner, nor at a site without voters.
+    fn votes_by_default(&self, node: &NodeDescription, state: &State) -> bool {
+        let sites = state.sites();
+        let is_at_same_site = |voter| {
+            sites
+                .labels
+                .get(voter)
+                .is_none_or(|site| *site == node.site)
+        };
+        !sites.demoted.contains(&node.id) && self.voters().iter().any(is_at_same_site)
+    }
+
+    /// Checks that `node` can take the place of `predecessor`.
+    fn check_successor(
+        &self,
+        predecessor: &MemberView,
+        node: &NodeDescription,
+        state: &State,
+    ) -> Result<(), MembershipError> {
+        let name = &predecessor.member.name;
+        if !node.can_join(state.cluster_id()) {
+            return Err(MembershipError::Conflict(format!(
+                "the data directory of '{name}' is not empty, and belongs to another node; check \
+                 that the right volume is mounted"
+            )));
+        }
+
+        let site = state.sites().labels.get(&predecessor.id);
+        if let Some(site) = site.filter(|site| **site != node.site) {
+            return Err(MembershipError::Conflict(format!(
+                "'{name}' belongs to site '{site}'; set `cluster.site` on the new node, and \
+                 restart it"
+            )));
+        }
+
+        self.check_root_keys(name, &node.root_keys)
+    }
+}

@@ -1,0 +1,82 @@
+//! Named admins. They are no policy assignments, so the right to assign policies can't make one.
+//! Snapshot files omit them, so a restore revives no revoked admin.
+
+use keswick_base::clock::Timestamp;
+use keswick_base::name::is_valid_name;
+use serde::{Deserialize, Serialize};
+
+use crate::apply::Batch;
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{AssignmentRecord, RecordKind, StoredTimestamp};
+use crate::state::{Map, Record, State};
+
+/// A named admin, stored by identity.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AdminRecord {
+    /// Name of the admin, which no other admin has.
+    pub name: String,
+    /// When the admin was added, by the proposer's clock.
+    #[serde(with = "StoredTimestamp")]
+    pub created_at: Timestamp,
+    /// Identity that has added the admin.
+    pub created_by: String,
+}
+
+impl Record for AdminRecord {
+    const KIND: RecordKind = RecordKind::Admin;
+    const COUNT_MAX: usize = 1000;
+
+    fn map(state: &mut State) -> &mut Map<Self> {
+        &mut state.admins
+    }
+}
+
+impl State {
+    /// Returns the named admin with `identity`, if there is one.
+    pub fn admin(&self, identity: &str) -> Option<&AdminRecord> {
+        self.admins.get(identity)
+    }
+
+    /// Iterates over the named admins, each after its identity.
+    pub fn admins(&self) -> impl Iterator<Item = (&String, &AdminRecord)> {
+        self.admins.iter()
+    }
+}
+
+impl Batch<'_> {
+    pub(crate) fn add_admin(
+        &mut self,
+        identity: &str,
+        admin: &AdminRecord,
+    ) -> Result<Outcome, Rejection> {
+        if !is_valid_name(&admin.name) {
+            return Err(Rejection::InvalidName);
+        }
+
+        let state = &*self.state;
+        let known = state.admin(identity);
+        if known.is_some_and(|known| known.name == admin.name) {
+            return Ok(Outcome::Done);
+        }
+
+        let is_identity_used = known.is_some() || state.identity(identity).is_some();
+        let is_name_used = state.policy(&admin.name).is_some()
+            || state.admins().any(|(_, other)| other.name == admin.name);
+        if is_identity_used || is_name_used {
+            return Err(Rejection::Exists);
+        }
+
+        self.put(identity, admin.clone())?;
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn remove_admin(&mut self, identity: &str) -> Result<Outcome, Rejection> {
+        self.remove::<AdminRecord>(identity)?;
+
+        // A restore or a concurrent request may have given the identity a policy too.
+        if self.state.identity(identity).is_some() {
+            self.remove::<AssignmentRecord>(identity)?;
+        }
+        Ok(Outcome::Deleted)
+    }
+}
