@@ -50,7 +50,7 @@ fn a_grant_protects_the_existing_key_that_the_environment_names() {
     let cluster = NewCluster::init(1);
     cluster.succeeds(r#"sed -i '/^cluster:/a\  without_quorum: decrypt' "$1/node1/config.yml""#);
     let _server = cluster.start(1);
-    cluster.until_printed("kes cluster status", "Level      5");
+    cluster.until_printed("kes cluster status", "Level      6");
     cluster.fails(&format!("{GRANT} --protect"), "does not exist");
     cluster.succeeds(&format!("[ ! -e minio-access ]; {GRANT}"));
 
@@ -111,7 +111,7 @@ fn one_request_for_a_missing_version_is_a_warning_until_the_version_is_back() {
     let root_key = format!("{files}/{}/node1/root.key", super::new_cluster::DIRECTORY);
     let restored = NewCluster::init_with(1, &["--root-key", &root_key]);
     let _server = restored.start(1);
-    restored.until_printed("kes cluster status", "Level      5");
+    restored.until_printed("kes cluster status", "Level      6");
     restored.succeeds(&format!(
         "cp '{files}'/{{old,new,ciphertext}} .; kes cluster snapshot restore old"
     ));

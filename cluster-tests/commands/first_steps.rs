@@ -46,7 +46,7 @@ fn a_new_cluster_names_the_missing_nodes_and_the_log_command_follows_all_that_ru
 fn only_a_terminal_gets_hints() {
     let cluster = NewCluster::init(1);
     let _server = cluster.start(1);
-    cluster.until_printed("kes cluster status", "Level      5");
+    cluster.until_printed("kes cluster status", "Level      6");
     for (script, hint) in [
         ("KES_CA_FILE= kes key ls", "Hint: set KES_CA_FILE"),
         ("KES_API_KEY= kes key ls", "admin.env"),
@@ -104,7 +104,7 @@ fn a_final_removal_needs_a_confirmation_which_ctrl_c_ends() {
         text.replace("\ncluster:\n", "\ncluster:\n  keep_deleted: 0s\n"),
     );
     let mut server = cluster.start(1);
-    cluster.until_printed("kes cluster status", "Level      5");
+    cluster.until_printed("kes cluster status", "Level      6");
     cluster.output("kes key create k; kes key rotate k; kes key version disable k 1");
     let prompt = |command: &str| {
         // Tests that run in the background inherit an ignored SIGINT, and `kes` can prompt before it installs its handler.
@@ -138,7 +138,7 @@ fn a_final_removal_needs_a_confirmation_which_ctrl_c_ends() {
 fn bash_completes_the_names_of_keys() {
     let cluster = NewCluster::init(1);
     let server = cluster.start(1);
-    cluster.until_printed("kes cluster status", "Level      5");
+    cluster.until_printed("kes cluster status", "Level      6");
     assert_eq!(
         cluster.output("kes key create my-key my-old other; kes key rm my-old"),
         ""

@@ -42,7 +42,7 @@ impl NewCluster {
     pub(super) fn running() -> (Self, Server) {
         let cluster = Self::init(1);
         let server = cluster.start(1);
-        cluster.until_printed("kes cluster status", "Level      5");
+        cluster.until_printed("kes cluster status", "Level      6");
         (cluster, server)
     }
 

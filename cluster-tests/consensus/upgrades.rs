@@ -145,7 +145,7 @@ async fn an_outdated_node_cannot_join_and_a_newer_node_receives_all_data() {
     let refused = cluster.nodes[0].kes(&join);
     let complaint = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success());
-    for part in ["feature level 6", "release 999.0.0 or newer"] {
+    for part in ["feature level 7", "release 999.0.0 or newer"] {
         assert!(complaint.contains(part), "{complaint}");
     }
     let node = &mut cluster.nodes[1];

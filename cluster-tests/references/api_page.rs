@@ -194,7 +194,8 @@ impl<'a> Page<'a> {
 fn conditions(operation: &Value) -> String {
     let mut parts = vec![match text(&operation["x-access"]) {
         "policy" => format!("Policy path `{}`", text(&operation["x-policy-path"])),
-        "admin" => "Admin only".to_owned(),
+        "admin" => "Admins only".to_owned(),
+        "configured-admin" => "Configured admin only".to_owned(),
         _ => "Needs no policy".to_owned(),
     }];
     if operation["x-may-skip-auth"] == true {

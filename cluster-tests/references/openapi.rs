@@ -142,20 +142,21 @@ fn operation(source: &Source, group: &Group, text: &RouteText, route: &Route) ->
     }
 
     let mut operation = json!({
-        "operationId": text.id,
-        "summary": text.summary,
-        "tags": [group.name],
-        "responses": responses,
-        "x-access": match route.access {
-            Access::Public | Access::Identified => "any",
-            Access::Authorized => "policy",
-            Access::Admin => "admin",
-        },
-        "x-cluster-only": route.clustered,
-        "x-may-skip-auth": route.may_skip_auth,
-        "x-max-body-bytes": route.body_bytes_max,
-        "x-timeout-seconds": route.timeout.as_secs(),
-    });
+            "operationId": text.id,
+            "summary": text.summary,
+            "tags": [group.name],
+            "responses": responses,
+            "x-access": match route.access {
+                Access::Public | Access::Identified => "any",
+                Access::Authorized => "policy",
+                Access::Admin => "admin",
+    Access::ConfiguredAdmin => "configured-admin",
+            },
+            "x-cluster-only": route.clustered,
+            "x-may-skip-auth": route.may_skip_auth,
+            "x-max-body-bytes": route.body_bytes_max,
+            "x-timeout-seconds": route.timeout.as_secs(),
+        });
     if route.access == Access::Authorized {
         operation["x-policy-path"] = text.path.replacen(route.path, route.policy_path, 1).into();
     }

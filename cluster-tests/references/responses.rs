@@ -413,6 +413,13 @@ async fn real_responses_fit_the_description() {
         admin.ok("clusterStatus").await;
         admin.fails(&format!("{id} missing"), 404).await;
     }
+    admin.ok("replaceMember node3").await;
+    admin.fails("replaceMember missing", 404).await;
+    for (identity, status) in [("a", 200), ("b", 409)] {
+        let body = json!({"identity": identity.repeat(64)});
+        admin.expect("addAdmin alice", body, status).await;
+    }
+    admin.ok("listPolicies *").await;
     admin.fails("removeMember missing", 404).await;
     admin.ok("removeMember node3").await;
     waiting.ok("leaveCluster").await;

@@ -203,8 +203,12 @@ async fn start(has_external_keystore: bool) -> Cluster {
 
 /// Returns the routes that need a right, and the others.
 fn guarded_and_open_routes() -> (Vec<ListedRoute>, Vec<ListedRoute>) {
-    let is_guarded =
-        |route: &ListedRoute| matches!(route.access, Access::Authorized | Access::Admin);
+    let is_guarded = |route: &ListedRoute| {
+        matches!(
+            route.access,
+            Access::Authorized | Access::Admin | Access::ConfiguredAdmin
+        )
+    };
     all_routes().into_iter().partition(is_guarded)
 }
 
@@ -244,7 +248,7 @@ async fn no_route_serves_a_client_without_the_right() {
     grant(node, &rules("*")).await;
     client.until(other, Verdict::Handled(200)).await;
     let handled = |_, route: &ListedRoute, verdict| match route.access {
-        Access::Admin => verdict == Verdict::Denied,
+        Access::Admin | Access::ConfiguredAdmin => verdict == Verdict::Denied,
         _ => matches!(verdict, Verdict::Handled(_)),
     };
     client.expect("all rights", node, &guarded, handled).await;

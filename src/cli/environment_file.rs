@@ -173,9 +173,9 @@ impl WrittenEnvironment {
     }
 }
 
-/// Returns the environment file `text` with `url` among its servers, or `None` if the file has no
-/// plain list of servers.
-pub(crate) fn with_server(text: &str, url: &str) -> Option<String> {
+/// Returns the environment file `text` with or without `url` among its servers, or `None` if the
+/// file has no plain list of servers.
+pub(crate) fn with_server(text: &str, url: &str, is_listed: bool) -> Option<String> {
     let line = text.lines().rfind(|line| line.starts_with(SERVER_LINE))?;
     let servers = line[SERVER_LINE.len()..]
         .trim_end()
@@ -184,13 +184,16 @@ pub(crate) fn with_server(text: &str, url: &str) -> Option<String> {
         return None;
     }
 
-    Some(match servers.split(',').any(|server| server == url) {
-        true => text.to_owned(),
-        false => text.replace(
-            line,
-            &format!("{SERVER_LINE}{}", shell_word(&format!("{servers},{url}"))),
-        ),
-    })
+    let mut list = Vec::from_iter(servers.split(',').filter(|server| !server.is_empty()));
+    match (list.contains(&url), is_listed) {
+        (false, true) => list.push(url),
+        (true, false) => list.retain(|server| *server != url),
+        _ => return Some(text.to_owned()),
+    }
+    Some(text.replace(
+        line,
+        &format!("{SERVER_LINE}{}", shell_word(&list.join(","))),
+    ))
 }
 
 /// Returns the absolute path of `directory`, also as text for configuration and environment files.
@@ -231,15 +234,19 @@ mod tests {
 
     #[test]
     fn a_server_is_added_once() {
-        let added = with_server("# a\nexport KES_SERVER=https://a:1\nb\n", "https://[::1]:2")
-            .expect("a list");
+        let added = with_server(
+            "# a\nexport KES_SERVER=https://a:1\nb\n",
+            "https://[::1]:2",
+            true,
+        )
+        .expect("a list");
         assert_eq!(
             added,
             "# a\nexport KES_SERVER='https://a:1,https://[::1]:2'\nb\n"
         );
-        assert_eq!(with_server(&added, "https://[::1]:2"), Some(added));
+        assert_eq!(with_server(&added, "https://[::1]:2", true), Some(added));
         assert_eq!(
-            with_server("export KES_SERVER=$OTHER\n", "https://a:1"),
+            with_server("export KES_SERVER=$OTHER\n", "https://a:1", true),
             None
         );
     }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use keswick_base::os::output_file::{self, IfExists, OutputFile, PRIVATE, PUBLIC};
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::misplaced_secret::{HIDDEN_PATH, looks_like_secret};
+use sha2::{Digest as _, Sha256};
 
 /// Maximum size of a key or certificate file, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -197,6 +198,52 @@ pub(crate) fn create_tree_of_bytes(
 /// [`FileError`] if the file cannot be written durably. It is then unchanged.
 pub(crate) fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
     rewrite_all(&[(path, content)])
+}
+
+/// Writes a file. An existing one keeps its owner and permissions where possible, so that its
+/// readers can still read it.
+///
+/// # Errors
+///
+/// [`FileError`] if the file cannot be written durably.
+pub(crate) fn replace_or_create(path: &Path, text: &str) -> Result<(), FileError> {
+    rewrite(path, text).or_else(|_| write_private(path, text.as_bytes(), true))
+}
+
+/// Removes a file durably. A missing file is no error.
+///
+/// # Errors
+///
+/// [`FileError`] if the file cannot be removed.
+pub(crate) fn remove(path: &Path) -> Result<(), FileError> {
+    if exists(path)? {
+        fs::remove_file(path).map_err(failed("remove", path))?;
+        sync_parent(path)?;
+    }
+    Ok(())
+}
+
+/// Stores `content` in `folder`, under a name that consists of `stem` and a digest. Creates the
+/// folder if needed, and never replaces a file.
+///
+/// # Errors
+///
+/// [`FileError`] if the file cannot be written durably.
+pub(crate) fn archive(folder: &Path, stem: &str, content: &[u8]) -> Result<(), FileError> {
+    let path = folder.join(format!("{stem}.{:.12}", digest(content)));
+    let missing = (!folder.is_dir()).then(|| folder.to_owned());
+    match exists(&path)? {
+        true => Ok(()),
+        false => create_tree_of_bytes(missing.as_slice(), &[(&path, content)]),
+    }
+}
+
+/// Returns the SHA-256 digest of `content` in hex.
+pub(crate) fn digest(content: &[u8]) -> String {
+    Sha256::digest(content)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 /// Replaces several files like [`rewrite`]: either all of them or none.

@@ -13,7 +13,9 @@ mod audit;
 mod cluster;
 mod completion;
 mod connect;
+mod deploy;
 mod diagnose;
+mod directory;
 mod environment_file;
 mod failure;
 mod file;
@@ -100,7 +102,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         Some(Command::Ls(args)) => block_on(ls::run(args)),
         Some(Command::Cert {
             command: args::CertCommand::Renew(args),
-        }) => init::renew::run(args),
+        }) => block_on(init::renew::run(args)),
         Some(Command::Audit { command }) => audit::run(command),
         Some(Command::Cluster { command }) => cluster::run(command),
         Some(Command::Key { command }) => block_on(key::run(command)),

@@ -127,17 +127,17 @@ fn config_for_service(
     )
 }
 
-/// Returns the certificate that the server at `host` and `port` presents, without verifying it.
-/// Sends no request. Blocks for up to `timeout` in each step.
+/// Returns the chain of at least one certificate that the server at `host` and `port` presents,
+/// without verifying it. Sends no request. Blocks for up to `timeout` in each step.
 ///
 /// # Errors
 ///
 /// Fails if the connection or the handshake fails.
-pub fn presented_certificate(
+pub fn presented_chain(
     host: &str,
     port: u16,
     timeout: Duration,
-) -> io::Result<CertificateDer<'static>> {
+) -> io::Result<Vec<CertificateDer<'static>>> {
     // Present a certificate too, so that the server logs no failed handshake.
     let credentials =
         Credentials::ApiKey(keswick_crypto::api_key::ApiKey::generate().map_err(io::Error::other)?);
@@ -157,7 +157,7 @@ pub fn presented_certificate(
 
     let handshake = session.complete_io(&mut socket);
     match session.peer_certificates() {
-        Some([own, ..]) => Ok(own.clone()),
+        Some(chain @ [_, ..]) => Ok(chain.to_vec()),
         _ => handshake.and(Err(io::ErrorKind::TimedOut.into())),
     }
 }

@@ -59,6 +59,8 @@ def roles_and_essential_keys(recording: Recording) -> None:
     wait_until_ready(second)
     change(first, "POST /v1/cluster/transfer-leadership/node2")
     change(second, "POST /v1/cluster/demote/node1")
+    change(second, "POST /v1/cluster/replace/node1")
+    change(second, "POST /v1/cluster/admin/add/alice", {"identity": "a" * 64})
 
 
 def snapshots(recording: Recording) -> None:

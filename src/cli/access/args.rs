@@ -32,14 +32,15 @@ pub(crate) enum AccessCommand {
                   configuration.\n\n\
                   Examples:\n    $ kes access grant --keys 'my-app*' my-app\n    \
                   $ kes access grant --keys 'minio*' --preset object-store --sidecar minio\n    \
-                  $ kes access grant --preset monitor on-call"
+                  $ kes access grant --preset monitor on-call\n    \
+                  $ kes access grant --preset admin alice"
 )]
 pub(crate) struct GrantArgs {
     /// Key name, or the start of key names followed by '*'; can be repeated
     #[arg(long, value_name = "PATTERN")]
     pub(crate) keys: Vec<String>,
-    /// What the application may do: encrypt (the default), sign, object-store (what MinIO needs) or
-    /// monitor (see the status)
+    /// What the application may do: encrypt (the default), sign, object-store (what MinIO needs),
+    /// monitor (see the status) or admin
     #[arg(long, value_name = "NAME")]
     pub(crate) preset: Option<Preset>,
     /// Directory for the credentials; APPLICATION-access by default
@@ -96,12 +97,13 @@ pub(crate) struct AccessListArgs {
     pub(crate) rest: Vec<String>,
 }
 
-/// End the access of an application
+/// End the access of an application or of a named admin
 #[derive(Args)]
 #[command(
     override_usage = "kes access revoke [options] <application>",
     after_help = "Deletes the policy of this name, and removes it from all identities. Keys and \
-                  credential files stay.\n\n\
+                  credential files stay.\n\
+                  For an admin, lists the policies and identities that this admin has created.\n\n\
                   Examples:\n    $ kes access revoke my-app"
 )]
 pub(crate) struct RevokeArgs {

@@ -4,20 +4,20 @@ use std::path::{Path, PathBuf};
 
 use keswick_base::secret::SecretString;
 use keswick_crypto::api_key::ApiKey;
-use keswick_crypto::tls::pem;
 
 use super::args::GrantArgs;
 use super::service_file::{self, SERVICE_FILE, ServiceFile};
 use super::sidecar::{self, Sidecar};
+use super::trust::Servers;
 use crate::environment_file::{
     DEFAULT_KEY, EnvironmentFile, SERVER_CERTIFICATES, WrittenEnvironment, absolute_directory,
     default_key_line,
 };
 use crate::failure::Failure;
+use crate::files::{self, replace_or_create};
 use crate::identity::{IdentityError, api_key_line, key_pair, read_api_key};
 use crate::server::args::SIDECAR_CONFIG;
 use crate::terminal::output::print_labeled_error;
-use crate::{connect, files};
 
 const API_KEY_FILE: &str = "apikey";
 
@@ -84,10 +84,14 @@ impl Credentials {
         &self,
         application: &str,
         default_key: Option<&str>,
-        servers: &[String],
+        servers: &Servers,
         args: &GrantArgs,
     ) -> Result<Vec<String>, Failure> {
-        let (ca_file, certificates) = trusted_certificates()?;
+        let Servers {
+            urls: servers,
+            ca_file,
+            certificates,
+        } = servers;
         let mut changes = self.server_changes(servers, args);
         if self.create_identity_files()? || self.environment.is_none() {
             changes.push("created the missing files".to_owned());
@@ -98,7 +102,7 @@ impl Credentials {
             if !files::read(&path).is_ok_and(|old| old.expose() == certificates.as_bytes()) {
                 changes.push(format!("updated {SERVER_CERTIFICATES}"));
             }
-            replace_or_create(&path, &certificates)?;
+            replace_or_create(&path, certificates)?;
         }
 
         let sidecar_urls = Vec::from_iter(self.sidecar.as_ref().map(Sidecar::url));
@@ -309,7 +313,7 @@ fn service_directory(directory: &Path, args: &GrantArgs) -> Result<Option<String
 }
 
 /// Reads a file with variables. Returns `None` if it doesn't exist.
-fn read_variables(path: &Path) -> Result<Option<WrittenEnvironment>, Failure> {
+pub(super) fn read_variables(path: &Path) -> Result<Option<WrittenEnvironment>, Failure> {
     let content = files::exists(path)?
         .then(|| files::read(path))
         .transpose()?;
@@ -318,15 +322,6 @@ fn read_variables(path: &Path) -> Result<Option<WrittenEnvironment>, Failure> {
             String::from_utf8_lossy(content.expose()).into_owned(),
         ))
     }))
-}
-
-/// Writes a file. An existing one keeps its owner and permissions where possible, so that the
-/// application can still read it.
-fn replace_or_create(path: &Path, text: &str) -> Result<(), Failure> {
-    Ok(
-        files::rewrite(path, text)
-            .or_else(|_| files::write_private(path, text.as_bytes(), true))?,
-    )
 }
 
 /// Describes the differences between two environment files, and warns of those that can stop the
@@ -361,23 +356,4 @@ fn compare(old: &WrittenEnvironment, new: &WrittenEnvironment) -> Vec<String> {
 fn warn_of(change: &str, effect: &str) -> String {
     print_labeled_error("WARNING:", &format!("{change}: {effect}"));
     change.to_owned()
-}
-
-/// Returns where the application finds the certificates that this command trusts, and their PEM
-/// text if they are copied. Those of the system and those in a directory are not copied.
-fn trusted_certificates() -> Result<(Option<String>, Option<String>), Failure> {
-    match connect::ca_file() {
-        None => Ok((None, None)),
-        Some(directory) if directory.is_dir() => {
-            Ok((Some(absolute_directory(&directory)?.1), None))
-        }
-        Some(path) => {
-            // Copy only the certificates, because the file may also have a private key.
-            let certificates = pem::certificates(files::read(&path)?.expose());
-            let certificates =
-                certificates.map_err(|source| IdentityError::Certificate { path, source })?;
-            let text = certificates.iter().map(|der| pem::encode_certificate(der));
-            Ok((Some(SERVER_CERTIFICATES.to_owned()), Some(text.collect())))
-        }
-    }
 }

@@ -15,7 +15,8 @@ use serde_json::json;
 use super::args::GrantArgs;
 use super::credentials::{Credentials, read_environment};
 use super::preset::{self, Preset};
-use super::{application, default_keys, login_roles_of};
+use super::trust::Servers;
+use super::{admins, application, default_keys, login_roles_of};
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::environment_file::{DEFAULT_KEY, WrittenEnvironment};
@@ -47,6 +48,22 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         context: format!("failed to give {} access: ", quote(name)),
     };
 
+    let admin = admins::identity_of(&client, name)
+        .await
+        .or_failure(&grant.context)?;
+    if admin.is_some() || args.preset == Some(Preset::Admin) {
+        return admins::grant(
+            args,
+            &client,
+            name,
+            admin.as_deref(),
+            &credentials,
+            directory,
+        )
+        .await;
+    }
+
+    let servers = Servers::find(&client, args, directory).await?;
     let policy = match client.get_policy(name).await {
         Err(error) if error.is_api(404, POLICY_NOT_FOUND) => None,
         policy => Some(policy.or_failure(&grant.context)?),
@@ -90,12 +107,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     changes.retain(|_| is_granted);
     changes.extend(protections);
 
-    let written = credentials.write(
-        name,
-        wanted.default_key.as_deref(),
-        client.endpoints(),
-        args,
-    );
+    let written = credentials.write(name, wanted.default_key.as_deref(), &servers, args);
     if written.is_err() && credentials.is_new && !directory.join("apikey").exists() {
         // Ignore the error: the API key is lost, so the assignment gives no client access.
         let _ = client.delete_identity(identity.as_str()).await;
@@ -371,7 +383,7 @@ impl Grant<'_> {
                 indented(changes)
             ),
             Some(changes) => &format!(
-                "Changes, of which those to files need a restart of the application:\n\n{}\n",
+                "Changes; restart the application if its files have changed:\n\n{}\n",
                 indented(changes)
             ),
         };
@@ -406,7 +418,7 @@ impl Grant<'_> {
         match self.client.describe_identity(self.identity).await {
             Ok(known) if known.policy == self.name => Ok(true),
             Ok(known) => {
-                let owner = if known.admin {
+                let owner = if known.policy.is_empty() {
                     "the admin"
                 } else {
                     &quote(&known.policy)

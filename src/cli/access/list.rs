@@ -7,6 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::POLICY_NOT_FOUND;
+use keswick_wire::policy::PolicyResponse;
 use serde::Serialize;
 
 use super::args::AccessListArgs;
@@ -82,19 +83,27 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
     ))
 }
 
-/// Returns all applications, sorted by name.
-async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
+/// Reads all policies.
+pub(super) async fn policies(client: &Client) -> Result<Vec<PolicyResponse>, ClientError> {
     let names = client.list_policies("*").await?;
-    let mut all = BTreeMap::<_, Application>::new();
-    let mut policies = stream::iter(names.iter().map(|name| client.get_policy(name)))
-        .buffered(CONCURRENT_REQUESTS);
-    while let Some(policy) = policies.next().await {
-        let policy = match policy {
-            // The policy was deleted after it was listed.
-            Err(error) if error.is_api(404, POLICY_NOT_FOUND) => continue,
-            policy => policy?,
-        };
+    let requests = stream::iter(names.iter().map(|name| client.get_policy(name)));
+    let mut responses = requests.buffered(CONCURRENT_REQUESTS);
 
+    let mut policies = Vec::new();
+    while let Some(response) = responses.next().await {
+        match response {
+            // The policy was deleted after it was listed.
+            Err(error) if error.is_api(404, POLICY_NOT_FOUND) => {}
+            response => policies.push(response?),
+        }
+    }
+    Ok(policies)
+}
+
+/// Returns all applications, followed by the named admins. Both are sorted by name.
+async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
+    let mut all = BTreeMap::<_, Application>::new();
+    for policy in policies(client).await? {
         let preset = Preset::of(&policy);
         let application = all.entry(policy.name.clone()).or_default();
         application.preset = Some(preset.map_or("custom", Preset::name));
@@ -111,15 +120,23 @@ async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
         }
     }
 
-    for (policy, roles) in client.login_roles("").await? {
+    let list = client.roles_and_admins("").await?;
+    for (policy, roles) in list.login_roles {
         all.entry(policy).or_default().login_roles = roles;
     }
 
+    let admins = list.admins.into_iter().map(|(name, identity)| Application {
+        name,
+        preset: Some(Preset::Admin.name()),
+        identities: vec![identity],
+        ..Application::default()
+    });
     Ok(all
         .into_iter()
         .map(|(name, application)| Application {
             name,
             ..application
         })
+        .chain(admins)
         .collect())
 }

@@ -3,6 +3,7 @@
 //! The server has no state for applications. An application is a policy of the same name, and the
 //! identities that have it.
 
+mod admins;
 pub(crate) mod args;
 mod credentials;
 pub(crate) mod default_keys;
@@ -11,6 +12,7 @@ mod list;
 mod preset;
 mod service_file;
 mod sidecar;
+mod trust;
 
 use keswick_base::name::is_valid_name;
 use keswick_client::{Client, ClientError};
@@ -47,8 +49,8 @@ fn application<'a>(arguments: &mut Arguments<'a>) -> Result<&'a str, Failure> {
 
 /// Returns the server's login roles that name the policy `name`. Warns if they can't be read.
 async fn login_roles_of(client: &Client, name: &str) -> Vec<String> {
-    match client.login_roles(name).await {
-        Ok(mut roles) => roles.remove(name).unwrap_or_default(),
+    match client.roles_and_admins(name).await {
+        Ok(mut list) => list.login_roles.remove(name).unwrap_or_default(),
         Err(error) => {
             print_labeled_error(
                 "WARNING:",
@@ -64,6 +66,13 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.connection)?.client;
 
     let context = format!("failed to end the access of {}: ", quote(name));
+    if let Some(identity) = admins::identity_of(&client, name)
+        .await
+        .or_failure(&context)?
+    {
+        return admins::revoke(&client, name, &identity, args.json).await;
+    }
+
     let deleted = match client.delete_policy(name).await {
         Err(ClientError::NotClustered) => match client.describe_policy(name).await {
             Ok(_) => {

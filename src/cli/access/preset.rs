@@ -20,6 +20,8 @@ pub(crate) enum Preset {
     /// A person on call, who sees the state of the cluster, and can neither use keys nor change
     /// anything.
     Monitor,
+    /// A named admin, who has no policy.
+    Admin,
 }
 
 impl FromStr for Preset {
@@ -27,12 +29,18 @@ impl FromStr for Preset {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let preset = Self::ALL.into_iter().find(|preset| preset.name() == text);
-        preset.ok_or("must be 'encrypt', 'sign', 'object-store' or 'monitor'")
+        preset.ok_or("must be 'encrypt', 'sign', 'object-store', 'monitor' or 'admin'")
     }
 }
 
 impl Preset {
-    const ALL: [Self; 4] = [Self::Encrypt, Self::Sign, Self::ObjectStore, Self::Monitor];
+    const ALL: [Self; 5] = [
+        Self::Encrypt,
+        Self::Sign,
+        Self::ObjectStore,
+        Self::Monitor,
+        Self::Admin,
+    ];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -40,6 +48,7 @@ impl Preset {
             Self::Sign => "sign",
             Self::ObjectStore => "object-store",
             Self::Monitor => "monitor",
+            Self::Admin => "admin",
         }
     }
 
@@ -56,6 +65,7 @@ impl Preset {
         let (operations, others): (&[&str], &[&str]) = match self {
             Self::Encrypt => (&["generate", "encrypt", "decrypt"], &[]),
             Self::Sign => (&["sign", "verify", "describe"], &[]),
+            Self::Admin => (&[], &[]),
             Self::Monitor => (
                 &[],
                 &[

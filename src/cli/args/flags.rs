@@ -19,6 +19,14 @@ pub(crate) struct ConnectionFlags {
     pub(crate) insecure: bool,
 }
 
+/// Flag of the commands that also work without a directory of `kes init`.
+#[derive(Args)]
+pub(crate) struct DirectoryFlag {
+    /// Directory of 'kes init'; by default that of the loaded admin.env, or kes-cluster
+    #[arg(long = "directory", value_name = "DIR")]
+    pub(crate) path: Option<std::path::PathBuf>,
+}
+
 /// The obsolete `--enclave` flag, which is accepted for compatibility and ignored.
 #[derive(Args)]
 pub(crate) struct EnclaveFlag {

@@ -26,7 +26,7 @@ const GROUPS: [(&str, &str, &str); 13] = [
     (
         "kes cluster",
         "Member",
-        "add join remove leave promote demote transfer-leadership reset",
+        "add join replace remove leave promote demote transfer-leadership reset",
     ),
     (
         "kes cluster",
@@ -34,7 +34,11 @@ const GROUPS: [(&str, &str, &str); 13] = [
         "snapshot recover bootstrap site essential-key",
     ),
     ("kes cluster", "Secret", "root-key unseal join-secret"),
-    ("kes cluster", "Setup", "save-id upgrade migrate"),
+    (
+        "kes cluster",
+        "Setup",
+        "save-id upgrade migrate deploy-step",
+    ),
 ];
 
 /// Splits the list `Commands` in the `help` text of `command` into its groups. Subcommands without

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use crate::args::flags::DirectoryFlag;
 use crate::args::{ColorFlag, ConnectionFlags, DiagnoseArgs, EnclaveFlag, WaitFlag, WatchFlag};
+use crate::deploy::args::DeployStepArgs;
 use crate::init::args::{AddArgs, SaveIdArgs};
 
 /// The commands under `kes cluster`.
@@ -32,6 +34,17 @@ pub(crate) enum ClusterCommand {
         after_help = "Examples:\n    $ kes cluster transfer-leadership node2"
     )]
     TransferLeadership(ServerCommandArgs),
+    /// Replace a member that has lost its disk
+    #[command(
+        override_usage = "kes cluster replace [options] <name>",
+        after_help = "First start the node at its former address, with an empty data directory. It \
+                      keeps its site and its\n\
+                      voting role. A member that has its data is never removed. Repeat the command \
+                      if it was interrupted.\n\n\
+                      Examples:\n    $ kes cluster replace node3"
+    )]
+    Replace(ServerCommandArgs),
+    DeployStep(DeployStepArgs),
     Remove(RemoveArgs),
     Leave(LeaveArgs),
     Reset(ResetArgs),
@@ -291,6 +304,8 @@ pub(crate) struct JoinArgs {
     #[arg(long)]
     pub(crate) learner: bool,
     #[command(flatten)]
+    pub(crate) directory: DirectoryFlag,
+    #[command(flatten)]
     pub(crate) call: ServerCommandArgs,
 }
 
@@ -331,6 +346,8 @@ pub(crate) struct RemoveArgs {
     #[arg(long)]
     pub(crate) if_exists: bool,
     #[command(flatten)]
+    pub(crate) directory: DirectoryFlag,
+    #[command(flatten)]
     pub(crate) call: ServerCommandArgs,
 }
 
@@ -344,6 +361,8 @@ pub(crate) struct LeaveArgs {
     /// Leave even if too few of the remaining voters are reachable for a quorum
     #[arg(short, long)]
     pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) directory: DirectoryFlag,
     #[command(flatten)]
     pub(crate) call: ServerCommandArgs,
 }
@@ -711,6 +730,8 @@ pub(crate) struct RootKeyRotateArgs {
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) directory: DirectoryFlag,
     #[command(flatten)]
     pub(crate) call: ServerCommandArgs,
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod args;
 mod join_secret;
+mod members;
 mod recover;
 mod reset;
 mod root_key;
@@ -19,20 +20,20 @@ mod status;
 
 use std::path::Path;
 
-use keswick_client::{Client, ClientError};
-use keswick_diagnosis::risk_of_voter_sites;
-use keswick_wire::cluster::{JoinRequest, MemberStatus};
+use keswick_client::Client;
+use keswick_wire::cluster::JoinRequest;
 
+use self::members::{MemberRemovalArgs, OwnDirectory, remove, warn_about_voters};
 use super::args::positional::Arguments;
 use super::args::{ConnectionFlags, DiagnoseArgs};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::init::args::{AddArgs, SaveIdArgs};
 use super::init::{add_node, save_id};
-use super::terminal::output::{Output, print_confirmation, print_labeled_error, quote};
+use super::terminal::output::{Output, print_confirmation, quote};
 use super::terminal::progress::with_progress;
 use super::terminal::watch::watch;
-use super::{block_on, diagnose};
+use super::{block_on, deploy, diagnose};
 use args::{
     ClusterCommand, EssentialKeyCommand, JoinArgs, JoinSecretCommand, JoinSecretNewArgs,
     MigrateCommand, RecoverArgs, RestoreArgs, RootKeyCombineArgs, RootKeyCommand, RootKeyNewArgs,
@@ -61,6 +62,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
             }
             Ok(())
         }),
+        Plan::DeployStep(args) => block_on(deploy::run(args)),
         Plan::SaveId(args) => block_on(save_id::run(args)),
         Plan::Ask(flags, request) => {
             let output = Output::detect().with_json(has_json_flag(command));
@@ -150,6 +152,8 @@ enum Plan<'a> {
     Add(&'a AddArgs),
     /// Writes the ID of the cluster into configuration files.
     SaveId(&'a SaveIdArgs),
+    /// Makes a decision for a playbook.
+    DeployStep(&'a deploy::args::DeployStepArgs),
     /// Sends a request to a server.
     Ask(&'a ConnectionFlags, Request<'a>),
 }
@@ -158,14 +162,15 @@ enum Plan<'a> {
 enum Request<'a> {
     Status(&'a StatusArgs),
     Bootstrap,
-    Join(JoinRequest),
+    Join(JoinRequest, Option<&'a Path>),
+    Replace(&'a str),
     Promote(&'a str, bool),
     Demote(&'a str),
     TransferLeadership(&'a str),
     AddEssentialKey(&'a str),
     RemoveEssentialKey(&'a str, bool),
     Remove(MemberRemovalArgs<'a>),
-    Leave(bool),
+    Leave(bool, Option<&'a Path>),
     Reset(&'a Path, bool),
     Save(&'a Path, &'a SnapshotSaveArgs),
     Restore(&'a Path, &'a RestoreArgs),
@@ -173,13 +178,6 @@ enum Request<'a> {
     RotateRootKey(&'a RootKeyRotateArgs),
     Upgrade,
     Migrate(&'static str),
-}
-
-/// Arguments of `kes cluster remove`.
-struct MemberRemovalArgs<'a> {
-    names: Vec<&'a str>,
-    force: bool,
-    if_exists: bool,
 }
 
 impl<'a> Plan<'a> {
@@ -197,6 +195,10 @@ impl<'a> Plan<'a> {
             ClusterCommand::Promote(args) => Self::server_request("promote", &args.call, |rest| {
                 Ok(Request::Promote(name(rest)?, args.force))
             }),
+            ClusterCommand::DeployStep(args) => Ok(Self::DeployStep(args)),
+            ClusterCommand::Replace(call) => {
+                Self::server_request("replace", call, |rest| Ok(Request::Replace(name(rest)?)))
+            }
             ClusterCommand::Demote(call) => {
                 Self::server_request("demote", call, |rest| Ok(Request::Demote(name(rest)?)))
             }
@@ -226,11 +228,12 @@ impl<'a> Plan<'a> {
                     names,
                     force: args.force,
                     if_exists: args.if_exists,
+                    directory: args.directory.path.as_deref(),
                 }))
             }),
-            ClusterCommand::Leave(args) => {
-                Self::server_request("leave", &args.call, |_| Ok(Request::Leave(args.force)))
-            }
+            ClusterCommand::Leave(args) => Self::server_request("leave", &args.call, |_| {
+                Ok(Request::Leave(args.force, args.directory.path.as_deref()))
+            }),
             ClusterCommand::Reset(args) => Self::server_request("reset", &args.call, |rest| {
                 let directory = rest.required("directory")?;
                 Ok(Request::Reset(Path::new(directory), args.if_removed))
@@ -337,11 +340,12 @@ fn join_request<'a>(args: &'a JoinArgs, rest: &mut Arguments<'a>) -> Result<Requ
         ));
     }
 
-    Ok(Request::Join(JoinRequest {
+    let request = JoinRequest {
         name: name.to_owned(),
         address: address.to_owned(),
         learner: args.learner,
-    }))
+    };
+    Ok(Request::Join(request, args.directory.path.as_deref()))
 }
 
 fn name<'a>(rest: &mut Arguments<'a>) -> Result<&'a str, Failure> {
@@ -357,12 +361,18 @@ impl Request<'_> {
     async fn perform(&self, client: &Client, output: &Output) -> Result<String, Failure> {
         match self {
             Self::Status(args) => status::fetch(client, output, args).await,
-            Self::Join(request) => {
+            Self::Replace(name) => members::replace(client, name).await,
+            Self::Join(request, directory) => {
+                let directory = OwnDirectory::find(*directory, client).await?;
                 let context = format!("failed to add member {}: ", quote(&request.name));
                 with_progress("Adding the member", client, client.join_member(request))
                     .await
                     .or_failure(&context)?;
+
                 print_confirmation(&format!("Added member {}", quote(&request.name)));
+                if let Some(directory) = directory {
+                    directory.record_join(&request.name, &request.address);
+                }
                 Ok(warn_about_voters(client).await)
             }
             Self::Promote(name, force) => {
@@ -403,7 +413,14 @@ impl Request<'_> {
                 let bootstrapped = client.bootstrap_cluster().await;
                 without_output(bootstrapped.or_failure("failed to bootstrap the cluster: "))
             }
-            Self::Leave(force) => leave(client, *force).await,
+            Self::Leave(force, directory) => {
+                let directory = OwnDirectory::find(*directory, client).await?;
+                let text = leave(client, *force).await?;
+                if let Some(mut directory) = directory {
+                    directory.record_removal(&directory.status.node.clone());
+                }
+                Ok(text)
+            }
             Self::Reset(directory, if_removed) => {
                 without_output(reset::run(client, directory, *if_removed).await)
             }
@@ -425,75 +442,6 @@ impl Request<'_> {
             ),
         }
     }
-}
-
-/// Removes members one at a time, because each removal needs a majority of the remaining voters.
-async fn remove(client: &Client, removal: &MemberRemovalArgs<'_>) -> Result<(), Failure> {
-    // Ignore the error: a removal must not depend on the status, and reports an unreachable server
-    // itself.
-    let status = client.cluster_status().await.unwrap_or_default();
-
-    // Remove the responding node last, because it accepts no further request afterwards.
-    let mut names = removal.names.clone();
-    names.sort_by_key(|name| *name == status.node);
-
-    for name in names {
-        match client.remove_member(name, removal.force).await {
-            Err(ClientError::Api { status: 404, .. }) if removal.if_exists => continue,
-            removed => removed.or_failure(&format!("failed to remove member {}: ", quote(name)))?,
-        }
-        if let Some(member) = status.members.iter().find(|member| member.name == name) {
-            warn_if_still_serving(member);
-        }
-    }
-
-    Ok(())
-}
-
-/// Warns if a removed member may not have learned of its removal. `member` is its status before the
-/// removal.
-fn warn_if_still_serving(member: &MemberStatus) {
-    /// Feature level of the first release whose nodes stop serving when they are removed.
-    const STOPS_FROM_LEVEL: u64 = 3;
-
-    let reason = match member.reachable {
-        false => "it did not respond",
-        true if member.level < Some(STOPS_FROM_LEVEL) => "its release does not notice that",
-        true => return,
-    };
-
-    let name = quote(&member.name);
-    print_labeled_error(
-        "WARNING:",
-        &format!(
-            "member {name} was removed, but {reason}. If it is running, stop it: it may still \
-             serve keys"
-        ),
-    );
-}
-
-/// Warns on standard error if the cluster now has two voters, or voters at two sites. Returns an
-/// empty string for standard output.
-async fn warn_about_voters(client: &Client) -> String {
-    let members = site::members_with_sites(client).await;
-    let voters = members.iter().filter(|member| member.voter);
-    if let Some(risk) = risk_of_voter_sites(voters.clone().map(|member| member.site.as_str())) {
-        print_labeled_error(
-            "WARNING:",
-            &format!("{risk}; 'kes cluster site switch SITE' leaves the voters at one site"),
-        );
-    }
-
-    if voters.count() == 2 {
-        print_labeled_error(
-            "WARNING:",
-            "the cluster has two voters now: while one of them is unreachable, nothing can be \
-             changed, and one that is lost cannot be removed; add a third with 'kes cluster add' \
-             or 'join', or remove one with 'kes cluster remove' while both are running",
-        );
-    }
-
-    String::new()
 }
 
 async fn upgrade(client: &Client, output: &Output) -> Result<String, Failure> {

@@ -12,11 +12,12 @@ use zeroize::Zeroizing;
 use super::args::{RootKeyNewArgs, RootKeyRotateArgs, RootKeyWrapArgs};
 use super::{json_text, required_config, rows, snapshot};
 use crate::args::positional::Arguments;
+use crate::directory::comparison::{Comparison, Subject};
 use crate::failure::{Failure, OrFailure};
 use crate::identity::IdentityError;
 use crate::terminal::output::{Output, Style, print_labeled_error, print_note};
 use crate::terminal::progress::with_progress;
-use crate::{block_on, files};
+use crate::{block_on, directory, files};
 
 /// Runs `kes cluster root-key new`.
 pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {
@@ -203,6 +204,7 @@ pub(super) async fn rotate(
     output: &Output,
     args: &RootKeyRotateArgs,
 ) -> Result<String, Failure> {
+    let directory = directory::find(args.directory.path.as_deref())?;
     let summary = with_progress(
         "Rotating the root key",
         client,
@@ -210,6 +212,12 @@ pub(super) async fn rotate(
     )
     .await
     .or_failure("failed to rotate the root key: ")?;
+
+    if let Some(directory) = directory
+        && let Some(comparison) = Comparison::with_client(&directory, client).await
+    {
+        comparison.warn(&[Subject::Secret]);
+    }
 
     let saved = match &args.save {
         Some(path) => {

@@ -139,7 +139,7 @@ fn arguments_are_checked_before_anything_else() {
 #[test]
 fn flags_are_accepted_at_any_position() {
     let command = command("kes cluster join n4 -k --learner h:7374 -s a:1,b:2");
-    let Ok(Plan::Ask(flags, Request::Join(request))) = Plan::from_command(&command) else {
+    let Ok(Plan::Ask(flags, Request::Join(request, _))) = Plan::from_command(&command) else {
         panic!("not join");
     };
     assert_eq!(flags.server.as_deref(), Some("a:1,b:2"));
@@ -410,7 +410,10 @@ async fn changes_print_nothing_and_errors_name_the_operation() {
 async fn leave_requires_exactly_one_server() {
     let server = Server::start(|_, _| http_response(200, "text/plain", "")).await;
     let client = client(&[&server, &server]);
-    let failure = Request::Leave(false).perform(&client, &PIPE).await.err();
+    let failure = Request::Leave(false, None)
+        .perform(&client, &PIPE)
+        .await
+        .err();
     assert_eq!(
         failure.map(|failure| failure.to_string()).as_deref(),
         Some("2 servers are configured; specify the one to remove with '--server'")

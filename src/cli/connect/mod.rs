@@ -188,6 +188,16 @@ pub(crate) fn connect_with_optional_credentials(
     connection(flags, &settings, credentials)
 }
 
+/// Returns the credentials in the environment, or `None` if there are none that work without a
+/// password.
+pub(crate) fn credentials_without_prompt() -> Option<Credentials> {
+    let settings = Settings::from_environment(&ConnectionFlags::default(), None);
+    match settings.needs_password() {
+        true => None,
+        false => settings.credentials().ok(),
+    }
+}
+
 /// Returns the API key in the environment.
 ///
 /// # Errors

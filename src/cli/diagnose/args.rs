@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::args::flags::{ColorFlag, ConnectionFlags};
+use crate::args::flags::{ColorFlag, ConnectionFlags, DirectoryFlag};
 
 /// Find out what is wrong with a server or cluster, and what to do
 #[derive(Args)]
@@ -26,6 +26,8 @@ pub(crate) struct DiagnoseArgs {
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) directory: DirectoryFlag,
     #[command(flatten)]
     pub(crate) color: ColorFlag,
     #[command(flatten)]

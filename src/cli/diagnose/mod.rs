@@ -19,9 +19,10 @@ use tokio::time::timeout;
 use super::access::default_keys::DefaultKeys;
 use super::args::positional::Arguments;
 use super::args::{DiagnoseArgs, When};
-use super::connect;
+use super::directory::comparison::Comparison;
 use super::failure::Failure;
 use super::terminal::output::{Output, Style, json};
+use super::{connect, directory};
 
 /// Time after which the note about default keys is left out, so that it doesn't delay the rest.
 const DEFAULT_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,6 +39,8 @@ struct Diagnosis {
 pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failure> {
     Arguments::new(command, &args.rest).finish()?;
     let connection = connect::connect(&args.connection)?;
+
+    let directory = directory::find(args.directory.path.as_deref())?;
 
     let results = connection.client.survey_all(args.bundle.is_some()).await;
     let results = results
@@ -70,7 +73,15 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
             .unwrap_or_default();
     }
 
-    let findings = diagnose(&observed);
+    let mut findings = diagnose(&observed);
+    // Don't delay the findings about an outage.
+    if let Some(directory) = directory.filter(|_| observed.has_ready_member())
+        && let Some(comparison) = Comparison::with_client(&directory, &connection.client).await
+    {
+        findings.extend(comparison.findings());
+        findings.sort_by_key(|finding| finding.severity);
+    }
+
     let ok = findings
         .iter()
         .all(|finding| finding.severity == Severity::Note);

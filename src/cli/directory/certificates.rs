@@ -1,17 +1,20 @@
 //! The certificate authority, the trusted certificates and the nodes' key pairs in a directory of
 //! `kes init`.
 
+use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, thread};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretString;
 use keswick_crypto::api_key::ApiKey;
-use keswick_crypto::tls::authority::{Authority, ServerNames};
+use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
 use keswick_crypto::tls::certificate::{self, CertificateRequest};
 use keswick_crypto::tls::pem;
 use keswick_crypto::tls::server_verifier::TrustedServerVerifier;
+use keswick_http_client::tls::presented_chain;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
@@ -19,30 +22,33 @@ use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::Failure;
 use crate::files;
 use crate::identity::{IdentityError, key_pair};
-use crate::terminal::output::print_labeled_error;
+use crate::terminal::output::{print_labeled_error, quote};
 
 /// Name of the file with the key and the certificate of the authority. It never leaves the admin's
 /// directory.
-pub(super) const AUTHORITY_FILE: &str = "authority.key";
+pub(crate) const AUTHORITY_FILE: &str = "authority.key";
 
 /// Name of the file of an authority that signs nothing yet, because clients may not trust it.
-pub(super) const NEXT_AUTHORITY_FILE: &str = "next-authority.key";
+pub(crate) const NEXT_AUTHORITY_FILE: &str = "next-authority.key";
 
 /// Name of the TLS key in the directory of a node.
-pub(super) const KEY_FILE: &str = "server.key";
+pub(crate) const KEY_FILE: &str = "server.key";
 
 /// Name of the file with a node's certificate, followed by that of its authority.
-pub(super) const CERTIFICATE_FILE: &str = "server.crt";
+pub(crate) const CERTIFICATE_FILE: &str = "server.crt";
 
-pub(super) type Certificate = CertificateDer<'static>;
+/// Timeout for connecting to a node, and for its handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) type Certificate = CertificateDer<'static>;
 
 /// Creates an authority for 30 years.
-pub(super) fn new_authority() -> Result<Authority, IdentityError> {
+pub(crate) fn new_authority() -> Result<Authority, IdentityError> {
     Ok(Authority::generate(Duration::from_secs(30 * 31_557_600))?)
 }
 
 /// Reads the authority in the file `path`. Returns `None` if there is no such file.
-pub(super) fn read_authority(path: &Path) -> Result<Option<Authority>, Failure> {
+pub(crate) fn read_authority(path: &Path) -> Result<Option<Authority>, Failure> {
     if !files::exists(path)? {
         return Ok(None);
     }
@@ -58,7 +64,7 @@ pub(super) fn read_authority(path: &Path) -> Result<Option<Authority>, Failure> 
 
 /// Returns the authority of `directory`, or `None` if its key is missing or the clients don't trust
 /// it.
-pub(super) fn trusted_authority(directory: &Path) -> Result<Option<Authority>, Failure> {
+pub(crate) fn trusted_authority(directory: &Path) -> Result<Option<Authority>, Failure> {
     let Some(authority) = read_authority(&directory.join(AUTHORITY_FILE))? else {
         return Ok(None);
     };
@@ -69,14 +75,14 @@ pub(super) fn trusted_authority(directory: &Path) -> Result<Option<Authority>, F
 }
 
 /// Reads the certificates in the file `path`, of which there is at least one.
-pub(super) fn read_certificates(path: &Path) -> Result<Vec<Certificate>, IdentityError> {
+pub(crate) fn read_certificates(path: &Path) -> Result<Vec<Certificate>, IdentityError> {
     pem::certificates(files::read(path)?.expose()).map_err(|source| IdentityError::Certificate {
         path: path.to_owned(),
         source,
     })
 }
 
-pub(super) fn encode_certificates(certificates: &[Certificate]) -> String {
+pub(crate) fn encode_certificates(certificates: &[Certificate]) -> String {
     certificates
         .iter()
         .map(|der| pem::encode_certificate(der))
@@ -84,7 +90,7 @@ pub(super) fn encode_certificates(certificates: &[Certificate]) -> String {
 }
 
 /// Appends `certificate` to the file for clients in `directory`, unless the file has it.
-pub(super) fn add_trusted(directory: &Path, certificate: &Certificate) -> Result<(), Failure> {
+pub(crate) fn add_trusted(directory: &Path, certificate: &Certificate) -> Result<(), Failure> {
     let path = directory.join(SERVER_CERTIFICATES);
     if !read_certificates(&path)?.contains(certificate) {
         let old = files::read_text(&path)?;
@@ -97,7 +103,7 @@ pub(super) fn add_trusted(directory: &Path, certificate: &Certificate) -> Result
 /// Returns whether a client with the `trusted` certificates accepts `chain` for `host`, or for any
 /// of its names without a `host`. Ignores the expiry, because an expired certificate can be
 /// renewed.
-pub(super) fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Option<&str>) -> bool {
+pub(crate) fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Option<&str>) -> bool {
     let verify = || {
         let (own, issuers) = chain.split_first()?;
         let host = match host {
@@ -123,8 +129,60 @@ pub(super) fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Opt
     verify().is_some()
 }
 
+/// Returns the chain that each of the `servers`, given by host and port, presents. Blocks.
+pub(crate) fn presented_chains(servers: &[(String, u16)]) -> Vec<io::Result<Vec<Certificate>>> {
+    thread::scope(|scope| {
+        let probes = Vec::from_iter(servers.iter().map(|(host, port)| {
+            thread::Builder::new()
+                .spawn_scoped(scope, || presented_chain(host, *port, CONNECT_TIMEOUT))
+        }));
+        let results = probes
+            .into_iter()
+            .map(|probe| probe?.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        results.collect()
+    })
+}
+
+/// Returns whether `certificate` is that of an authority of this program.
+pub(crate) fn is_own_authority(certificate: &Certificate) -> bool {
+    has_keswick_issuer(certificate) && certificate::is_ca(certificate).unwrap_or(false)
+}
+
+/// Returns the subject of `certificate` in quotes.
+pub(crate) fn subject(certificate: &Certificate) -> String {
+    quote(&certificate::subject_of(certificate).unwrap_or_default())
+}
+
+/// Returns the names and addresses of `certificate`.
+pub(crate) fn names_of(certificate: &Certificate) -> Vec<String> {
+    ServerNames::of(certificate).unwrap_or_default().to_list()
+}
+
+/// Returns whether `authority` is one of ours that the server with `chain` has left behind, for a
+/// later one or for the operator's own CA. Both must be among the `trusted` certificates.
+pub(crate) fn is_superseded(
+    authority: &Certificate,
+    chain: &[Certificate],
+    trusted: &[Certificate],
+) -> bool {
+    // A new authority is appended, which orders those of the same second.
+    let order = |der: &Certificate| {
+        let start = certificate::validity(der)
+            .ok()
+            .map(|period| *period.start());
+        (start, trusted.iter().position(|other| other == der))
+    };
+
+    let in_use = trusted
+        .iter()
+        .find(|der| **der != chain[0] && verifies(std::slice::from_ref(der), chain, None));
+    is_own_authority(authority)
+        && in_use
+            .is_some_and(|in_use| !has_keswick_issuer(in_use) || order(authority) < order(in_use))
+}
+
 /// Returns whether `authority` has signed `certificate`.
-pub(super) fn is_signed_by(authority: &Authority, certificate: &Certificate) -> bool {
+pub(crate) fn is_signed_by(authority: &Authority, certificate: &Certificate) -> bool {
     verifies(
         std::slice::from_ref(authority.certificate()),
         std::slice::from_ref(certificate),
@@ -133,7 +191,7 @@ pub(super) fn is_signed_by(authority: &Authority, certificate: &Certificate) -> 
 }
 
 /// Returns the names for `host`, and for clients on the same machine.
-pub(super) fn names_for(host: &str) -> ServerNames {
+pub(crate) fn names_for(host: &str) -> ServerNames {
     ServerNames::default()
         .with("localhost")
         .with("127.0.0.1")
@@ -142,7 +200,7 @@ pub(super) fn names_for(host: &str) -> ServerNames {
 
 /// Returns a new private key as PEM, and its chain of certificates. Without an `authority`, the
 /// certificate is self-signed.
-pub(super) fn new_key_pair(
+pub(crate) fn new_key_pair(
     authority: Option<&Authority>,
     names: &ServerNames,
 ) -> Result<(SecretString, Vec<Certificate>), Failure> {
@@ -172,7 +230,7 @@ pub(super) fn new_key_pair(
 }
 
 /// Returns when `certificate` expires.
-pub(super) fn expiry(certificate: &Certificate) -> Result<Timestamp, IdentityError> {
+pub(crate) fn expiry(certificate: &Certificate) -> Result<Timestamp, IdentityError> {
     Ok(Timestamp::from_seconds(certificate::not_after(
         certificate,
     )?))

@@ -10,34 +10,34 @@ use crate::args::InitArgs;
 use crate::terminal::output::quote;
 
 /// Distance between the ports of two nodes on one machine.
-pub(super) const PORT_STEP: u16 = 10;
+pub(crate) const PORT_STEP: u16 = 10;
 
 /// Port for clients, unless `--port` is given.
 const DEFAULT_PORT: u16 = 7373;
 
 /// Highest port of the first node, which leaves ports for further ones.
-pub(super) const PORT_MAX: u16 = 65_400;
+pub(crate) const PORT_MAX: u16 = 65_400;
 
 /// A node of the new cluster.
-pub(super) struct PlannedNode {
-    pub(super) name: String,
+pub(crate) struct PlannedNode {
+    pub(crate) name: String,
     /// Name or IP address at which clients and other nodes reach the node.
-    pub(super) host: String,
+    pub(crate) host: String,
     /// Port for clients. The next port is for other nodes.
-    pub(super) port: u16,
+    pub(crate) port: u16,
     /// Absolute path of all files of a node on this machine, or `None` for a service with the paths
     /// of the packages.
-    pub(super) home: Option<String>,
+    pub(crate) home: Option<String>,
 }
 
 /// Returns the nodes that `args` asks for, or the message of a usage error. `directory` is
 /// absolute.
-pub(super) fn plan(args: &InitArgs, directory: &str) -> Result<Vec<PlannedNode>, String> {
+pub(crate) fn plan(args: &InitArgs, directory: &str) -> Result<Vec<PlannedNode>, String> {
     plan_with_port(args, directory, args.port.unwrap_or(DEFAULT_PORT))
 }
 
 /// Returns the nodes like [`plan`], but takes from the `former` nodes what `args` leaves open.
-pub(super) fn plan_like(
+pub(crate) fn plan_like(
     args: &InitArgs,
     directory: &str,
     former: &[PlannedNode],
@@ -107,7 +107,7 @@ fn services(args: &InitArgs, port: u16) -> Result<Vec<PlannedNode>, String> {
 }
 
 /// Returns the message of a usage error unless `host` is a host name or an IP address.
-pub(super) fn check_host(host: &str) -> Result<(), String> {
+pub(crate) fn check_host(host: &str) -> Result<(), String> {
     match ServerName::try_from(host) {
         Ok(_) => Ok(()),
         Err(_) => Err(format!(
@@ -119,12 +119,12 @@ pub(super) fn check_host(host: &str) -> Result<(), String> {
 
 impl PlannedNode {
     /// Returns the URL at which clients reach the node.
-    pub(super) fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("https://{}", self.address(self.port))
     }
 
     /// Returns the host of the node with `port`, as `HOST:PORT`.
-    pub(super) fn address(&self, port: u16) -> String {
+    pub(crate) fn address(&self, port: u16) -> String {
         match self.host.contains(':') {
             true => format!("[{}]:{port}", self.host),
             false => format!("{}:{port}", self.host),
@@ -132,7 +132,7 @@ impl PlannedNode {
     }
 
     /// Returns the path of the node's audit log.
-    pub(super) fn audit_log(&self) -> String {
+    pub(crate) fn audit_log(&self) -> String {
         format!(
             "{}/audit.jsonl",
             self.home.as_deref().unwrap_or("/var/log/kes")
@@ -140,7 +140,7 @@ impl PlannedNode {
     }
 
     /// Returns the section `audit`, followed by an empty line.
-    pub(super) fn audit_section(&self) -> String {
+    pub(crate) fn audit_section(&self) -> String {
         format!(
             include_str!("audit.template"),
             path = quote(&self.audit_log())
@@ -148,7 +148,7 @@ impl PlannedNode {
     }
 
     /// Returns the node's configuration file.
-    pub(super) fn config(&self, members: &[Self], admin: &Identity, has_audit: bool) -> String {
+    pub(crate) fn config(&self, members: &[Self], admin: &Identity, has_audit: bool) -> String {
         let path = |name: &str, of_service: &str| match &self.home {
             Some(home) => quote(&format!("{home}/{name}")),
             None => of_service.to_owned(),

@@ -3,20 +3,24 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_base::name::is_valid_name;
 use keswick_base::secret::SecretString;
 use keswick_config::{edit, env};
+use keswick_wire::cluster::MemberStatus;
 
+use super::certificates::{CERTIFICATE_FILE, KEY_FILE};
 use super::layout::PlannedNode;
 use super::{CONFIG_FILE, node_directories};
 use crate::failure::Failure;
 use crate::files;
+use crate::terminal::output::quote;
 
 /// The text of a node's configuration. Settings are named by their path, such as `cluster.name`.
 #[derive(Clone)]
-pub(super) struct NodeConfig {
+pub(crate) struct NodeConfig {
     /// Directory from which the configuration was read.
-    pub(super) directory: PathBuf,
-    pub(super) text: SecretString,
+    pub(crate) directory: PathBuf,
+    pub(crate) text: SecretString,
 }
 
 /// Splits the path of a setting into its sections and its key.
@@ -28,21 +32,122 @@ fn split(setting: &str) -> (Vec<&str>, &str) {
 
 impl NodeConfig {
     /// Reads the configurations of all nodes in `directory`, of which there is at least one.
-    pub(super) fn read_all(directory: &Path) -> Result<Vec<Self>, Failure> {
-        let read = |directory: PathBuf| {
-            let config = Self {
-                text: files::read_text(&directory.join(CONFIG_FILE))?,
-                directory,
-            };
-            edit::settings(config.text.expose(), &[]).map_err(|error| config.refused(&error))?;
-            Ok(config)
+    pub(crate) fn read_all(directory: &Path) -> Result<Vec<Self>, Failure> {
+        node_directories(directory)?
+            .into_iter()
+            .map(Self::read)
+            .collect()
+    }
+
+    /// Reads the configuration of the node `name` in `directory`, even of a removed member. Returns
+    /// `None` if there is none.
+    pub(crate) fn find(directory: &Path, name: &str) -> Result<Option<Self>, Failure> {
+        let folder = directory.join(name);
+        let exists = is_valid_name(name) && folder.join(CONFIG_FILE).is_file();
+        exists.then(|| Self::read(folder)).transpose()
+    }
+
+    /// Reads the configuration in the `directory` of one node.
+    pub(crate) fn read(directory: PathBuf) -> Result<Self, Failure> {
+        let config = Self {
+            text: files::read_text(&directory.join(CONFIG_FILE))?,
+            directory,
         };
-        node_directories(directory)?.into_iter().map(read).collect()
+        edit::settings(config.text.expose(), &[]).map_err(|error| config.refused(&error))?;
+        Ok(config)
+    }
+
+    /// Writes the configuration back, unless it is unchanged.
+    pub(crate) fn save(&self) -> Result<(), Failure> {
+        let path = self.directory.join(CONFIG_FILE);
+        if files::read_text(&path)?.expose() != self.text.expose() {
+            files::rewrite(&path, self.text.expose())?;
+        }
+        Ok(())
+    }
+
+    /// Returns the node's name in the cluster.
+    pub(crate) fn name(&self) -> String {
+        let folder = self.directory.file_name().unwrap_or_default();
+        self.get("cluster.name")
+            .unwrap_or_else(|| folder.to_string_lossy().into_owned())
+    }
+
+    /// Returns the address at which other nodes reach the node, or `None` if it is unknown.
+    pub(crate) fn cluster_address(&self) -> Option<String> {
+        self.get("cluster.advertise")
+            .or_else(|| self.get(&format!("cluster.members.{}", self.name())))
+            .or_else(|| self.get("cluster.address"))
+    }
+
+    /// Returns whether the node runs from this very directory, whose files are therefore current.
+    pub(crate) fn is_local(&self) -> bool {
+        let home = self
+            .node()
+            .ok()
+            .and_then(|node| Path::new(&node.home?).canonicalize().ok());
+        home.is_some() && home == self.directory.canonicalize().ok()
+    }
+
+    /// Returns whether `tls.key` and `tls.cert` name the usual files in the node's directory.
+    pub(crate) fn reads_own_key_pair(&self) -> bool {
+        let reads = |setting, file| {
+            self.get(setting)
+                .is_some_and(|path| files::is_same_file(path.as_ref(), &self.directory.join(file)))
+        };
+        reads("tls.cert", CERTIFICATE_FILE) && reads("tls.key", KEY_FILE)
+    }
+
+    /// Returns each absolute path in the configuration after its setting, apart from the audit log
+    /// and the rules of policies.
+    pub(crate) fn named_files(&self) -> Result<Vec<(String, PathBuf)>, Failure> {
+        let mut paths =
+            edit::absolute_paths(self.text.expose()).map_err(|error| self.refused(&error))?;
+        paths
+            .retain(|(setting, _)| setting != "audit.file.path" && !setting.starts_with("policy."));
+        Ok(paths
+            .into_iter()
+            .map(|(setting, path)| (setting, path.into()))
+            .collect())
+    }
+
+    /// Replaces each occurrence of the path `old`.
+    pub(crate) fn replace_path(&mut self, old: &str, new: &str) {
+        let [old, new] = [old, new].map(|path| quote(path).trim_matches('"').to_owned());
+        self.text = SecretString::new(self.text.expose().replace(&old, &new));
+    }
+
+    /// Turns the entries of `cluster.members` that `is_member` rejects into comments. A new cluster
+    /// would wait for them.
+    pub(crate) fn retain_members(
+        &mut self,
+        is_member: impl Fn(&str) -> bool,
+    ) -> Result<(), Failure> {
+        let listed = edit::keys(self.text.expose(), &["cluster", "members"]);
+        for name in listed.map_err(|error| self.refused(&error))? {
+            if !is_member(&name) {
+                self.comment_out(&format!("cluster.members.{name}"), "# ")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the `members` that `cluster.members` lacks. Without them, the node could form a second
+    /// cluster after the loss of its disk.
+    pub(crate) fn add_missing_members(&mut self, members: &[MemberStatus]) -> Result<(), Failure> {
+        let listed = edit::keys(self.text.expose(), &["cluster", "members"]);
+        let listed = listed.map_err(|error| self.refused(&error))?;
+        for member in members {
+            if !listed.is_empty() && !listed.contains(&member.name) && is_valid_name(&member.name) {
+                self.set(&format!("cluster.members.{}", member.name), &member.address)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the value of `setting`, or `None` if it is missing or names a variable that is not
     /// set.
-    pub(super) fn get(&self, setting: &str) -> Option<String> {
+    pub(crate) fn get(&self, setting: &str) -> Option<String> {
         let (section, key) = split(setting);
         let settings = edit::settings(self.text.expose(), &section).ok()?;
         let (_, value) = settings.into_iter().find(|(name, _)| name == key)?;
@@ -52,7 +157,14 @@ impl NodeConfig {
         }
     }
 
-    pub(super) fn set(&mut self, setting: &str, value: &str) -> Result<(), Failure> {
+    /// Returns whether the configuration has `setting`, which may be a section.
+    pub(crate) fn has(&self, setting: &str) -> bool {
+        let (section, key) = split(setting);
+        edit::keys(self.text.expose(), &section)
+            .is_ok_and(|keys| keys.iter().any(|other| other == key))
+    }
+
+    pub(crate) fn set(&mut self, setting: &str, value: &str) -> Result<(), Failure> {
         let (section, key) = split(setting);
         self.text = edit::set(self.text.expose(), &section, key, value)
             .map_err(|error| self.refused(&error))?;
@@ -60,7 +172,7 @@ impl NodeConfig {
     }
 
     /// Turns `setting` into comments that start with `marker`.
-    pub(super) fn comment_out(&mut self, setting: &str, marker: &str) -> Result<(), Failure> {
+    pub(crate) fn comment_out(&mut self, setting: &str, marker: &str) -> Result<(), Failure> {
         let (section, key) = split(setting);
         self.text = edit::comment_out(self.text.expose(), &section, key, marker)
             .map_err(|error| self.refused(&error))?;
@@ -68,7 +180,7 @@ impl NodeConfig {
     }
 
     /// Sets the name and the addresses of `node`.
-    pub(super) fn set_addresses(&mut self, node: &PlannedNode) -> Result<(), Failure> {
+    pub(crate) fn set_addresses(&mut self, node: &PlannedNode) -> Result<(), Failure> {
         let interface = node.home.as_ref().map_or("", |_| &node.host);
         self.set("address", &format!("{interface}:{}", node.port))?;
         self.set("cluster.name", &node.name)?;
@@ -80,9 +192,9 @@ impl NodeConfig {
 
     /// Returns where the node runs. Its `home` is spelled as in the configuration, even if the
     /// directory has moved since.
-    pub(super) fn node(&self) -> Result<PlannedNode, Failure> {
-        let host_and_port = |setting| {
-            let address = self.get(setting).unwrap_or_default();
+    pub(crate) fn node(&self) -> Result<PlannedNode, Failure> {
+        let host_and_port = |setting, address: Option<String>| {
+            let address = address.unwrap_or_default();
             let parts = address.rsplit_once(':').and_then(|(host, port)| {
                 Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
             });
@@ -99,14 +211,14 @@ impl NodeConfig {
 
         Ok(PlannedNode {
             name: name.to_string_lossy().into_owned(),
-            host: host_and_port("cluster.advertise")?.0,
-            port: host_and_port("address")?.1,
+            host: host_and_port("cluster.advertise", self.cluster_address())?.0,
+            port: host_and_port("address", self.get("address"))?.1,
             home: home.map(|home| home.to_string_lossy().into_owned()),
         })
     }
 
     /// Returns an error that names the file.
-    pub(super) fn refused(&self, problem: &dyn std::fmt::Display) -> Failure {
+    pub(crate) fn refused(&self, problem: &dyn std::fmt::Display) -> Failure {
         Failure::Refused(format!(
             "{}: {problem}",
             self.directory.join(CONFIG_FILE).display()

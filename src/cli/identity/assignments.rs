@@ -62,7 +62,7 @@ pub(super) fn table(output: &Output, assignments: &[Assignment]) -> String {
              identity,
              description,
          }| {
-            let policy = if description.admin {
+            let policy = if description.admin && description.policy.is_empty() {
                 "(admin)"
             } else {
                 &description.policy

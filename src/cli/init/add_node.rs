@@ -3,33 +3,39 @@
 //!
 //! Every step can be repeated. Existing secrets are never replaced.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keswick_base::name::is_valid_name;
-use keswick_base::secret::SecretString;
+use keswick_base::secret::SecretBytes;
 use keswick_client::{Client, ClientError};
-use keswick_config::cluster::SnapshotPlace;
-use keswick_config::{self as config, ClusterConfig, SharedSecretLocation, TlsConfig, edit};
-use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
-use keswick_wire::cluster::JoinRequest;
+use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
+use keswick_wire::cluster::{ClusterStatus, JoinRequest};
 
 use super::args::AddArgs;
-use super::certificates::{
-    CERTIFICATE_FILE, KEY_FILE, add_trusted, encode_certificates, is_signed_by, names_for,
-    new_key_pair, read_certificates, trusted_authority,
-};
-use super::layout::{PORT_STEP, PlannedNode, check_host};
-use super::node_config::NodeConfig;
-use super::{CONFIG_FILE, node_directories, start_command};
+use super::{root_key_report, start_command};
 use crate::args::ConnectionFlags;
 use crate::args::positional::Arguments;
-use crate::environment_file::{SERVER_CERTIFICATES, with_server};
+use crate::directory::certificates::{
+    CERTIFICATE_FILE, KEY_FILE, add_trusted, encode_certificates, is_signed_by, names_for,
+    names_of, new_key_pair, read_certificates, trusted_authority,
+};
+use crate::directory::comparison::{Comparison, Subject};
+use crate::directory::deployed::Deployed;
+use crate::directory::inventory::deploy_command;
+use crate::directory::layout::{PORT_STEP, PlannedNode, check_host};
+use crate::directory::node_config::NodeConfig;
+use crate::directory::running_cluster::{RunningCluster, Verification};
+use crate::directory::{CONFIG_FILE, SERVICE_HOME, members, refused};
+use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::{Failure, OrFailure};
-use crate::init::root_key_report;
 use crate::terminal::output::{Output, print_labeled_error, quote, shell_word};
 use crate::wait::{NotYet, check_not_blocked, wait_until};
 use crate::{connect, files};
+
+/// Name of the command in usage errors.
+const COMMAND: &str = "kes cluster add";
 
 /// Time that the operator has to install and start the node.
 const START_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -39,272 +45,200 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Runs `kes cluster add`. Returns the client of the cluster, or `None` with `--files-only`.
 pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
-    let mut arguments = Arguments::new("kes cluster add", &args.rest);
+    let mut arguments = Arguments::new(COMMAND, &args.rest);
     let name = arguments.required("node name")?;
     arguments.finish()?;
     if !is_valid_name(name) {
         return Err(arguments.usage(format!("{} is not a valid name for a node", quote(name))));
     }
 
-    let nodes: Vec<_> = node_directories(&args.directory)?
-        .into_iter()
-        .map(ExistingNode::read)
-        .collect::<Result<_, _>>()?;
-    let existing = nodes.iter().find(|node| node.directory.ends_with(name));
-    let node = plan(name, args.host.as_deref(), existing, &nodes)
-        .map_err(|message| arguments.usage(message))?;
-    if let Some(site) = &args.site {
-        check_site(site, existing, &nodes[0]).map_err(|message| arguments.usage(message))?;
-    }
-
+    let mut nodes = NodeConfig::read_all(&args.directory)?;
+    let existing = NodeConfig::find(&args.directory, name)?;
+    let node = plan(name, args, existing.as_ref(), &nodes)?;
     let request = JoinRequest {
-        name: existing.map_or(name, |node| &node.cluster.name).to_owned(),
-        address: existing.map_or_else(
-            || node.address(node.port + 1),
-            |node| node.cluster.advertise.clone(),
-        ),
+        name: existing.as_ref().map_or(name.to_owned(), NodeConfig::name),
+        address: existing
+            .as_ref()
+            .and_then(NodeConfig::cluster_address)
+            .unwrap_or_else(|| node.address(node.port + 1)),
         learner: args.learner,
     };
 
+    // Compare the files of a former member too.
+    if !nodes.iter().any(|other| other.directory.ends_with(name)) {
+        nodes.extend(existing.clone());
+    }
     let client = match args.files_only {
         true => None,
         false => Some(connect::connect(&args.connection)?.client),
     };
-    let root_key = match &client {
-        Some(client) => Some(check_cluster(client, &request, &nodes).await?),
-        None => None,
-    };
-
-    // Prepare all changes first, so that a configuration that can't be edited leaves nothing
-    // half-done.
-    let add_member = |other: &ExistingNode| {
-        other.set(
-            other.text.expose(),
-            &["cluster", "members"],
-            &request.name,
-            &request.address,
-        )
-    };
-    let configs: Vec<_> = nodes.iter().map(add_member).collect::<Result<_, _>>()?;
-
-    let home = args.directory.join(name);
-    if existing.is_none() {
-        let authority = trusted_authority(&args.directory)?;
-        let config = match &args.site {
-            Some(site) => nodes[0].set(configs[0].expose(), &["cluster"], "site", site)?,
-            None => configs[0].clone(),
-        };
-        write_node(&node, &home, &nodes[0], config.expose(), authority.as_ref())?;
+    let comparison = compare(&args.directory, &nodes, client.as_ref()).await?;
+    let status = comparison
+        .cluster
+        .as_ref()
+        .ok()
+        .map(|cluster| &cluster.status);
+    if let Some(status) = status {
+        check_members(status, &request, &nodes)?;
     }
 
-    for (other, config) in nodes
+    let member = nodes
         .iter()
-        .zip(&configs)
-        .filter(|(other, new)| other.text.expose() != new.expose())
-    {
-        files::rewrite(&other.directory.join(CONFIG_FILE), config.expose())?;
+        .find(|other| !comparison.has(Subject::NotMember, &other.name()));
+    let model = existing.as_ref().or(member).unwrap_or(&nodes[0]);
+    comparison.refuse(|subject, of| match subject {
+        Subject::Admin | Subject::Secret => of == model.name(),
+        // The operator may have adjusted the settings of a node after `--files-only`.
+        Subject::Setting | Subject::ServedName => of == model.name() && existing.is_none(),
+        Subject::Authority => node.home.is_none(),
+        _ => false,
+    })?;
+    comparison.warn(&[Subject::MissingMember, Subject::Setting]);
+    if node.home.is_none() {
+        comparison.warn_if_incomplete();
     }
-    let needs_trust = announce_to_clients(&args.directory, &home, &node)?;
 
-    let text = files::read_text(&home.join(CONFIG_FILE))?;
-    root_key_report::print(
-        &[NodeConfig {
-            directory: home,
-            text,
-        }],
-        root_key.as_deref(),
-    );
+    if existing.is_none() {
+        let config = new_config(args, &node, model, status)?;
+        write_node(&args.directory, &node, model, config, &nodes)?;
+    }
+    let config = NodeConfig::read(args.directory.join(name))?;
+    let needs_trust = announce(args, &config, &node, status)?;
+    root_key_report::print(&[config]);
 
     let output = Output::detect();
     let directory = shell_word(args.directory.to_string_lossy().trim_end_matches('/'));
-    let start = start_command(&node, &directory);
-    output.print(&format!(
-        "The files of {name} are in {directory}/{name}. Start the node, unless it runs:\n\n\
-         {start}\n"
-    ))?;
-
+    output.print(&start_instructions(&node, &directory, args.files_only))?;
     let Some(client) = client else {
-        output.print("Then repeat this command without '--files-only'.\n")?;
         return Ok(None);
     };
 
     join_when_running(&client, &node, &request).await?;
-
-    let trust = needs_trust.then(|| {
-        format!("Clients reject the node until they have the new {SERVER_CERTIFICATES}.\n")
-    });
-    let members = node.home.as_ref().map_or(
-        "Add the node to 'cluster.members' on the other machines.\n",
-        |_| "",
-    );
-    let others = format!(
-        "Applications do not know the node yet. After that, run 'kes access grant APPLICATION' for \
-         each, and restart it.\n{}{members}",
-        trust.unwrap_or_default()
-    );
-    output.print(&format!(
-        "Added {name}. To use it too, load the new list of servers: . {directory}/admin.env\n\
-         {others}"
-    ))?;
+    if node.home.is_none() {
+        Deployed::edit(&args.directory, |deployed| {
+            deployed.node(&request.name).is_new = false
+        })?;
+    }
+    output.print(&next_steps(&node, &directory, needs_trust))?;
     Ok(Some(client))
 }
 
-/// A node that has a configuration in the directory.
-struct ExistingNode {
-    directory: PathBuf,
-    /// Content of the configuration file.
-    text: SecretString,
-    /// Port for clients.
-    port: u16,
-    tls: TlsConfig,
-    cluster: ClusterConfig,
-    token_secrets: Vec<PathBuf>,
-}
+/// Compares the directory with its cluster, which must respond if there is a `client`.
+async fn compare(
+    directory: &Path,
+    nodes: &[NodeConfig],
+    client: Option<&Client>,
+) -> Result<Comparison, Failure> {
+    let cluster = match client {
+        None => RunningCluster::of_directory(directory, nodes, Verification::Required).await,
+        Some(client) => {
+            // Unlike the comparison, this request is retried, and explains its failure.
+            let status = client.cluster_status().await;
+            status.or_failure("failed to get the members of the cluster: ")?;
 
-impl ExistingNode {
-    fn read(directory: PathBuf) -> Result<Self, Failure> {
-        let path = directory.join(CONFIG_FILE);
-        let refused = |problem: &str| Failure::Refused(format!("{}: {problem}", path.display()));
-        let config = config::load(&path).map_err(|error| refused(&error.to_string()))?;
-
-        let port = config
-            .address
-            .as_deref()
-            .and_then(|address| address.rsplit_once(':')?.1.parse().ok());
-        Ok(Self {
-            text: files::read_text(&path)?,
-            port: port
-                .filter(|port| *port < u16::MAX - PORT_STEP)
-                .ok_or_else(|| refused("'address' has no usable port"))?,
-            cluster: config
-                .cluster
-                .ok_or_else(|| refused("there is no section 'cluster'"))?,
-            tls: config.tls,
-            token_secrets: config
-                .transit
-                .map(|transit| transit.token_secrets)
-                .unwrap_or_default(),
-            directory,
-        })
-    }
-
-    /// Returns the node's directory as its configuration spells it, or `None` if the node has its
-    /// data elsewhere.
-    fn home(&self) -> Option<&Path> {
-        let home = self.cluster.path.parent()?;
-        (home.canonicalize().ok()? == self.directory.canonicalize().ok()?).then_some(home)
-    }
-
-    /// Returns whether the node runs on this machine, with the key pair that `authority` has put
-    /// into its directory.
-    fn uses(&self, authority: &Authority) -> bool {
-        self.home().is_some_and(|home| {
-            self.tls.key == home.join(KEY_FILE) && self.tls.cert == home.join(CERTIFICATE_FILE)
-        }) && read_certificates(&self.tls.cert)
-            .is_ok_and(|chain| is_signed_by(authority, &chain[0]))
-    }
-
-    fn host(&self) -> &str {
-        let advertise = &self.cluster.advertise;
-        advertise
-            .rsplit_once(':')
-            .map_or("", |(host, _)| host)
-            .trim_matches(['[', ']'])
-    }
-
-    /// Changes a setting in `text`, which is derived from this node's configuration.
-    fn set(
-        &self,
-        text: &str,
-        section: &[&str],
-        key: &str,
-        value: &str,
-    ) -> Result<SecretString, Failure> {
-        let path = self.directory.join(CONFIG_FILE);
-        edit::set(text, section, key, value)
-            .map_err(|error| Failure::Refused(format!("{}: {error}", path.display())))
-    }
-}
-
-/// Returns the host, port and directory of the node `name`, or the message of a usage error.
-fn plan(
-    name: &str,
-    host: Option<&str>,
-    existing: Option<&ExistingNode>,
-    nodes: &[ExistingNode],
-) -> Result<PlannedNode, String> {
-    let model = existing.unwrap_or(&nodes[0]);
-    let home = model
-        .home()
-        .map(|home| home.with_file_name(name).to_string_lossy().into_owned());
-
-    let (host, port) = match (existing, host, &home) {
-        (Some(node), Some(host), _) if !host.eq_ignore_ascii_case(node.host()) => {
-            return Err(format!(
-                "the directory already has {name}, on host {}",
-                quote(node.host())
-            ));
-        }
-        (Some(node), ..) => (node.host(), node.port),
-        _ if nodes.iter().any(|node| node.cluster.name == name) => {
-            return Err(format!("another node in the directory has the name {name}"));
-        }
-        (None, None, Some(_)) => (
-            model.host(),
-            nodes.iter().map(|node| node.port).fold(0, u16::max) + PORT_STEP,
-        ),
-        (None, Some(_), Some(_)) => {
-            return Err(
-                "the nodes of this directory run on one machine, so '--host' cannot be used"
-                    .to_owned(),
-            );
-        }
-        (None, None, None) => {
-            return Err(format!(
-                "no host specified; use '--host', because the data of {} ({}) is not in its \
-                 directory",
-                model.cluster.name,
-                model.cluster.path.display()
-            ));
-        }
-        (None, Some(host), None) => {
-            check_host(host)?;
-            if let Some(other) = nodes
-                .iter()
-                .find(|node| node.host().eq_ignore_ascii_case(host))
-            {
-                return Err(format!(
-                    "host {} already has {}",
-                    quote(host),
-                    other.cluster.name
-                ));
-            }
-            (host, model.port)
+            let cluster = RunningCluster::query(client, nodes).await;
+            Ok(cluster.map_err(|reason| refused(&reason.to_string()))?)
         }
     };
 
-    Ok(PlannedNode {
-        name: name.to_owned(),
-        host: host.to_owned(),
-        port,
-        home,
-    })
+    Ok(Comparison::new(directory, nodes, cluster))
+}
+
+/// Returns the host, port and directory of the node `name`.
+fn plan(
+    name: &str,
+    args: &AddArgs,
+    existing: Option<&NodeConfig>,
+    nodes: &[NodeConfig],
+) -> Result<PlannedNode, Failure> {
+    let usage = |message: String| Failure::usage(COMMAND, message);
+    let model = existing.unwrap_or(&nodes[0]);
+    if let Some(site) = &args.site {
+        check_site(site, existing, model).map_err(usage)?;
+    }
+
+    let mut node = model.node()?;
+    let others: Vec<_> = nodes
+        .iter()
+        .map(NodeConfig::node)
+        .collect::<Result<_, _>>()?;
+    let problem = match (existing, &args.host, &node.home) {
+        (Some(_), Some(host), _) if !host.eq_ignore_ascii_case(&node.host) => {
+            format!(
+                "the directory already has {name}, on host {}",
+                quote(&node.host)
+            )
+        }
+        (Some(_), ..) => return Ok(node),
+        _ if nodes.iter().any(|other| other.name() == name) => {
+            format!("another node in the directory has the name {name}")
+        }
+        (None, _, Some(home)) if !model.is_local() => {
+            format!(
+                "this is a copy: {} runs from {}; use that directory",
+                node.name,
+                quote(home)
+            )
+        }
+        (None, Some(_), Some(_)) => {
+            "the nodes of this directory run on one machine, so '--host' cannot be used".to_owned()
+        }
+        (None, None, None) => "no host specified; use '--host'".to_owned(),
+        (None, None, Some(home)) => {
+            node.home = Some(
+                Path::new(home)
+                    .with_file_name(name)
+                    .to_string_lossy()
+                    .into_owned(),
+            );
+            node.port = next_port(&args.directory)?;
+            name.clone_into(&mut node.name);
+            return Ok(node);
+        }
+        (None, Some(host), None) => match others
+            .iter()
+            .find(|other| other.host.eq_ignore_ascii_case(host))
+        {
+            Some(other) => format!("host {} already has {}", quote(host), other.name),
+            None => {
+                check_host(host).map_err(usage)?;
+                return Ok(PlannedNode {
+                    name: name.to_owned(),
+                    host: host.clone(),
+                    ..node
+                });
+            }
+        },
+    };
+    Err(usage(problem))
+}
+
+/// Returns the port for another local node. A removed member keeps its port, and may still run.
+fn next_port(directory: &Path) -> Result<u16, Failure> {
+    let entries = directory
+        .read_dir()
+        .map_err(files::failed("open", directory))?;
+    let nodes = entries
+        .flatten()
+        .flat_map(|entry| NodeConfig::read(entry.path())?.node());
+    let port = nodes
+        .map(|node| node.port)
+        .fold(0, u16::max)
+        .checked_add(PORT_STEP);
+    port.filter(|port| *port < u16::MAX)
+        .ok_or_else(|| refused("no higher port is left for another node"))
 }
 
 /// Checks that the node can get `site`. Unless it is an `existing` one, its configuration is
 /// derived from `model`.
-fn check_site(
-    site: &str,
-    existing: Option<&ExistingNode>,
-    model: &ExistingNode,
-) -> Result<(), String> {
-    match existing {
+fn check_site(site: &str, existing: Option<&NodeConfig>, model: &NodeConfig) -> Result<(), String> {
+    match (existing, model.get("cluster.site")) {
         _ if !is_valid_name(site) => Err(format!("{} is not a valid name for a site", quote(site))),
-        Some(node) if node.cluster.site != site => Err(format!(
+        (Some(node), own) if own.as_deref() != Some(site) => Err(format!(
             "the directory already has {}; set 'cluster.site' in its configuration",
-            node.cluster.name
+            node.name()
         )),
-        None if model.cluster.site.is_empty() => Err(format!(
+        (None, None) => Err(format!(
             "{} has no 'cluster.site'; give the existing nodes their site first, as in \
              deploy/two-sites.md",
             model.directory.join(CONFIG_FILE).display()
@@ -313,192 +247,219 @@ fn check_site(
     }
 }
 
-/// Checks that `client` reaches the cluster of the `nodes`, and that `request` would not move one
-/// of its members. Returns the ID of the cluster's root key.
-async fn check_cluster(
-    client: &Client,
+/// Checks that `request` would neither move a member nor take its address.
+fn check_members(
+    status: &ClusterStatus,
     request: &JoinRequest,
-    nodes: &[ExistingNode],
-) -> Result<String, Failure> {
-    let status = client
-        .cluster_status()
-        .await
-        .or_failure("failed to get the members of the cluster: ")?;
-
-    let is_member = |node: &ExistingNode| {
-        status
-            .members
-            .iter()
-            .any(|member| member.address == node.cluster.advertise)
-    };
-
-    for member in status
-        .members
-        .iter()
-        .filter(|member| member.site.is_empty())
-    {
-        if nodes
-            .iter()
-            .any(|node| node.cluster.name == member.name && !node.cluster.site.is_empty())
-        {
-            print_labeled_error(
-                "WARNING:",
-                &format!(
-                    "the cluster does not know the site of {} yet; that needs a restart with its \
-                     'cluster.site'",
-                    member.name
-                ),
-            );
-        }
-    }
-
-    let namesake = status
-        .members
-        .iter()
-        .find(|member| member.name == request.name && member.address != request.address);
-    let problem = match namesake {
-        _ if !nodes.iter().any(is_member) => {
-            "no node of the directory is a member of the contacted cluster".to_owned()
-        }
-        Some(member) => format!(
-            "the cluster already has a member {} at {}",
-            quote(&member.name),
-            member.address
-        ),
-        None => return Ok(status.root_key.key_id),
-    };
-    Err(Failure::Refused(format!("{problem}; nothing was changed")))
-}
-
-/// Creates the directory `home` of the new `node`, from the files of `model` and from its
-/// configuration `config`.
-fn write_node(
-    node: &PlannedNode,
-    home: &Path,
-    model: &ExistingNode,
-    config: &str,
-    authority: Option<&Authority>,
+    nodes: &[NodeConfig],
 ) -> Result<(), Failure> {
-    let mut config = SecretString::new(config.to_owned());
-    let mut directories = vec![home.to_owned()];
-    if let (Some(old), Some(new)) = (model.home(), &node.home) {
-        let snapshots = model.cluster.snapshots.iter();
-        directories.extend(snapshots.filter_map(|schedule| match &schedule.place {
-            SnapshotPlace::Directory(path) => Some(home.join(path.strip_prefix(old).ok()?)),
-            SnapshotPlace::Bucket(..) => None,
-        }));
+    for member in &status.members {
+        if (member.name == request.name) != (member.address == request.address) {
+            return Err(refused(&format!(
+                "the cluster already has a member {} at {}",
+                quote(&member.name),
+                member.address
+            )));
+        }
 
-        let escaped = |path: &str| quote(&format!("{path}/")).trim_matches('"').to_owned();
-        config = SecretString::new(
-            config
-                .expose()
-                .replace(&escaped(&old.to_string_lossy()), &escaped(new)),
-        );
-        let data = Path::new(new).join(model.cluster.path.file_name().unwrap_or_default());
-        config = model.set(
-            config.expose(),
-            &["cluster"],
-            "path",
-            &data.to_string_lossy(),
-        )?;
-    }
-
-    let mut config = NodeConfig {
-        directory: model.directory.clone(),
-        text: config,
-    };
-    config.set_addresses(node)?;
-    if node.home.is_some() && config.get("audit.file.path").is_some() {
-        config.set("audit.file.path", &node.audit_log())?;
-    }
-
-    let mut contents = Vec::new();
-    let sources = [
-        Some(&model.cluster.root_keys),
-        model.cluster.join_secrets.as_ref(),
-    ];
-    let mut copied =
-        Vec::from_iter(
-            sources
-                .into_iter()
-                .flatten()
-                .filter_map(|source| match &source.place {
-                    SharedSecretLocation::File(path) => Some(path),
-                    SharedSecretLocation::Value(_) => None,
-                }),
-        );
-
-    if node.home.is_some() && !authority.is_some_and(|authority| model.uses(authority)) {
-        // Without an authority, the nodes on one machine share a certificate, so that clients need
-        // no new one.
-        copied.extend([&model.tls.key, &model.tls.cert]);
-    } else {
-        let (key, chain) = new_key_pair(authority, &names_for(&node.host))?;
-        contents.push((home.join(KEY_FILE), key));
-        contents.push((
-            home.join(CERTIFICATE_FILE),
-            SecretString::new(encode_certificates(&chain)),
-        ));
-    }
-
-    for path in &model.token_secrets {
-        if model.home().is_some()
-            || model
-                .directory
-                .join(path.file_name().unwrap_or_default())
-                .is_file()
-        {
-            copied.push(path);
-        } else {
-            print_labeled_error(
-                "WARNING:",
-                &format!(
-                    "copy {} from another node: all need the same token secrets",
-                    path.display()
-                ),
+        let has_site =
+            |node: &NodeConfig| node.name() == member.name && node.get("cluster.site").is_some();
+        if member.site.is_empty() && nodes.iter().any(has_site) {
+            let warning = format!(
+                "the cluster does not know the site of {} yet; that needs a restart with its \
+                 'cluster.site'",
+                member.name
             );
+            print_labeled_error("WARNING:", &warning);
         }
     }
-
-    copied.dedup();
-    // A node on this machine shares the files that are outside of the model's directory.
-    copied.retain(|path| model.home().is_none_or(|home| path.parent() == Some(home)));
-    for name in copied.iter().filter_map(|path| path.file_name()) {
-        contents.push((
-            home.join(name),
-            files::read_text(&model.directory.join(name))?,
-        ));
-    }
-
-    // Write the configuration last, because it marks the directory as complete.
-    contents.push((home.join(CONFIG_FILE), config.text));
-    Ok(files::create_tree(&directories, &contents)?)
+    Ok(())
 }
 
-/// Adds the certificate and the URL of `node` to the files for clients in `directory`. Returns
-/// whether clients need that certificate, because no authority of this program has signed it.
-fn announce_to_clients(directory: &Path, home: &Path, node: &PlannedNode) -> Result<bool, Failure> {
-    let mut needs_trust = false;
-    if node.home.is_none() {
-        let chain = read_certificates(&home.join(CERTIFICATE_FILE))?;
-        needs_trust = !has_keswick_issuer(&chain[0]);
-        for certificate in chain.iter().filter(|_| needs_trust) {
-            add_trusted(directory, certificate)?;
+/// Derives the configuration of the new `node` from that of `model`, with the members in `status`.
+fn new_config(
+    args: &AddArgs,
+    node: &PlannedNode,
+    model: &NodeConfig,
+    status: Option<&ClusterStatus>,
+) -> Result<NodeConfig, Failure> {
+    let mut config = model.clone();
+    if let Some(status) = status {
+        let mut deployed = Deployed::read(&args.directory)?;
+        deployed.nodes.retain(|_, other| other.is_new);
+        config.add_missing_members(&status.members)?;
+        config.retain_members(|name| {
+            status.member(name).is_some() || deployed.nodes.contains_key(name)
+        })?;
+    }
+
+    config.set(
+        &format!("cluster.members.{}", node.name),
+        &node.address(node.port + 1),
+    )?;
+    config.set_addresses(node)?;
+    if let Some(site) = &args.site {
+        config.set("cluster.site", site)?;
+    }
+
+    if let (Some(old), Some(new)) = (model.node()?.home, &node.home) {
+        config.replace_path(&format!("{old}/"), &format!("{new}/"));
+        config.set("cluster.path", &format!("{new}/data"))?;
+        if config.get("audit.file.path").is_some() {
+            config.set("audit.file.path", &node.audit_log())?;
+        }
+    }
+    Ok(config)
+}
+
+/// Creates the folder of the new `node` with its `config`, from the files of `model`.
+fn write_node(
+    directory: &Path,
+    node: &PlannedNode,
+    model: &NodeConfig,
+    config: NodeConfig,
+    others: &[NodeConfig],
+) -> Result<(), Failure> {
+    let home = directory.join(&node.name);
+    let installed = Path::new(node.home.as_deref().unwrap_or(SERVICE_HOME));
+
+    // Without an authority, the nodes on one machine share a certificate, so that clients need no
+    // new one.
+    let authority = trusted_authority(directory)?;
+    let shares_certificate = node.home.is_some()
+        && !authority
+            .as_ref()
+            .is_some_and(|authority| uses(model, authority));
+
+    let mut contents = BTreeMap::<PathBuf, _>::new();
+    let mut folders = vec![home.clone()];
+    for (setting, path) in config.named_files()? {
+        let file = path.file_name().unwrap_or_default();
+        let is_in_home = path.parent() == Some(installed);
+        match &*setting {
+            "cluster.snapshots.directory" if is_in_home && node.home.is_some() => {
+                folders.push(home.join(file))
+            }
+            "tls.key" | "tls.cert" if !shares_certificate => {}
+            // Each node has its own data and its own key for the audit log.
+            _ if setting == "cluster.path" || setting.starts_with("audit.file.") => {}
+            // Nodes on one machine share the files outside of their folders.
+            _ if node.home.is_some() && !is_in_home => {}
+            _ if model.directory.join(file).is_file() => {
+                contents.insert(home.join(file), files::read(&model.directory.join(file))?);
+            }
+            _ if is_in_home || setting.contains("secret") || setting.contains("root_key") => {
+                let warning = format!("copy {} from another node, for '{setting}'", path.display());
+                print_labeled_error("WARNING:", &warning);
+            }
+            _ => {}
         }
     }
 
-    let path = directory.join("admin.env");
-    let old = files::read_text(&path)?;
-    match with_server(old.expose(), &node.url()).map(SecretString::new) {
-        Some(new) if new.expose() == old.expose() => {}
-        Some(new) => files::rewrite(&path, new.expose())?,
-        None => print_labeled_error(
-            "WARNING:",
-            &format!("add {} to KES_SERVER in {}", node.url(), path.display()),
-        ),
+    if !shares_certificate {
+        let (key, chain) = new_key_pair(authority.as_ref(), &served_names(node, others))?;
+        contents.insert(home.join(KEY_FILE), SecretBytes::new(key.expose().into()));
+        contents.insert(
+            home.join(CERTIFICATE_FILE),
+            SecretBytes::new(encode_certificates(&chain).into()),
+        );
     }
 
+    // Write the configuration last, because it marks the folder as complete.
+    let config_file = home.join(CONFIG_FILE);
+    let contents = contents
+        .iter()
+        .map(|(path, content)| (&**path, content.expose()));
+    let contents = contents.chain([(&*config_file, config.text.expose().as_bytes())]);
+    Ok(files::create_tree_of_bytes(
+        &folders,
+        &Vec::from_iter(contents),
+    )?)
+}
+
+/// Returns whether the local `node` uses the key pair that `authority` has put into its folder.
+fn uses(node: &NodeConfig, authority: &Authority) -> bool {
+    let chain = read_certificates(&node.directory.join(CERTIFICATE_FILE));
+    node.reads_own_key_pair() && chain.is_ok_and(|chain| is_signed_by(authority, &chain[0]))
+}
+
+/// Returns the names of `node`, with those that all `others` share, such as a load balancer's.
+fn served_names(node: &PlannedNode, others: &[NodeConfig]) -> ServerNames {
+    let lists = Vec::from_iter(others.iter().filter_map(|other| {
+        let host = other.node().ok()?.host;
+        let mut names =
+            names_of(&read_certificates(&other.directory.join(CERTIFICATE_FILE)).ok()?[0]);
+        names.retain(|name| *name != host);
+        Some(names)
+    }));
+
+    let shared = lists
+        .iter()
+        .flatten()
+        .filter(|name| lists.iter().all(|list| list.contains(name)));
+    shared.fold(names_for(&node.host), |names, name| names.with(name))
+}
+
+/// Adds `node` to the lists of the directory. Returns whether clients need its certificate, because
+/// no authority of this program has signed it.
+fn announce(
+    args: &AddArgs,
+    config: &NodeConfig,
+    node: &PlannedNode,
+    status: Option<&ClusterStatus>,
+) -> Result<bool, Failure> {
+    members::list(&args.directory, config)?;
+    if node.home.is_some() {
+        return Ok(false);
+    }
+
+    Deployed::edit(&args.directory, |deployed| {
+        let record = deployed.node(&config.name());
+        record.is_new |= status.is_none_or(|status| status.member(&config.name()).is_none());
+        record.is_learner = args.learner;
+    })?;
+
+    let chain = read_certificates(&config.directory.join(CERTIFICATE_FILE))?;
+    let needs_trust = !has_keswick_issuer(&chain[0]);
+    for certificate in chain.iter().filter(|_| needs_trust) {
+        add_trusted(&args.directory, certificate)?;
+    }
     Ok(needs_trust)
+}
+
+/// Returns how to start `node`. `directory` is quoted for a shell.
+fn start_instructions(node: &PlannedNode, directory: &str, files_only: bool) -> String {
+    let name = &node.name;
+    let start = start_command(node, directory);
+    let repeat = "Then repeat this command without '--files-only'.\n";
+
+    let steps = match (&node.home, files_only) {
+        (None, true) => format!(
+            "Install and add the node with Ansible:\n\n    {} -e kes_package=FILE\n\n\
+             Or start it by hand:\n\n{start}\n{repeat}",
+            deploy_command(directory)
+        ),
+        (_, true) => format!("Start the node, unless it runs:\n\n{start}\n{repeat}"),
+        (_, false) => format!("Start the node, unless it runs:\n\n{start}\n"),
+    };
+    format!("The files of {name} are in {directory}/{name}. {steps}")
+}
+
+/// Returns what remains to be done after `node` has joined. `directory` is quoted for a shell.
+fn next_steps(node: &PlannedNode, directory: &str, needs_trust: bool) -> String {
+    let mut text = format!(
+        "Added {}. To use it too, load the new list of servers: . {directory}/admin.env\n\
+         To give an application that list, repeat 'kes access grant APPLICATION', and restart it.\n",
+        node.name
+    );
+    if needs_trust {
+        text +=
+            &format!("Clients reject the node until they have the new {SERVER_CERTIFICATES}.\n");
+    }
+    if node.home.is_none() {
+        text += "Deploy the other nodes' configurations, whose 'cluster.members' has changed.\n";
+    }
+    text
 }
 
 /// Waits until `node` responds to clients, and then adds it to the cluster of `client`.
@@ -516,7 +477,9 @@ async fn join_when_running(
     let new_node = connect::connect_with_optional_credentials(&flags)?.client;
 
     let is_running = async || match new_node.live().await {
-        Err(error @ ClientError::Connection { .. }) => Err(NotYet::from(error)),
+        Err(ClientError::Connection { .. }) => {
+            Err(NotYet::Pending(format!("start it at {}", node.url())))
+        }
         _ => check_not_blocked(&new_node).await,
     };
     wait_until(

@@ -29,7 +29,7 @@ pub(crate) struct InitArgs {
     #[arg(
         long,
         value_name = "PORT",
-        value_parser = value_parser!(u16).range(1..=i64::from(super::layout::PORT_MAX))
+        value_parser = value_parser!(u16).range(1..=i64::from(crate::directory::layout::PORT_MAX))
     )]
     pub(crate) port: Option<u16>,
     /// Record the clients' requests in an audit log of at most 1 GiB on each node
@@ -39,6 +39,9 @@ pub(crate) struct InitArgs {
     /// directory of 'kes init'
     #[arg(long, value_name = "DIR")]
     pub(crate) from: Option<PathBuf>,
+    /// With '--from', first check that the root key fits this snapshot file
+    #[arg(long, value_name = "FILE", requires = "from")]
+    pub(crate) snapshot: Option<PathBuf>,
     /// Use the root key in this file. Without '--from', the admin and the certificates are new, as
     /// for a rehearsal
     #[arg(long, value_name = "FILE")]
@@ -62,7 +65,7 @@ pub(crate) struct InitArgs {
 )]
 pub(crate) struct AddArgs {
     /// Directory that 'kes init' has written
-    #[arg(long, value_name = "DIR", default_value = super::DEFAULT_DIRECTORY)]
+    #[arg(long, value_name = "DIR", default_value = crate::directory::DEFAULT_DIRECTORY)]
     pub(crate) directory: PathBuf,
     /// Name or IP address of the new node's machine, if the directory is from 'kes init --hosts'
     #[arg(long, value_name = "HOST")]
@@ -73,7 +76,7 @@ pub(crate) struct AddArgs {
     /// Add the node as a learner, which does not vote, as at a second site
     #[arg(long)]
     pub(crate) learner: bool,
-    /// Only write the files, without contacting a server
+    /// Only write the files, for example for the playbook deploy.yml
     #[arg(long)]
     pub(crate) files_only: bool,
     #[command(flatten)]
@@ -127,7 +130,7 @@ pub(crate) enum CertCommand {
 )]
 pub(crate) struct RenewArgs {
     /// Directory that 'kes init' has written
-    #[arg(long, value_name = "DIR", default_value = super::DEFAULT_DIRECTORY)]
+    #[arg(long, value_name = "DIR", default_value = crate::directory::DEFAULT_DIRECTORY)]
     pub(crate) directory: PathBuf,
     /// Add a host name or IP address to the certificates, such as that of a load balancer; may be
     /// repeated
@@ -135,7 +138,7 @@ pub(crate) struct RenewArgs {
         long,
         value_name = "NAME",
         group = "step",
-        value_parser = |name: &str| super::layout::check_host(name).map(|()| name.to_owned())
+        value_parser = |name: &str| crate::directory::layout::check_host(name).map(|()| name.to_owned())
     )]
     pub(crate) add_name: Vec<String>,
     /// Step 1 of replacing the authority: create a new one, and add it to servers.crt
@@ -148,7 +151,10 @@ pub(crate) struct RenewArgs {
     /// servers.crt
     #[arg(long, group = "step", conflicts_with = "nodes")]
     pub(crate) drop_old: bool,
-    /// With '--drop-old', continue although a node is not reached
+    /// Instead of step 2: delete the new authority, and remove it from servers.crt
+    #[arg(long, group = "step", conflicts_with = "nodes")]
+    pub(crate) cancel: bool,
+    /// With '--drop-old', continue although a member is not reached, or not in the directory
     #[arg(short, long, requires = "drop_old")]
     pub(crate) force: bool,
     #[arg(hide = true, num_args = 0..)]

@@ -6,31 +6,34 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::input_file;
 use keswick_base::secret::{SecretBytes, SecretString};
-use keswick_config::edit;
+use keswick_crypto::at_rest::SnapshotHeader;
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
-use keswick_node::RootKeyFile;
+use keswick_node::{KeyProtection, RootKeyFile};
 
 use super::args::InitArgs;
-use super::certificates::{
+use super::{ROOT_KEY_FILE, admin_environment, directories};
+use crate::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE,
     encode_certificates, is_signed_by, new_key_pair, read_certificates, trusted_authority,
     verifies,
 };
-use super::layout::{self, PlannedNode};
-use super::node_config::NodeConfig;
-use super::{ADMIN_KEY_FILE, CONFIG_FILE, ROOT_KEY_FILE, admin_environment, directories};
+use crate::directory::deployed::Deployed;
+use crate::directory::inventory::{self, INVENTORY_FILE};
+use crate::directory::layout::{self, PlannedNode};
+use crate::directory::node_config::NodeConfig;
+use crate::directory::{
+    ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, SERVICE_HOME, refused, root_key_archive,
+};
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::Failure;
 use crate::files;
 use crate::identity::{IdentityError, read_api_key};
-use crate::terminal::output::{print_labeled_error, quote};
+use crate::terminal::output::print_labeled_error;
 
 /// Start of the comments with the settings that create keys. A restore needs an empty cluster.
-pub(super) const POSTPONED_MARKER: &str = "#after-restore# ";
-
-/// Directory of the files of a node that runs as a service.
-const SERVICE_HOME: &str = "/etc/kes";
+pub(crate) const POSTPONED_MARKER: &str = "#after-restore# ";
 
 /// The cluster that was prepared.
 pub(super) struct Prepared {
@@ -86,7 +89,7 @@ pub(super) fn prepare(
         let model = on_same_host.unwrap_or(index % former.len());
         let mut config = configs[model].clone();
 
-        new.add_root_key(&mut config, node, root_key)?;
+        new.add_root_key(&mut config, node, root_key, args.snapshot.as_deref())?;
         new.add_key_pair(&mut config, &former[model], node)?;
         move_data(&mut config, &former[model], node)?;
         if args.audit && config.get("audit.file.path").is_none() {
@@ -99,7 +102,7 @@ pub(super) fn prepare(
         if has_moved {
             move_addresses(&mut config, node, &nodes)?;
         }
-        drop_other_members(&mut config, &members)?;
+        config.retain_members(|name| members.iter().any(|member| member == name))?;
 
         config.comment_out("cluster.id", "# ")?;
         // A site needs `cluster.id`, which the new cluster gets only from the snapshot.
@@ -135,6 +138,12 @@ pub(super) fn prepare(
 
     new.check_kept_files(&configs, root_key.is_some());
     new.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
+    if !has_moved && files::exists(&kept.join(INVENTORY_FILE))? {
+        new.files.insert(
+            INVENTORY_FILE.into(),
+            files::read(&kept.join(INVENTORY_FILE))?,
+        );
+    }
     new.write(Path::new(directory), &nodes)?;
 
     Ok(Prepared {
@@ -195,18 +204,6 @@ fn move_addresses(
     config.comment_out("cluster.routes", "# ")
 }
 
-/// Disables the entries of `cluster.members` that are not among the `members`. A new cluster would
-/// wait for them.
-fn drop_other_members(config: &mut NodeConfig, members: &[String]) -> Result<(), Failure> {
-    let listed = edit::settings(config.text.expose(), &["cluster", "members"]);
-    for (name, _) in listed.map_err(|error| config.refused(&error))? {
-        if !members.contains(&name) {
-            config.comment_out(&format!("cluster.members.{name}"), "# ")?;
-        }
-    }
-    Ok(())
-}
-
 /// The content of the new directory, before it is written.
 struct NewDirectory<'a> {
     kept: &'a Path,
@@ -232,12 +229,18 @@ impl NewDirectory<'_> {
         config: &mut NodeConfig,
         node: &PlannedNode,
         given: Option<&SecretString>,
+        snapshot: Option<&Path>,
     ) -> Result<(), Failure> {
         let (file, content) = match (
             given,
             config.get("cluster.root_key.file").map(PathBuf::from),
         ) {
             (Some(given), _) => (ROOT_KEY_FILE.to_owned(), given.clone()),
+            (None, None) if snapshot.is_some() => {
+                return Err(refused(
+                    "'--snapshot' needs a root key file; name it in '--root-key'",
+                ));
+            }
             // The configuration has the key itself, or names a variable.
             (None, None) => return Ok(()),
             (None, Some(path)) => {
@@ -252,6 +255,10 @@ impl NewDirectory<'_> {
             }
         };
 
+        let content = match snapshot {
+            Some(snapshot) => self.with_key_of(snapshot, content)?,
+            None => content,
+        };
         self.add_text(node, &file, content.expose());
         config.set("cluster.root_key.file", &installed_path(node, &file))?;
         config.comment_out("cluster.root_key.value", "# ")
@@ -323,40 +330,59 @@ impl NewDirectory<'_> {
     ) -> Result<(), Failure> {
         let home = Path::new(former.home.as_deref().unwrap_or(SERVICE_HOME));
         // Nodes on one machine may share files beside their directories.
-        let shared = former
-            .home
-            .as_ref()
-            .and(home.parent())
-            .map(|parent| (self.kept.to_owned(), parent));
-        let escaped = |path: &str| quote(path).trim_matches('"').to_owned();
-        let audit_log = config.get("audit.file.path").map(PathBuf::from);
+        let shared = former.home.as_ref().and(home.parent());
 
-        for (folder, spelled) in [(config.directory.clone(), home)].into_iter().chain(shared) {
-            for entry in fs::read_dir(&folder).map_err(files::failed("open", &folder))? {
-                let entry = entry.map_err(files::failed("read", &folder))?;
-                let file = entry.file_name().to_string_lossy().into_owned();
-                let path = spelled.join(entry.file_name());
-                let old = escaped(&path.to_string_lossy());
-                let target = Path::new(&node.name).join(&file);
+        for (_, path) in config.named_files()? {
+            let file = path.file_name().unwrap_or_default().to_string_lossy();
+            let source = match path.parent() {
+                Some(folder) if folder == home => config.directory.join(&*file),
+                folder if folder == shared => self.kept.join(&*file),
+                _ => continue,
+            };
 
-                let is_needed = config.text.expose().contains(&old)
-                    && Some(path) != audit_log
-                    && !file.ends_with(AUTHORITY_FILE);
-                if is_needed && entry.path().is_file() {
-                    self.files
-                        .entry(target)
-                        .or_insert(files::read(&entry.path())?);
-                    config.text = SecretString::new(
-                        config
-                            .text
-                            .expose()
-                            .replace(&old, &escaped(&installed_path(node, &file))),
-                    );
-                }
+            if source.is_file() && !file.ends_with(AUTHORITY_FILE) {
+                let target = Path::new(&node.name).join(&*file);
+                self.files.entry(target).or_insert(files::read(&source)?);
+                config.replace_path(&path.to_string_lossy(), &installed_path(node, &file));
             }
         }
-
         Ok(())
+    }
+
+    /// Returns the root key `file` with the key that `snapshot` needs. A former key comes from the
+    /// archive, and is added as the last line.
+    fn with_key_of(&self, snapshot: &Path, file: SecretString) -> Result<SecretString, Failure> {
+        let mut input = input_file::open(snapshot).map_err(files::failed("open", snapshot))?;
+        let header = SnapshotHeader::read(&mut input);
+        let needed = header
+            .map_err(|error| refused(&format!("{}: {error}", snapshot.display())))?
+            .root_key_id;
+
+        let keys = RootKeyFile::parse(ROOT_KEY_FILE, file.expose().as_bytes());
+        let keys = keys
+            .map_err(|error| refused(&error.to_string()))?
+            .protections();
+        if keys.iter().any(|key| key.id() == needed) {
+            return Ok(file);
+        }
+
+        let fits = |key: &KeyProtection| {
+            key.id() == needed && key.wrapped().is_some() == keys[0].wrapped().is_some()
+        };
+        let archive = root_key_archive::read(self.kept);
+        match archive
+            .iter()
+            .flat_map(|(_, file)| file.keys())
+            .find(|(key, _)| fits(key))
+        {
+            Some((_, line)) => Ok(SecretString::new([file.expose(), line, "\n"].concat())),
+            None => Err(refused(&format!(
+                "'{}' needs root key {needed}, but the nodes would get {}; use the latest copy of \
+                 the directory, or name a file with that key in '--root-key'",
+                snapshot.display(),
+                keys[0].id()
+            ))),
+        }
     }
 
     /// Warns of kept snapshots, which the new cluster will not see, and of root keys that differ
@@ -407,7 +433,7 @@ impl NewDirectory<'_> {
         }
 
         for (file, text) in [
-            ("admin.env", environment),
+            (ADMIN_ENVIRONMENT, environment),
             (SERVER_CERTIFICATES, encode_certificates(&self.trusted)),
         ] {
             self.files
@@ -423,6 +449,14 @@ impl NewDirectory<'_> {
             .map(PathBuf::as_path)
             .zip(self.files.values().map(SecretBytes::expose));
         files::create_tree_of_bytes(&directories(root, nodes), &Vec::from_iter(contents))?;
+
+        for (_, file) in root_key_archive::read(self.kept) {
+            root_key_archive::add(root, &file)?;
+        }
+        Deployed::edit(root, |deployed| {
+            deployed.awaits_restore = nodes[0].home.is_none()
+        })?;
+        inventory::update(root, None);
 
         for warning in &self.warnings {
             print_labeled_error("WARNING:", warning);

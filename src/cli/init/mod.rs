@@ -3,17 +3,13 @@
 
 pub(crate) mod add_node;
 pub(crate) mod args;
-mod certificates;
-mod from_directory;
-mod layout;
-mod node_config;
+pub(crate) mod from_directory;
 pub(crate) mod renew;
 mod root_key_report;
 pub(crate) mod save_id;
 #[cfg(test)]
 mod tests;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use keswick_base::secret::SecretString;
@@ -22,13 +18,7 @@ use keswick_crypto::at_rest::RootKey;
 use keswick_crypto::tls::pem;
 use keswick_node::RootKeyFile;
 
-use self::certificates::{
-    AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
-    new_key_pair,
-};
 use self::from_directory::{POSTPONED_MARKER, Prepared};
-use self::layout::PlannedNode;
-use self::node_config::NodeConfig;
 use super::args::InitArgs;
 use super::args::positional::Arguments;
 use super::environment_file::{EnvironmentFile, SERVER_CERTIFICATES, absolute_directory};
@@ -36,14 +26,16 @@ use super::failure::Failure;
 use super::files;
 use super::identity::{IdentityError, api_key_line};
 use super::terminal::output::{Output, shell_word};
-
-const DEFAULT_DIRECTORY: &str = "kes-cluster";
-
-/// Name of the configuration file in the directory of a node.
-const CONFIG_FILE: &str = "config.yml";
+use crate::directory::certificates::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
+    new_key_pair,
+};
+use crate::directory::inventory::{self, deploy_command};
+use crate::directory::layout::PlannedNode;
+use crate::directory::node_config::NodeConfig;
+use crate::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, DEFAULT_DIRECTORY, layout};
 
 const ROOT_KEY_FILE: &str = "root.key";
-const ADMIN_KEY_FILE: &str = "admin.apikey";
 
 /// Runs `kes init`.
 pub(crate) fn run(args: &InitArgs) -> Result<(), Failure> {
@@ -83,7 +75,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
     let shown = shell_word(given.trim_end_matches('/'));
     if let Some(kept) = &args.from {
         let prepared = from_directory::prepare(args, kept, directory, root_key.as_ref())?;
-        root_key_report::print(&NodeConfig::read_all(&root)?, None);
+        root_key_report::print(&NodeConfig::read_all(&root)?);
         return Ok(restore_instructions(&prepared, &shown, root_key.is_some()));
     }
 
@@ -103,8 +95,9 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         &directories(&root, &nodes),
         &generate(&nodes, directory, &root_key, args.audit)?,
     )?;
+    inventory::update(&root, None);
 
-    root_key_report::print(&NodeConfig::read_all(&root)?, None);
+    root_key_report::print(&NodeConfig::read_all(&root)?);
     if !args.audit {
         crate::terminal::output::print_note(
             "the audit log is off; use 'kes init --audit', or see 'Turn it on' in operate/audit.md",
@@ -166,7 +159,7 @@ fn generate(
         &pem::encode_certificate(authority.certificate()),
     );
     add(ADMIN_KEY_FILE, api_key_line(&admin).expose());
-    add("admin.env", &admin_environment(nodes, directory));
+    add(ADMIN_ENVIRONMENT, &admin_environment(nodes, directory));
     Ok(files)
 }
 
@@ -180,26 +173,6 @@ fn admin_environment(nodes: &[PlannedNode], directory: &str) -> String {
         ca_file: Some(SERVER_CERTIFICATES),
     };
     file.for_kes()
-}
-
-/// Returns the directories of the nodes in a `directory` of `kes init`, sorted by name.
-fn node_directories(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let mut nodes = Vec::new();
-    for entry in fs::read_dir(directory).map_err(files::failed("open", directory))? {
-        let path = entry.map_err(files::failed("read", directory))?.path();
-        if path.is_dir() && files::exists(&path.join(CONFIG_FILE))? {
-            nodes.push(path);
-        }
-    }
-    nodes.sort();
-
-    match nodes.is_empty() {
-        true => Err(Failure::Refused(format!(
-            "'{}' is not a directory of 'kes init': none of its subdirectories has a {CONFIG_FILE}",
-            directory.display()
-        ))),
-        false => Ok(nodes),
-    }
 }
 
 /// Returns the command that starts `node`. `directory` is quoted for a shell.
@@ -220,14 +193,22 @@ fn start_command(
 }
 
 /// Returns the first two steps of the instructions. `directory` is quoted for a shell.
-fn start_steps(nodes: &[PlannedNode], directory: &str) -> String {
+fn start_steps(nodes: &[PlannedNode], directory: &str, after_deployment: &str) -> String {
     let starts = String::from_iter(nodes.iter().map(|node| start_command(node, directory)));
     let place = match nodes[0].home {
         Some(_) => "in a terminal of its own",
         None => "on its machine, with the package and a copy of the node's directory",
     };
+    let with_ansible = match nodes[0].home {
+        Some(_) => String::new(),
+        None => format!(
+            "Deploy the cluster with Ansible, and the path of the .deb or .rpm package:\n\n    \
+             {} -e kes_package=FILE\n\n{after_deployment}Or do it by hand:\n\n",
+            deploy_command(directory)
+        ),
+    };
     format!(
-        "1. Start each node {place}:\n\n{starts}\n\
+        "{with_ansible}1. Start each node {place}:\n\n{starts}\n\
          2. Use the cluster as the admin:\n\n    \
          . {directory}/admin.env && kes cluster status --wait\n\n"
     )
@@ -258,7 +239,7 @@ fn instructions(nodes: &[PlannedNode], directory: &str) -> String {
          {directory}/admin.apikey     permits everything\n    \
          {directory}/authority.key    signs the certificates that clients trust; no node or client \
          needs it\n\n{}3. {}",
-        start_steps(nodes, directory),
+        start_steps(nodes, directory, ""),
         save_id_step(nodes, directory)
     )
 }
@@ -301,7 +282,11 @@ fn restore_instructions(
          empty data directories.\n\
          {if_outdated}\n{}3. Restore the latest snapshot:\n\n    \
          kes cluster snapshot restore FILE\n\n4. {}{last_step}",
-        start_steps(nodes, directory),
+        start_steps(
+            nodes,
+            directory,
+            "Then do steps 2 and 3 below, and repeat that command.\n"
+        ),
         save_id_step(nodes, directory)
     )
 }

@@ -5,23 +5,26 @@
 //! what they trusted before. Each step has its own flag, so that a repeated command never starts
 //! the next one.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
-use keswick_crypto::tls::certificate::{is_ca, subject_of};
-use keswick_http_client::tls::presented_certificate;
+use keswick_crypto::tls::certificate::is_ca;
 
-use super::DEFAULT_DIRECTORY;
 use super::args::RenewArgs;
-use super::certificates::{
+use crate::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, add_trusted,
-    encode_certificates, expiry, is_signed_by, new_authority, new_key_pair, read_authority,
-    read_certificates, verifies,
+    encode_certificates, expiry, is_signed_by, names_of, new_authority, new_key_pair,
+    read_authority, read_certificates, subject, verifies,
 };
-use super::layout::PlannedNode;
-use super::node_config::NodeConfig;
+use crate::directory::comparison::{Comparison, Subject};
+use crate::directory::deployed::Deployed;
+use crate::directory::inventory::deploy_command;
+use crate::directory::layout::PlannedNode;
+use crate::directory::node_config::NodeConfig;
+use crate::directory::running_cluster::{RunningCluster, Verification};
+use crate::directory::{DEFAULT_DIRECTORY, refused};
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::Failure;
 use crate::files;
@@ -32,17 +35,37 @@ use crate::terminal::output::{Output, print_labeled_error, quote, shell_word};
 /// a whole.
 const FORMER_PAIRS: &str = "former-certificates";
 
-/// Timeout for connecting to a node, and for its handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// Runs `kes cert renew`.
-pub(crate) fn run(args: &RenewArgs) -> Result<(), Failure> {
-    let directory = Directory {
-        added_names: &args.add_name,
-        ..Directory::read(&args.directory, &args.nodes)?
-    };
+pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
+    let path = &args.directory;
+    let all = NodeConfig::read_all(path)?;
+    let cluster = RunningCluster::of_directory(path, &all, Verification::Skipped).await;
+    let comparison = Comparison::new(path, &all, cluster);
 
-    let has_next = files::exists(&directory.path.join(NEXT_AUTHORITY_FILE))?;
+    let configs = select(args, all, &comparison)?;
+    check_differences(args, &configs, &comparison)?;
+
+    let mut directory = Directory {
+        path,
+        authority: read_authority(&path.join(AUTHORITY_FILE))?,
+        trusted: read_certificates(&path.join(SERVER_CERTIFICATES))?,
+        nodes: Vec::new(),
+        added_names: &args.add_name,
+    };
+    if args.cancel {
+        return Output::detect().print(&directory.cancel_authority()?);
+    }
+    if args.drop_old && directory.uses_other_ca(&configs, &comparison) {
+        return Output::detect().print(&directory.drop_trusted(|der| has_keswick_issuer(der))?);
+    }
+
+    for config in configs {
+        let mut node = directory.read_node(config)?;
+        node.presented = directory.check_running_node(&node, &comparison)?;
+        directory.nodes.push(node);
+    }
+
+    let has_next = files::exists(&path.join(NEXT_AUTHORITY_FILE))?;
     let text = match &directory.authority {
         _ if args.new_authority => directory.introduce_authority()?,
         _ if args.switch && has_next => directory.switch_authority()?,
@@ -52,6 +75,11 @@ pub(crate) fn run(args: &RenewArgs) -> Result<(), Failure> {
             ));
         }
         Some(authority) if args.drop_old => directory.drop_old(authority, args.force)?,
+        Some(authority) if args.switch && directory.has_only(authority) => {
+            return Err(refused(
+                "there is no new authority to switch to; begin with '--new-authority'",
+            ));
+        }
         Some(authority) => directory.renew(authority, args.switch)?,
         None if !has_next && directory.trusted.iter().any(|der| has_keswick_issuer(der)) => {
             return Err(refused(&format!(
@@ -69,12 +97,73 @@ pub(crate) fn run(args: &RenewArgs) -> Result<(), Failure> {
     Output::detect().print(&text)
 }
 
-fn refused(problem: &str) -> Failure {
-    Failure::Refused(format!("{problem}. Nothing was changed"))
+/// Returns the nodes that `args` names, or else `all` but those on hosts that were removed.
+fn select(
+    args: &RenewArgs,
+    mut all: Vec<NodeConfig>,
+    comparison: &Comparison,
+) -> Result<Vec<NodeConfig>, Failure> {
+    let path = &args.directory;
+    if !args.nodes.is_empty() {
+        let find = |name: &String| {
+            NodeConfig::find(path, name)?.ok_or_else(|| {
+                refused(&format!("'{}' has no node {}", path.display(), quote(name)))
+            })
+        };
+        return BTreeSet::from_iter(&args.nodes)
+            .into_iter()
+            .map(find)
+            .collect();
+    }
+
+    let mut deployed = Deployed::read(path)?;
+    all.retain(|node| {
+        let name = node.name();
+        let is_left_out = comparison.has(Subject::NotMember, &name)
+            && !node.is_local()
+            && !deployed.node(&name).is_new;
+        if is_left_out {
+            print_labeled_error(
+                "WARNING:",
+                &format!("{name} is not a member, so it is renewed only if you name it"),
+            );
+        }
+        !is_left_out
+    });
+    Ok(all)
 }
 
-fn subject(certificate: &Certificate) -> String {
-    quote(&subject_of(certificate).unwrap_or_default())
+/// Fails if the step that `args` asks for would spread the state of an outdated directory.
+fn check_differences(
+    args: &RenewArgs,
+    nodes: &[NodeConfig],
+    comparison: &Comparison,
+) -> Result<(), Failure> {
+    let loses_name = |node: &NodeConfig| {
+        let kept = read_certificates(&node.directory.join(CERTIFICATE_FILE));
+        let kept = kept.map(|chain| names_of(&chain[0])).unwrap_or_default();
+        let chain = comparison.presented.get(&node.name()).into_iter().flatten();
+        chain
+            .flat_map(|chain| names_of(&chain[0]))
+            .any(|name| !kept.contains(&name) && !args.add_name.contains(&name))
+    };
+
+    comparison.refuse(|subject, name| match subject {
+        Subject::Authority => true,
+        Subject::ServedName => nodes
+            .iter()
+            .any(|node| node.name() == name && loses_name(node)),
+        Subject::MissingMember => args.drop_old && !args.force,
+        // A cluster that rejects the admin doesn't list its members.
+        Subject::Admin => args.drop_old && !args.force && comparison.cluster.is_err(),
+        _ => false,
+    })?;
+
+    comparison.warn(&[Subject::MissingMember]);
+    if args.drop_old {
+        comparison.warn_if_incomplete();
+    }
+    Ok(())
 }
 
 /// A node whose certificate this command may replace.
@@ -101,40 +190,19 @@ struct Directory<'a> {
     added_names: &'a [String],
 }
 
-impl<'a> Directory<'a> {
-    /// Reads and checks the nodes with the given `names`, or all nodes if there are none.
-    fn read(path: &'a Path, names: &[String]) -> Result<Self, Failure> {
-        let mut configs = NodeConfig::read_all(path)?;
-        let is_named = |config: &NodeConfig, name: &String| {
-            config.directory.file_name() == Some(name.as_ref())
-        };
-        if let Some(name) = names
+impl Directory<'_> {
+    /// Returns whether all `nodes` present a certificate of a trusted CA of the operator.
+    fn uses_other_ca(&self, nodes: &[NodeConfig], comparison: &Comparison) -> bool {
+        nodes
             .iter()
-            .find(|name| !configs.iter().any(|config| is_named(config, name)))
-        {
-            return Err(refused(&format!(
-                "'{}' has no node {}",
-                path.display(),
-                quote(name)
-            )));
-        }
-        configs
-            .retain(|config| names.is_empty() || names.iter().any(|name| is_named(config, name)));
-
-        let mut directory = Self {
-            path,
-            authority: read_authority(&path.join(AUTHORITY_FILE))?,
-            trusted: read_certificates(&path.join(SERVER_CERTIFICATES))?,
-            nodes: Vec::new(),
-            added_names: &[],
-        };
-
-        for config in configs {
-            let mut node = directory.read_node(config)?;
-            node.presented = directory.check_running_node(&node)?;
-            directory.nodes.push(node);
-        }
-        Ok(directory)
+            .all(|node| match comparison.presented.get(&node.name()) {
+                Some(Ok(chain)) => {
+                    !has_keswick_issuer(&chain[0])
+                        && !self.trusted.contains(&chain[0])
+                        && verifies(&self.trusted, chain, None)
+                }
+                _ => false,
+            })
     }
 
     fn read_node(&self, config: NodeConfig) -> Result<Node, Failure> {
@@ -143,12 +211,7 @@ impl<'a> Directory<'a> {
         let name = &place.name;
         let mut chain = read_certificates(&file)?;
 
-        let reads = |setting, file| {
-            config.get(setting).is_some_and(|path| {
-                files::is_same_file(path.as_ref(), &config.directory.join(file))
-            })
-        };
-        let is_local = reads("tls.cert", CERTIFICATE_FILE) && reads("tls.key", KEY_FILE);
+        let is_local = config.reads_own_key_pair();
         if place.home.is_some() && !is_local {
             return Err(refused(&format!(
                 "'tls.key' and 'tls.cert' of {name} do not name the files in {}",
@@ -190,15 +253,18 @@ impl<'a> Directory<'a> {
 
     /// Returns the certificate that `node` presents, or `None` if it is not reached. Fails if the
     /// certificate is not from this directory.
-    fn check_running_node(&self, node: &Node) -> Result<Option<Certificate>, Failure> {
-        let PlannedNode {
-            name, host, port, ..
-        } = &node.place;
+    fn check_running_node(
+        &self,
+        node: &Node,
+        comparison: &Comparison,
+    ) -> Result<Option<Certificate>, Failure> {
+        let name = &node.place.name;
         let url = node.place.url();
 
-        let presented = match presented_certificate(host, *port, CONNECT_TIMEOUT) {
-            Ok(presented) => presented,
-            Err(error) => {
+        let presented = match comparison.presented.get(&node.config.name()) {
+            None => return Ok(None),
+            Some(Ok(chain)) => chain[0].clone(),
+            Some(Err(error)) => {
                 if !node.is_local {
                     let warning = format!(
                         "it is unknown which certificate {name} uses ({url}: {error}); do not \
@@ -218,9 +284,8 @@ impl<'a> Directory<'a> {
             true => Ok(Some(presented)),
             false => Err(refused(&format!(
                 "{name} at {url} presents another certificate ({}) than this directory has. If it \
-                 is your own, renew it with your CA. If the node was removed, delete {}",
-                subject(&presented),
-                self.shown(name)
+                 is your own, renew it with your CA",
+                subject(&presented)
             ))),
         }
     }
@@ -265,6 +330,29 @@ impl<'a> Directory<'a> {
             self.step_for_clients(),
             self.command("--switch")
         ))
+    }
+
+    /// Deletes the next authority, which has signed nothing.
+    fn cancel_authority(&self) -> Result<String, Failure> {
+        let path = self.path.join(NEXT_AUTHORITY_FILE);
+        let next = read_authority(&path)?
+            .ok_or_else(|| refused("no new authority waits for '--switch'"))?;
+
+        self.drop_trusted(|der| der == next.certificate())?;
+        files::remove(&path)?;
+        Ok(format!(
+            "Deleted {}.\nTo take it from an application, delete its {SERVER_CERTIFICATES}, and \
+             repeat 'kes access grant'.\n",
+            subject(next.certificate())
+        ))
+    }
+
+    /// Returns whether nothing is left of a time before `authority`.
+    fn has_only(&self, authority: &Authority) -> bool {
+        !self
+            .trusted
+            .iter()
+            .any(|der| self.is_outdated(authority, der))
     }
 
     /// Makes the next authority the current one, and renews the certificates with it.
@@ -331,22 +419,27 @@ impl<'a> Directory<'a> {
                 "The former authority has signed. Once clients trust the new one, run:\n\n    {}\n",
                 self.command("--switch")
             )
-        } else if self
-            .trusted
-            .iter()
-            .any(|der| self.is_outdated(authority, der))
-        {
+        } else if !self.has_only(authority) {
             format!(
                 "Clients still accept the former certificates. To end that, run this when all \
                  nodes have new ones:\n\n    {}\n",
                 self.command("--drop-old")
             )
         } else {
-            "Clients need no change.\n".to_owned()
+            "Clients need no change. They also accept the former keys: if one was stolen, use \
+             '--new-authority'.\n"
+                .to_owned()
         };
 
+        let with_ansible = match self.nodes.iter().all(|node| node.is_local) {
+            true => String::new(),
+            false => format!(
+                "\nOr install all files with Ansible:\n\n    {}\n",
+                deploy_command(&shell_word(&self.path.to_string_lossy()))
+            ),
+        };
         Ok(format!(
-            "\nA running node uses new files within seconds. The former ones are in {}.\n\
+            "{with_ansible}\nA running node uses new files within seconds. The former ones are in {}.\n\
              {next_step}",
             self.shown(FORMER_PAIRS)
         ))
@@ -449,11 +542,15 @@ impl<'a> Directory<'a> {
             return Err(refused(&format!("{} {problem}", node.place.name)));
         }
 
-        let (dropped, kept): (Vec<_>, Vec<_>) = self
-            .trusted
-            .iter()
-            .cloned()
-            .partition(|der| self.is_outdated(authority, der));
+        self.drop_trusted(|der| self.is_outdated(authority, der))
+    }
+
+    /// Removes the certificates that `is_dropped` selects from the file for clients.
+    fn drop_trusted(
+        &self,
+        is_dropped: impl FnMut(&Certificate) -> bool,
+    ) -> Result<String, Failure> {
+        let (dropped, kept): (Vec<_>, Vec<_>) = self.trusted.iter().cloned().partition(is_dropped);
         files::rewrite(
             &self.path.join(SERVER_CERTIFICATES),
             &encode_certificates(&kept),
@@ -463,7 +560,8 @@ impl<'a> Directory<'a> {
             .iter()
             .map(|der| format!("Dropped {}\n", subject(der)));
         Ok(format!(
-            "{}Each client accepts the former certificates until it has the new file.\n{}",
+            "{}Update your copy of this directory in a safe place.\n\
+             Each client accepts the former certificates until it has the new file.\n{}",
             String::from_iter(lines),
             self.step_for_clients()
         ))

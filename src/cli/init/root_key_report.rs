@@ -6,7 +6,7 @@ use std::path::Path;
 use keswick_config::edit;
 use keswick_node::{KeyProtection, RootKeyFile, service_list};
 
-use super::node_config::NodeConfig;
+use crate::directory::node_config::NodeConfig;
 use crate::terminal::output::{print_labeled_error, print_note};
 
 #[derive(PartialEq)]
@@ -15,10 +15,9 @@ enum Line {
     Warning(String),
 }
 
-/// Prints the report on standard error. `active` is the ID of the root key of the cluster that the
-/// nodes will join, if any.
-pub(super) fn print(nodes: &[NodeConfig], active: Option<&str>) {
-    let lines = Vec::from_iter(nodes.iter().flat_map(|node| lines(node, active)));
+/// Prints the report on standard error.
+pub(super) fn print(nodes: &[NodeConfig]) {
+    let lines = Vec::from_iter(nodes.iter().flat_map(lines));
     for (index, line) in lines.iter().enumerate() {
         match line {
             _ if lines[..index].contains(line) => {}
@@ -28,7 +27,7 @@ pub(super) fn print(nodes: &[NodeConfig], active: Option<&str>) {
     }
 }
 
-fn lines(node: &NodeConfig, active: Option<&str>) -> Vec<Line> {
+fn lines(node: &NodeConfig) -> Vec<Line> {
     let Some(keys) = root_keys(node) else {
         let note = "the root key is not in a file of the node's directory; 'kes server --check' \
                     shows what opens it";
@@ -71,16 +70,6 @@ fn lines(node: &NodeConfig, active: Option<&str>) -> Vec<Line> {
         lines.push(Line::Note(
             "a new node must open all of these root keys at its first start".to_owned(),
         ));
-    }
-
-    if let Some(active) =
-        active.filter(|active| keys.iter().all(|key| key.id().to_string() != *active))
-    {
-        lines.push(Line::Warning(format!(
-            "the cluster uses root key {active}, which the new node lacks; copy the root key file \
-             of a member to {}",
-            node.directory.display()
-        )));
     }
 
     lines

@@ -8,7 +8,7 @@ use keswick_config::edit::{self, EditError};
 use keswick_wire::cluster::MemberStatus;
 
 use super::args::{SaveIdArgs, parse_cluster_id};
-use super::{CONFIG_FILE, DEFAULT_DIRECTORY, node_directories};
+use crate::directory::{CONFIG_FILE, DEFAULT_DIRECTORY, inventory, node_directories};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::Output;
 use crate::{connect, files};
@@ -17,11 +17,12 @@ use crate::{connect, files};
 pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
     let default = [PathBuf::from(DEFAULT_DIRECTORY)];
     let mut paths = Vec::new();
-    for path in if args.rest.is_empty() {
+    let given = if args.rest.is_empty() {
         &default[..]
     } else {
         &args.rest
-    } {
+    };
+    for path in given {
         match path.is_dir() {
             true => paths.extend(
                 node_directories(path)?
@@ -69,6 +70,10 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
             files::rewrite(path, new.expose())?;
         }
         Output::detect().print(&format!("{} has cluster.id {id}\n", path.display()))?;
+    }
+
+    for directory in given.iter().filter(|path| path.is_dir()) {
+        inventory::update(directory, None);
     }
     Ok(())
 }

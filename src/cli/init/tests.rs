@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use keswick_config as config;
 
 use super::*;
+use std::fs;
 
 fn init(directory: &Path, hosts: &[&str]) -> Result<String, String> {
     init_with(directory, hosts, None)

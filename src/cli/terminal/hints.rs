@@ -33,7 +33,7 @@ pub(crate) fn hint_for(failure: &Failure) -> Option<String> {
 fn denial_hint() -> Option<String> {
     Some(format!(
         "you acted as the identity {}; 'kes identity info' shows its policy, and the error log of \
-         the server names the missing rule. To act as the admin, load 'admin.env'",
+         the server names the missing rule. To act as the configured admin, load 'admin.env'",
         used_identity()?
     ))
 }

@@ -1,0 +1,176 @@
+//! Grants and revokes the access of named admins.
+
+use std::path::Path;
+
+use keswick_base::text::printable::escape_for_display;
+use keswick_client::{Client, ClientError};
+use serde::Serialize;
+use serde_json::json;
+
+use super::args::GrantArgs;
+use super::credentials::Credentials;
+use super::list;
+use super::preset::Preset;
+use super::trust::Servers;
+use crate::connect;
+use crate::failure::{Failure, OrFailure};
+use crate::identity::assignments;
+use crate::terminal::output::{Output, quote, shell_word};
+
+/// Returns the identity of the admin `name`, or `None` if there is no such admin.
+pub(super) async fn identity_of(
+    client: &Client,
+    name: &str,
+) -> Result<Option<String>, ClientError> {
+    match client.roles_and_admins(name).await {
+        Ok(mut list) => Ok(list.admins.remove(name)),
+        // This client is no admin, so it can change only policies.
+        Err(ClientError::Api { status: 403, .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Makes the API key in `directory` that of the admin `name`, or updates the files of that admin.
+/// `existing` is the admin's current identity.
+pub(super) async fn grant(
+    args: &GrantArgs,
+    client: &Client,
+    name: &str,
+    existing: Option<&str>,
+    credentials: &Credentials,
+    directory: &Path,
+) -> Result<(), Failure> {
+    let identity = credentials.key.identity();
+    let context = format!("failed to make {} an admin: ", quote(name));
+    let refused = |problem: &str| Err(Failure::Refused(format!("{context}{problem}")));
+
+    let is_restricted =
+        !args.keys.is_empty() || args.preset.is_some_and(|preset| preset != Preset::Admin);
+    if is_restricted || args.protect || credentials.sidecar.is_some() {
+        let message = "an admin has all keys, and no other preset or sidecar; to restrict an admin, \
+                       run 'kes access revoke' first";
+        return Err(Failure::usage("kes access grant", message));
+    }
+
+    let servers = Servers::find(client, args, directory).await?;
+    match existing {
+        Some(existing) if existing == identity.as_str() => {}
+        Some(_) => return refused("this admin has another API key; run 'kes access revoke' first"),
+        None if !credentials.is_new && !args.reuse => {
+            return refused(&format!(
+                "the API key in '{}' was revoked, or has another purpose. For a new API key, delete \
+                 the directory. After a restore, use '--reuse'",
+                directory.display()
+            ));
+        }
+        None => match client.add_admin(name, identity.as_str()).await {
+            Err(ClientError::NotClustered) => {
+                return refused("this needs a cluster of release 0.7.0 or newer");
+            }
+            Err(ClientError::Api { status: 403, .. }) => {
+                return refused("only the configured admin ('admin.identity') adds admins");
+            }
+            added => added.or_failure(&context)?,
+        },
+    }
+    let changes = credentials.write(name, None, &servers, args)?;
+
+    let shown = directory.to_string_lossy();
+    if args.json {
+        let report = json!({
+            "admin": name,
+            "identity": identity.as_str(),
+            "directory": shown,
+            "granted": true,
+            "changes": changes,
+        });
+        return Output::detect().print_json(&report, true);
+    }
+
+    Output::detect().print(&format!(
+        "Identity {identity} is the admin {}.\n{}Only that person should keep these credentials. \
+         Load them with:\n\n    . {}\n",
+        quote(name),
+        String::from_iter(changes.iter().map(|change| format!("    {change}\n"))),
+        shell_word(&directory.join("env").to_string_lossy())
+    ))
+}
+
+/// The access that an admin has given to others, in the form of the JSON output.
+#[derive(Serialize)]
+struct Grants {
+    /// Names of the policies that the admin was the last to write.
+    policies: Vec<String>,
+    identities: Vec<assignments::Assignment>,
+}
+
+impl Grants {
+    async fn by(admin: &str, client: &Client) -> Result<Self, ClientError> {
+        let mut policies = list::policies(client).await?;
+        policies.retain(|policy| policy.created_by == admin);
+
+        let mut identities =
+            assignments::describe(client, &client.list_identities("*").await?).await?;
+        identities.retain(|identity| identity.description.created_by == admin);
+        Ok(Self {
+            policies: policies.into_iter().map(|policy| policy.name).collect(),
+            identities,
+        })
+    }
+}
+
+/// Revokes the admin `name`, and lists the grants that outlive this admin.
+pub(super) async fn revoke(
+    client: &Client,
+    name: &str,
+    identity: &str,
+    json: bool,
+) -> Result<(), Failure> {
+    let context = format!("failed to end the access of admin {}: ", quote(name));
+    // The list is complete only after the revocation, but admins who revoke themselves can't get it
+    // then.
+    let is_own = connect::used_identity().is_some_and(|own| own.as_str() == identity);
+    let earlier = match is_own {
+        true => Some(Grants::by(identity, client).await.or_failure(&context)?),
+        false => None,
+    };
+
+    client
+        .delete_identity(identity)
+        .await
+        .or_failure(&context)?;
+    let grants = match earlier {
+        Some(grants) => grants,
+        None => Grants::by(identity, client).await.or_failure(&format!(
+            "the admin was revoked, but what the identity {identity} has granted is unknown: "
+        ))?,
+    };
+
+    if json {
+        let report =
+            json!({ "admin": name, "identity": identity, "existed": true, "created": grants });
+        return Output::detect().print_json(&report, true);
+    }
+
+    let policies = grants.policies.iter().map(|name| format!("policy {name}"));
+    let identities = grants.identities.iter().map(|assigned| {
+        format!(
+            "identity {} with policy {}",
+            assigned.identity, assigned.description.policy
+        )
+    });
+    let lines = String::from_iter(
+        policies
+            .chain(identities)
+            .map(|line| format!("    {}\n", escape_for_display(&line))),
+    );
+
+    let mut text = format!("Ended the access of admin {}\n", quote(name));
+    if !lines.is_empty() {
+        text += &format!(
+            "These grants of the admin stay valid. Review the policies, and replace the API keys, \
+             which the admin may know:\n\n{lines}"
+        );
+    }
+    Output::detect().print(&text)
+}

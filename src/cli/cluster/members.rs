@@ -1,0 +1,198 @@
+//! Removes and replaces members, and records changes of the members in the directory of `kes init`.
+
+use std::path::{Path, PathBuf};
+
+use keswick_client::{Client, ClientError};
+use keswick_diagnosis::risk_of_voter_sites;
+use keswick_wire::cluster::{ClusterStatus, MemberStatus};
+
+use super::site;
+use crate::directory::node_config::NodeConfig;
+use crate::directory::running_cluster::RunningCluster;
+use crate::directory::{self, ADMIN_ENVIRONMENT, members};
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{print_labeled_error, print_note, quote};
+use crate::terminal::progress::with_progress;
+
+/// Arguments of `kes cluster remove`.
+pub(super) struct MemberRemovalArgs<'a> {
+    pub(super) names: Vec<&'a str>,
+    pub(super) force: bool,
+    pub(super) if_exists: bool,
+    pub(super) directory: Option<&'a Path>,
+}
+
+/// A directory that belongs to the contacted cluster.
+pub(super) struct OwnDirectory {
+    path: PathBuf,
+    /// Status of the cluster, without the members that this command has removed.
+    pub(super) status: ClusterStatus,
+}
+
+impl OwnDirectory {
+    /// Returns the `given` or the usual directory, or `None` unless it is known to belong to the
+    /// cluster of `client`.
+    pub(super) async fn find(
+        given: Option<&Path>,
+        client: &Client,
+    ) -> Result<Option<Self>, Failure> {
+        let Some(path) = directory::find(given)? else {
+            return Ok(None);
+        };
+
+        let nodes = NodeConfig::read_all(&path).unwrap_or_default();
+        match RunningCluster::query(client, &nodes).await {
+            Ok(RunningCluster { status, .. }) => Ok(Some(Self { path, status })),
+            Err(reason) if given.is_some() => Err(directory::refused(&reason.to_string())),
+            Err(_) => Ok(None),
+        }
+    }
+
+    pub(super) fn record_join(&self, name: &str, address: &str) {
+        let node = NodeConfig::find(&self.path, name).ok().flatten();
+        if let Some(node) = node.filter(|node| node.cluster_address().as_deref() == Some(address)) {
+            self.report(members::list(&self.path, &node));
+        }
+    }
+
+    pub(super) fn record_removal(&mut self, name: &str) {
+        self.status.members.retain(|member| member.name != name);
+
+        let nodes = NodeConfig::read_all(&self.path).unwrap_or_default();
+        if let Some(node) = nodes.iter().find(|node| node.name() == name) {
+            self.report(members::unlist(&self.path, node, &self.status.members));
+        }
+    }
+
+    /// Prints the result of an update. A failure is only a warning, because the cluster has changed.
+    fn report(&self, result: Result<(), Failure>) {
+        let path = self.path.display();
+        match result {
+            Ok(()) => print_note(&format!(
+                "updated the members in '{path}'; load its {ADMIN_ENVIRONMENT} again"
+            )),
+            Err(error) => print_labeled_error(
+                "WARNING:",
+                &format!("failed to update the members in '{path}': {error}"),
+            ),
+        }
+    }
+}
+
+/// Runs `kes cluster replace`, and returns the text to print.
+pub(super) async fn replace(client: &Client, name: &str) -> Result<String, Failure> {
+    let context = format!("failed to replace member {}: ", quote(name));
+    // The empty node is usually among the servers, and its error would hide that of the members.
+    let (member, before) = client.find_member().await.or_failure(&context)?;
+
+    match with_progress("Replacing the member", &member, member.replace_member(name)).await {
+        Err(ClientError::NotClustered) => {
+            return Err(Failure::Refused(format!(
+                "{context}{} runs an older release; use 'kes cluster remove' and 'kes cluster join'",
+                before.node
+            )));
+        }
+        replaced => replaced.or_failure(&context)?,
+    }
+
+    let after = member.cluster_status().await.or_failure(&context)?;
+    // After `kes cluster remove`, the directory doesn't list the node anymore.
+    if let (None, Some(new)) = (before.member(name), after.member(name))
+        && let Some(directory) = OwnDirectory::find(None, &member).await?
+    {
+        directory.record_join(name, &new.address);
+    }
+
+    let [before, after] = [&before, &after]
+        .map(|status| status.member(name).map(|member| (&member.id, member.voter)));
+    let role = match after {
+        Some((_, true)) => "voter",
+        _ => "learner",
+    };
+
+    warn_about_voters(&member).await;
+    Ok(match before == after {
+        true => format!(
+            "{} is a {role} with its data, so nothing was changed\n",
+            quote(name)
+        ),
+        false => format!("Replaced {}, which is a {role}\n", quote(name)),
+    })
+}
+
+/// Removes members one at a time, because each removal needs a majority of the remaining voters.
+pub(super) async fn remove(
+    client: &Client,
+    removal: &MemberRemovalArgs<'_>,
+) -> Result<(), Failure> {
+    let mut directory = OwnDirectory::find(removal.directory, client).await?;
+    // Ignore the error: a removal must not depend on the status, and reports an unreachable server
+    // itself.
+    let status = client.cluster_status().await.unwrap_or_default();
+
+    // Remove the responding node last, because it accepts no further request afterwards.
+    let mut names = removal.names.clone();
+    names.sort_by_key(|name| *name == status.node);
+
+    for name in names {
+        match client.remove_member(name, removal.force).await {
+            Err(ClientError::Api { status: 404, .. }) if removal.if_exists => {}
+            removed => removed.or_failure(&format!("failed to remove member {}: ", quote(name)))?,
+        }
+
+        if let Some(directory) = &mut directory {
+            directory.record_removal(name);
+        }
+        if let Some(member) = status.member(name) {
+            warn_if_still_serving(member);
+        }
+    }
+
+    Ok(())
+}
+
+/// Warns if a removed member may not have learned of its removal. `member` is its status before the
+/// removal.
+fn warn_if_still_serving(member: &MemberStatus) {
+    /// Feature level of the first release whose nodes stop serving when they are removed.
+    const STOPS_FROM_LEVEL: u64 = 3;
+
+    let reason = match member.reachable {
+        false => "it did not respond",
+        true if member.level < Some(STOPS_FROM_LEVEL) => "its release does not notice that",
+        true => return,
+    };
+
+    let name = quote(&member.name);
+    print_labeled_error(
+        "WARNING:",
+        &format!(
+            "member {name} was removed, but {reason}. If it is running, stop it: it may still \
+             serve keys"
+        ),
+    );
+}
+
+/// Warns on standard error if the cluster now has two voters, or voters at two sites. Returns an
+/// empty string for standard output.
+pub(super) async fn warn_about_voters(client: &Client) -> String {
+    let members = site::members_with_sites(client).await;
+    let voters = members.iter().filter(|member| member.voter);
+    if let Some(risk) = risk_of_voter_sites(voters.clone().map(|member| member.site.as_str())) {
+        print_labeled_error(
+            "WARNING:",
+            &format!("{risk}; 'kes cluster site switch SITE' leaves the voters at one site"),
+        );
+    }
+
+    if voters.count() == 2 {
+        print_labeled_error(
+            "WARNING:",
+            "the cluster has two voters now: while one of them is unreachable, nothing can be \
+             changed, and one that is lost cannot be removed; add a third with 'kes cluster add' \
+             or 'join', or remove one with 'kes cluster remove' while both are running",
+        );
+    }
+
+    String::new()
+}

@@ -1,0 +1,39 @@
+//! Arguments of `kes cluster deploy-step`.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+
+/// Make one decision for the Ansible playbooks
+#[derive(Args)]
+#[command(
+    override_usage = "kes cluster deploy-step [options] <step>",
+    after_help = "Only for the playbooks of the same release; see deploy/cluster.md. Input and \
+                  output contain secrets.\n\n\
+                  Examples:\n    $ kes cluster deploy-step --node node2 check-others"
+)]
+pub(crate) struct DeployStepArgs {
+    /// Directory that 'kes init --hosts' has written
+    #[arg(long, value_name = "DIR", default_value = crate::directory::DEFAULT_DIRECTORY)]
+    pub(crate) directory: PathBuf,
+    /// Node that the step concerns
+    #[arg(long, value_name = "NAME")]
+    pub(crate) node: Option<String>,
+    /// Seconds to wait for a node or for the cluster
+    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    pub(crate) timeout: u64,
+    #[arg(hide = true)]
+    pub(crate) step: Step,
+}
+
+/// A decision that a playbook needs.
+#[derive(Clone, Copy, ValueEnum)]
+pub(crate) enum Step {
+    Plan,
+    Reload,
+    CheckOthers,
+    AwaitStart,
+    AwaitRestart,
+    Complete,
+    Rotate,
+}

@@ -1,0 +1,187 @@
+//! The state of one host beside the files of its node, and the formats of the role's two scripts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use keswick_base::secret::SecretBytes;
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroize as _;
+
+use crate::directory::deployed::DeployedNode;
+use crate::directory::node_config::NodeConfig;
+use crate::directory::{CONFIG_FILE, SERVICE_HOME, refused};
+use crate::failure::Failure;
+use crate::files;
+
+/// Contents by file name.
+pub(super) type Files = BTreeMap<String, SecretBytes>;
+
+/// Input or output of a script. It contains files, so it wipes itself.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SecretText(pub(super) String);
+
+impl Drop for SecretText {
+    fn drop(&mut self) {
+        self.0.zeroize();
+    }
+}
+
+/// One host of the inventory.
+pub(super) struct Host<'a> {
+    /// Name of its node.
+    pub(super) name: String,
+    pub(super) config: &'a NodeConfig,
+    pub(super) record: DeployedNode,
+    pub(super) has_package: bool,
+    pub(super) is_running: bool,
+    /// Whether `/var/lib/kes` has any file.
+    pub(super) has_data: bool,
+    /// The files in `/etc/kes`, without the package's sample configuration.
+    pub(super) installed: Files,
+    /// The files that the host should have.
+    pub(super) wanted: Files,
+}
+
+impl<'a> Host<'a> {
+    /// Parses the `report` of the script `inspect.sh`, and reads the node's folder.
+    pub(super) fn new(
+        config: &'a NodeConfig,
+        record: DeployedNode,
+        report: &str,
+    ) -> Result<Self, Failure> {
+        let name = config.name();
+        let has = |word| report.lines().any(|line| line == word);
+        let parse_file = |line: &str| {
+            let (content, file) = line.split_once(' ')?;
+            Some((
+                file.to_owned(),
+                SecretBytes::new(STANDARD.decode(content).ok()?),
+            ))
+        };
+
+        let lines = report.lines().filter_map(|line| line.strip_prefix("file:"));
+        let installed = lines
+            .map(parse_file)
+            .collect::<Option<_>>()
+            .filter(|_| has("end"));
+        Ok(Self {
+            installed: installed.ok_or_else(|| {
+                refused(&format!(
+                    "{name} was not inspected; all hosts must respond, so don't use '--limit'"
+                ))
+            })?,
+            wanted: read_folder(config)?,
+            has_package: has("package"),
+            is_running: has("running"),
+            has_data: has("data"),
+            name,
+            config,
+            record,
+        })
+    }
+
+    /// Returns whether no node has ever been set up on the host.
+    pub(super) fn is_unused(&self) -> bool {
+        !self.is_running && !self.has_data && self.is_blank()
+    }
+
+    /// Returns whether the host has none of the node's files.
+    pub(super) fn is_blank(&self) -> bool {
+        self.wanted
+            .keys()
+            .all(|file| !self.installed.contains_key(file))
+    }
+
+    /// Returns the names of the files that the directory has, or has deployed.
+    fn managed_files(&self) -> BTreeSet<&str> {
+        self.wanted
+            .keys()
+            .chain(self.record.files.keys())
+            .map(String::as_str)
+            .collect()
+    }
+
+    /// Returns the names of the files that have to be written or removed.
+    pub(super) fn changes(&self) -> Vec<&str> {
+        let files = self.managed_files().into_iter();
+        files
+            .filter(|file| digest(&self.installed, file) != digest(&self.wanted, file))
+            .collect()
+    }
+
+    /// Returns the changes that would destroy something that this directory has not deployed.
+    pub(super) fn conflicts(&self) -> Vec<&str> {
+        let is_known = |file: &str| match self.record.files.get(file) {
+            Some(digests) => digests.contains(&digest(&self.installed, file)),
+            None => !self.installed.contains_key(file),
+        };
+
+        let mut files = self.changes();
+        files.retain(|file| !self.is_blank() && !is_known(file));
+        files
+    }
+
+    /// Records that each file may now be the installed or the wanted one.
+    pub(super) fn begin_changes(&mut self) {
+        self.record.is_unfinished |= !self.changes().is_empty();
+
+        let entries = self.managed_files().into_iter().map(|file| {
+            let digests = [&self.installed, &self.wanted].map(|files| digest(files, file));
+            (file.to_owned(), BTreeSet::from(digests))
+        });
+        self.record.files = entries
+            .filter(|(_, digests)| digests.iter().any(Option::is_some))
+            .collect();
+    }
+
+    /// Returns the input of the script `write.sh` that changes the files `from` one state `to`
+    /// another. Each line has the old and the new digest, the new content, and the name.
+    pub(super) fn script_input(&self, from: &Files, to: &Files) -> SecretText {
+        let mut input = String::new();
+        for file in self.changes() {
+            let [old, new] = [from, to].map(|files| digest(files, file).unwrap_or_default());
+            input.push_str(&format!("{old}:{new}:"));
+            if let Some(content) = to.get(file) {
+                STANDARD.encode_string(content.expose(), &mut input);
+            }
+            input.push_str(&format!(":{file}\n"));
+        }
+        SecretText(input)
+    }
+
+    /// Returns the name of the root key file, or `None` if the directory doesn't deploy one.
+    pub(super) fn root_key_file(&self) -> Option<String> {
+        let path = self.config.get("cluster.root_key.file")?;
+        let file = Path::new(&path).strip_prefix(SERVICE_HOME).ok()?.to_str()?;
+        self.wanted.contains_key(file).then(|| file.to_owned())
+    }
+}
+
+/// Returns the digest of `file`, or `None` if it is missing.
+pub(super) fn digest(files: &Files, file: &str) -> Option<String> {
+    Some(files::digest(files.get(file)?.expose()))
+}
+
+/// Reads the configuration of a node, and the files in its folder that it names. Other files, such
+/// as an editor's backup of a plain root key, must not reach a host.
+pub(super) fn read_folder(config: &NodeConfig) -> Result<Files, Failure> {
+    let mut contents = Files::new();
+    for file in named_files(config)? {
+        let path = config.directory.join(&file);
+        if path.is_file() {
+            contents.insert(file, files::read(&path)?);
+        }
+    }
+    Ok(contents)
+}
+
+/// Returns the names of the files in `/etc/kes` that a node with `config` reads.
+pub(super) fn named_files(config: &NodeConfig) -> Result<BTreeSet<String>, Failure> {
+    let names = config.named_files()?.into_iter().filter_map(|(_, path)| {
+        let file = path.strip_prefix(SERVICE_HOME).ok()?.to_str()?;
+        (!file.contains(['/', '\n']) && !file.starts_with('.')).then(|| file.to_owned())
+    });
+    Ok(names.chain([CONFIG_FILE.to_owned()]).collect())
+}

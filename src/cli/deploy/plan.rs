@@ -1,0 +1,418 @@
+//! Decides what a playbook changes on each host, and in which order, or refuses before any change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_wire::cluster::ClusterStatus;
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::host::{Host, SecretText, named_files};
+use super::nodes::{Nodes, unhealthy_members};
+use super::root_keys::{self, RotationStage};
+use crate::directory::certificates::{CERTIFICATE_FILE, KEY_FILE};
+use crate::directory::deployed::Deployed;
+use crate::directory::node_config::NodeConfig;
+use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
+use crate::directory::{CONFIG_FILE, refused};
+use crate::failure::Failure;
+use crate::files;
+
+/// Maximum size of a [`Request`].
+const REQUEST_BYTES_MAX: u64 = 256 << 20;
+
+/// Folder for the files that `kes_keep` has replaced.
+const REPLACED_FOLDER: &str = "replaced";
+
+/// What a playbook sends on standard input.
+#[derive(Deserialize)]
+struct Request {
+    job: Job,
+    /// Whether the playbook runs with `--check`, so that nothing may be written.
+    is_check: bool,
+    /// Value of `kes_keep`: the side that wins a conflict. Empty if neither does.
+    keep: String,
+    /// Path of the package, or empty.
+    package: PathBuf,
+    /// Path of the file with the new root key, or empty.
+    new_root_key: PathBuf,
+    /// Output of `inspect.sh`, by the name in the inventory.
+    hosts: BTreeMap<String, SecretText>,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Job {
+    Deploy,
+    Upgrade,
+    #[serde(untagged)]
+    Rotation(RotationStage),
+}
+
+/// What the playbook has to do.
+#[derive(Serialize)]
+pub(super) struct Plan {
+    /// Names of all nodes, in the order in which they are changed.
+    order: Vec<String>,
+    hosts: BTreeMap<String, HostPlan>,
+    notes: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct HostPlan {
+    /// The changes in words. Empty if there are none.
+    summary: Vec<String>,
+    needs_package: bool,
+    is_running: bool,
+    /// Input of `write.sh` that makes the changes.
+    write: SecretText,
+    /// Input of `write.sh` that takes them back.
+    undo: SecretText,
+}
+
+/// Reads the request, and returns the plan. Unless it is a check, the directory then knows the
+/// planned files, and has archived their root keys.
+pub(super) async fn run(nodes: &Nodes<'_>) -> Result<Plan, Failure> {
+    let request = read_request()?;
+    let mut hosts = read_hosts(nodes, &request)?;
+    let cluster = nodes.cluster().await;
+    let former_keys = cluster
+        .as_ref()
+        .map(RunningCluster::former_root_keys)
+        .unwrap_or_default();
+    let cluster = cluster.map(|cluster| cluster.status);
+    let status = cluster.as_ref().ok();
+
+    let replaced = resolve_conflicts(&mut hosts, &request.keep)?;
+    check_members(&mut hosts, &cluster)?;
+    check_package(&hosts, &request)?;
+    if let Job::Rotation(stage) = request.job {
+        let status = check_all_healthy(&hosts, &cluster)?;
+        root_keys::advance(
+            &mut hosts,
+            stage,
+            &request.new_root_key,
+            status,
+            &former_keys,
+        )?;
+    }
+    root_keys::check_changes(&hosts, status)?;
+
+    let mut notes = root_keys::notes(nodes.directory, &hosts);
+    notes.extend(replaced.keys().map(|file| {
+        format!("the replaced {file} goes to '{REPLACED_FOLDER}'; delete it when all is well")
+    }));
+    if !request.is_check && request.job != Job::Upgrade {
+        write_directory(nodes.directory, &mut hosts, &replaced)?;
+    }
+
+    // Failed members come first, because a restart needs them. New nodes come last, so that a
+    // running node has tried the files.
+    hosts.sort_by_key(|host| {
+        let member = status.and_then(|status| status.member(&host.name));
+        let is_up = host.is_running && member.is_none_or(|member| member.reachable);
+        let is_leader = status.is_some_and(|status| status.leader == host.name);
+        (host.record.is_new, is_up, is_leader)
+    });
+    Ok(Plan {
+        order: hosts.iter().map(|host| host.name.clone()).collect(),
+        hosts: hosts
+            .iter()
+            .map(|host| (host.name.clone(), HostPlan::new(host, request.job)))
+            .collect(),
+        notes,
+    })
+}
+
+fn read_request() -> Result<Request, Failure> {
+    let mut input = Zeroizing::new(Vec::new());
+    let read = io::stdin().take(REQUEST_BYTES_MAX).read_to_end(&mut input);
+    read.map_err(files::failed("read", Path::new("standard input")))?;
+
+    // Don't print the error, which may quote a secret.
+    serde_json::from_slice(&input)
+        .map_err(|_| refused("the input is not from a playbook of this release"))
+}
+
+fn read_hosts<'a>(nodes: &'a Nodes<'_>, request: &Request) -> Result<Vec<Host<'a>>, Failure> {
+    let names = BTreeSet::from_iter(nodes.configs.iter().map(NodeConfig::name));
+    if !request.hosts.keys().eq(&names) {
+        return Err(refused(&format!(
+            "the group 'kes' of the inventory has {}, but the directory has {}; change the members \
+             with 'kes cluster add' and 'remove'",
+            Vec::from_iter(request.hosts.keys().cloned()).join(", "),
+            Vec::from_iter(names).join(", ")
+        )));
+    }
+
+    let mut deployed = Deployed::read(nodes.directory)?;
+    let hosts = nodes
+        .configs
+        .iter()
+        .map(|config| match config.node()?.home {
+            Some(_) => Err(refused("the directory is not from 'kes init --hosts'")),
+            None => Host::new(
+                config,
+                deployed.node(&config.name()).clone(),
+                &request.hosts[&config.name()].0,
+            ),
+        });
+    hosts.collect()
+}
+
+/// Fails if a host has files that the directory doesn't know, unless `keep` chooses a side. Returns
+/// the contents of the other side, by `NODE.FILE`.
+fn resolve_conflicts(
+    hosts: &mut [Host<'_>],
+    keep: &str,
+) -> Result<BTreeMap<String, SecretBytes>, Failure> {
+    let mut replaced = BTreeMap::new();
+    let mut conflicts = Vec::new();
+    for host in hosts {
+        let (files, losing) = match keep {
+            "" => {
+                conflicts.extend(
+                    host.conflicts()
+                        .iter()
+                        .map(|file| describe_conflict(host, file)),
+                );
+                continue;
+            }
+            "directory" => (host.conflicts(), &host.installed),
+            "hosts" if !host.installed.contains_key(CONFIG_FILE) => continue,
+            "hosts" => (host.changes(), &host.wanted),
+            _ => return Err(refused("'kes_keep' must be 'hosts' or 'directory'")),
+        };
+        replaced.extend(files.iter().filter_map(|file| {
+            Some((format!("{}.{file}", host.name), losing.get(*file)?.clone()))
+        }));
+
+        if keep == "hosts" {
+            take_installed_files(host)?;
+        }
+    }
+
+    match conflicts.is_empty() {
+        true => Ok(replaced),
+        false => Err(refused(&format!(
+            "these files on the hosts are not those that this directory has deployed:\n    {}\n\
+             If your copy of the directory is outdated, get the latest one. Otherwise add \
+             '-e kes_keep=hosts' to take the files from the hosts, or '-e kes_keep=directory' to \
+             overwrite them",
+            conflicts.join("\n    ")
+        ))),
+    }
+}
+
+/// Names a conflicting `file` and its first differing line, but not its content.
+fn describe_conflict(host: &Host<'_>, file: &str) -> String {
+    let detail = match (host.installed.get(file), host.wanted.get(file)) {
+        (None, _) => "is missing".to_owned(),
+        (_, None) => "has changed".to_owned(),
+        (Some(one), Some(other)) => {
+            let same = one
+                .expose()
+                .iter()
+                .zip(other.expose())
+                .take_while(|(one, other)| one == other);
+            format!(
+                "differs from line {} on",
+                1 + same.filter(|(byte, _)| **byte == b'\n').count()
+            )
+        }
+    };
+    format!("{}: {file} {detail}", host.name)
+}
+
+/// Makes the host's configuration, and the files that it names, the wanted ones.
+fn take_installed_files(host: &mut Host<'_>) -> Result<(), Failure> {
+    let text = String::from_utf8_lossy(host.installed[CONFIG_FILE].expose());
+    let config = NodeConfig {
+        directory: host.config.directory.clone(),
+        text: SecretString::new(text.into_owned()),
+    };
+    if config.name() != host.name {
+        return Err(refused(&format!(
+            "the host of {} has the files of {}; check the inventory",
+            host.name,
+            config.name()
+        )));
+    }
+
+    // A file that the host has lost stays in the directory, and is deployed again.
+    let named = named_files(&config)?;
+    host.wanted.extend(host.installed.clone());
+    host.wanted.retain(|file, _| named.contains(file));
+    host.record.files.clear();
+    Ok(())
+}
+
+/// Checks that secrets go only to members, and to unused hosts that are being installed.
+fn check_members(
+    hosts: &mut [Host<'_>],
+    cluster: &Result<ClusterStatus, UnknownCluster>,
+) -> Result<(), Failure> {
+    for member in cluster.iter().flat_map(|status| &status.members) {
+        if hosts.iter().all(|host| host.name != member.name) {
+            return Err(refused(&format!(
+                "the directory lacks the member {}; use its latest copy, or copy that node's files \
+                 into it, and run 'kes cluster save-id'",
+                member.name
+            )));
+        }
+    }
+
+    let has_no_data = hosts.iter().all(|host| !host.has_data && !host.is_running);
+    for host in hosts {
+        let name = &host.name;
+        // A node's own files may be needed to repair a cluster that doesn't respond.
+        let is_own = |file: &&str| [CONFIG_FILE, KEY_FILE, CERTIFICATE_FILE].contains(file);
+        let is_prepared =
+            host.is_unused() || !host.record.files.is_empty() || host.changes().is_empty();
+
+        let problem = match cluster {
+            Ok(status) if status.member(name).is_some() => {
+                host.record.is_new &= !host.record.has_joined(status.member(name));
+                continue;
+            }
+            Err(UnknownCluster::Other) => "the hosts run another cluster".to_owned(),
+            Err(_) if has_no_data => {
+                // With an ID, the nodes wait for their volumes, and keep their roles.
+                host.record.is_new |= !host.config.has("cluster.id");
+                continue;
+            }
+            _ if host.record.is_new && is_prepared => continue,
+            _ if host.record.is_new => format!(
+                "the host of the new node {name} is in use: /etc/kes or /var/lib/kes has files"
+            ),
+            Ok(_) => format!(
+                "{name} is not a member. If it was removed, run 'kes cluster remove --if-exists \
+                 {name}'. To add it, run 'kes cluster add --files-only {name}'"
+            ),
+            Err(_) if host.changes().iter().all(is_own) => continue,
+            Err(reason) => format!(
+                "{name} gets no secrets while it is unknown whether it is a member: {reason}"
+            ),
+        };
+        return Err(refused(&problem));
+    }
+    Ok(())
+}
+
+fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), Failure> {
+    let package = &request.package;
+    if request.job == Job::Upgrade
+        && hosts
+            .iter()
+            .any(|host| host.is_blank() || !request.keep.is_empty())
+    {
+        return Err(refused(
+            "run deploy.yml first, which installs new hosts and applies 'kes_keep'",
+        ));
+    }
+
+    let is_needed = request.job == Job::Upgrade || hosts.iter().any(|host| !host.has_package);
+    let is_package = package.is_file()
+        && package
+            .extension()
+            .is_some_and(|kind| kind == "deb" || kind == "rpm");
+
+    match is_needed && !is_package {
+        true => Err(refused(
+            "name an existing .deb or .rpm package with '-e kes_package=FILE'",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Checks that all hosts are healthy members, and have no change pending but of their root keys.
+fn check_all_healthy<'a>(
+    hosts: &[Host<'_>],
+    cluster: &'a Result<ClusterStatus, UnknownCluster>,
+) -> Result<&'a ClusterStatus, Failure> {
+    let status = cluster
+        .as_ref()
+        .map_err(|reason| refused(&reason.to_string()))?;
+    if let Some(problem) = unhealthy_members(status, "") {
+        return Err(refused(&problem));
+    }
+
+    for host in hosts {
+        let root_key = host.root_key_file();
+        if host.record.is_new
+            || !host.is_running
+            || host
+                .changes()
+                .iter()
+                .any(|file| Some(*file) != root_key.as_deref())
+        {
+            return Err(refused(&format!(
+                "{} differs from the directory; run deploy.yml first",
+                host.name
+            )));
+        }
+    }
+    Ok(status)
+}
+
+/// Makes everything durable in `directory` that a host is about to get or lose.
+fn write_directory(
+    directory: &Path,
+    hosts: &mut [Host<'_>],
+    replaced: &BTreeMap<String, SecretBytes>,
+) -> Result<(), Failure> {
+    root_keys::archive(directory, hosts)?;
+    for (file, content) in replaced {
+        files::archive(&directory.join(REPLACED_FOLDER), file, content.expose())?;
+    }
+
+    Deployed::edit(directory, |deployed| {
+        for host in &mut *hosts {
+            host.begin_changes();
+            *deployed.node(&host.name) = host.record.clone();
+        }
+    })?;
+
+    for host in hosts {
+        for (file, content) in &host.wanted {
+            let path = host.config.directory.join(file);
+            if !files::read(&path).is_ok_and(|old| old.expose() == content.expose()) {
+                files::write_private(&path, content.expose(), true)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+impl HostPlan {
+    fn new(host: &Host<'_>, job: Job) -> Self {
+        let changes = host.changes();
+        let mut summary =
+            Vec::from_iter((!host.has_package).then(|| "install the package".to_owned()));
+        summary.extend(
+            changes
+                .iter()
+                .map(|file| match host.wanted.contains_key(*file) {
+                    true => format!("write {file}"),
+                    false => format!("remove {file}"),
+                }),
+        );
+
+        if !host.is_running {
+            summary.push("start".to_owned());
+        } else if !changes.is_empty() || host.record.is_unfinished {
+            summary.push("reload, and restart if a setting needs that".to_owned());
+        }
+        summary.retain(|_| job != Job::Upgrade);
+
+        Self {
+            summary,
+            needs_package: !host.has_package,
+            is_running: host.is_running,
+            write: host.script_input(&host.installed, &host.wanted),
+            undo: host.script_input(&host.wanted, &host.installed),
+        }
+    }
+}

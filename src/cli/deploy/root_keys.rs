@@ -1,0 +1,269 @@
+//! Checks changes of the hosts' root key files, and derives the files of a rotation.
+
+use std::path::Path;
+
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_node::{KeyProtection, RootKeyFile};
+use keswick_wire::cluster::ClusterStatus;
+use serde::Deserialize;
+
+use super::host::{Files, Host};
+use super::nodes::Nodes;
+use crate::directory::{refused, root_key_archive};
+use crate::failure::{Failure, OrFailure};
+use crate::wait::{NotYet, wait_until};
+
+/// The three states of the root key file in a rotation. All hosts reach one before the next begins.
+#[derive(Clone, Copy, PartialEq, PartialOrd, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum RotationStage {
+    /// The new key follows the old one.
+    AddKey,
+    /// The new key comes first.
+    PreferKey,
+    /// Only the new key is left.
+    DropFormer,
+}
+
+/// Parses the root key file of `host` among `files`. Returns `None` if there is none.
+fn parse(host: &Host<'_>, files: &Files) -> Result<Option<RootKeyFile>, Failure> {
+    let content = host.root_key_file().and_then(|file| files.get(&file));
+    let parsed = content.map(|content| RootKeyFile::parse(&host.name, content.expose()));
+    parsed
+        .transpose()
+        .map_err(|error| refused(&error.to_string()))
+}
+
+/// Returns all root key files that `host` has and that the directory manages, under any name.
+fn installed_files(host: &Host<'_>) -> Vec<RootKeyFile> {
+    let own = host.root_key_file();
+    let files = host.installed.iter().filter(|(file, _)| {
+        Some(*file) == own.as_ref()
+            || host.record.files.contains_key(*file) && !host.wanted.contains_key(*file)
+    });
+    files
+        .flat_map(|(file, content)| RootKeyFile::parse(file, content.expose()))
+        .collect()
+}
+
+fn installed_keys(host: &Host<'_>) -> Vec<KeyProtection> {
+    installed_files(host)
+        .iter()
+        .flat_map(RootKeyFile::protections)
+        .collect()
+}
+
+fn is_plain(key: &KeyProtection) -> bool {
+    key.wrapped().is_none()
+}
+
+/// Checks that no changed file locks a node out, or exposes a protected key.
+pub(super) fn check_changes(
+    hosts: &[Host<'_>],
+    status: Option<&ClusterStatus>,
+) -> Result<(), Failure> {
+    let mut installed = Vec::from_iter(hosts.iter().map(installed_keys));
+    installed.retain(|keys| !keys.is_empty());
+    let is_protected = installed.iter().any(|keys| !keys.iter().any(is_plain));
+
+    for host in hosts {
+        let has_changed = host
+            .root_key_file()
+            .is_some_and(|file| host.changes().contains(&&*file));
+        let Some(keys) = parse(host, &host.wanted)?
+            .filter(|_| has_changed)
+            .map(|file| file.protections())
+        else {
+            continue;
+        };
+
+        let first = keys[0].id();
+        let problem = match status.map(|status| &status.root_key.key_id) {
+            _ if is_protected && keys.iter().any(is_plain) => {
+                "a plain root key, but the hosts have protected ones".to_owned()
+            }
+            Some(active) if keys.iter().all(|key| key.id().to_string() != *active) => {
+                format!(
+                    "a file without the active root key {active}; to replace that key, use rotate-root-key.yml"
+                )
+            }
+            Some(_)
+                if installed
+                    .iter()
+                    .any(|keys| keys.iter().all(|key| key.id() != first)) =>
+            {
+                format!(
+                    "root key {first} as its first one, before all hosts have that key; deploy it as the second line first"
+                )
+            }
+            _ => continue,
+        };
+        return Err(refused(&format!("{} would get {problem}", host.name)));
+    }
+    Ok(())
+}
+
+/// Stores every root key that one of the `hosts` has or gets in the archive of `directory`.
+pub(super) fn archive(directory: &Path, hosts: &[Host<'_>]) -> Result<(), Failure> {
+    for host in hosts {
+        for file in installed_files(host)
+            .into_iter()
+            .chain(parse(host, &host.wanted)?)
+        {
+            root_key_archive::add(directory, &file)?;
+        }
+    }
+    Ok(())
+}
+
+/// Names the archived files with the plain text of a key that the `hosts` protect.
+pub(super) fn notes(directory: &Path, hosts: &[Host<'_>]) -> Vec<String> {
+    let keys = hosts
+        .iter()
+        .flat_map(installed_keys)
+        .filter(|key| !is_plain(key));
+    let protected = Vec::from_iter(keys.map(|key| key.id()));
+
+    let mut archive = root_key_archive::read(directory);
+    archive.retain(|(_, file)| {
+        file.keys()
+            .any(|(key, _)| is_plain(&key) && protected.contains(&key.id()))
+    });
+    let notes = archive.iter().map(|(path, _)| {
+        format!(
+            "'{}' has the root key in plain text; move it offline, or delete it",
+            path.display()
+        )
+    });
+    notes.collect()
+}
+
+/// Gives each host the root key file of `stage`, unless an interrupted run has come further.
+pub(super) fn advance(
+    hosts: &mut [Host<'_>],
+    stage: RotationStage,
+    new_file: &Path,
+    status: &ClusterStatus,
+    former: &[String],
+) -> Result<(), Failure> {
+    let new_file = match new_file.as_os_str().is_empty() {
+        true => Err("create a key with 'kes cluster root-key new --out new.key', and add '-e kes_new_root_key=new.key'".to_owned()),
+        false => RootKeyFile::read("kes_new_root_key", new_file).map_err(|error| error.to_string()),
+    };
+    let new_file = new_file.map_err(|problem| refused(&problem))?;
+    let [(new, new_line)] = &Vec::from_iter(new_file.keys())[..] else {
+        return Err(refused(
+            "the file of 'kes_new_root_key' must have exactly one key",
+        ));
+    };
+    if former.contains(&new.id().to_string()) {
+        return Err(refused(&format!(
+            "a rotation has replaced root key {}; create a new one",
+            new.id()
+        )));
+    }
+
+    for host in hosts {
+        let (Some(name), Some(file)) = (host.root_key_file(), parse(host, &host.wanted)?) else {
+            return Err(refused(&format!(
+                "the root key of {} is not a file of the directory; follow 'Rotate by hand' in \
+                 operate/root-key.md",
+                host.name
+            )));
+        };
+
+        let keys = file.protections();
+        check_rotation(&keys, new, status)?;
+        if stage_of(&keys, new.id()) > Some(stage) {
+            continue;
+        }
+
+        let mut lines = Vec::from_iter(
+            file.keys()
+                .filter(|(key, _)| key.id() != new.id())
+                .map(|(_, line)| line),
+        );
+        match stage {
+            // Drop the key of an earlier attempt, which a node may have rejected.
+            RotationStage::AddKey => lines = vec![lines[0], new_line],
+            RotationStage::PreferKey => lines.insert(0, new_line),
+            RotationStage::DropFormer if lines.is_empty() => continue,
+            RotationStage::DropFormer => lines = vec![new_line],
+        }
+        lines.push("");
+        host.wanted
+            .insert(name, SecretBytes::new(lines.join("\n").into_bytes()));
+    }
+    Ok(())
+}
+
+/// Returns how far a file with `keys` is in the rotation to `new`, or `None` if it lacks that key.
+fn stage_of(keys: &[KeyProtection], new: RootKeyId) -> Option<RotationStage> {
+    Some(match keys.iter().position(|key| key.id() == new)? {
+        0 if keys.len() == 1 => RotationStage::DropFormer,
+        0 => RotationStage::PreferKey,
+        _ => RotationStage::AddKey,
+    })
+}
+
+/// Checks that the playbook can rotate from a file with `keys` to the key `new`.
+fn check_rotation(
+    keys: &[KeyProtection],
+    new: &KeyProtection,
+    status: &ClusterStatus,
+) -> Result<(), Failure> {
+    if keys.iter().chain([new]).any(|key| key.shares().is_some()) {
+        return Err(refused(
+            "the root key has key shares, which their holders must enter; follow 'Change the \
+             people' in deploy/key-shares.md",
+        ));
+    }
+
+    let first = keys[0].id();
+    let root = &status.root_key;
+    let is_settled = first.to_string() == root.key_id
+        && !root.rotating
+        && (keys.len() == 1 || root.old_records.is_empty());
+    match first == new.id() || is_settled {
+        true => Ok(()),
+        false => Err(refused(&format!(
+            "the rotation to root key {first} is unfinished; repeat it with that key, which is in \
+             the folder 'root-keys'"
+        ))),
+    }
+}
+
+/// Encrypts all records with the first root key, unless that is done, and waits until no member
+/// needs the former key. Returns the change in words, or an empty string.
+pub(super) async fn rotate(nodes: &Nodes<'_>) -> Result<String, Failure> {
+    let cluster = nodes.await_quorum().await?;
+    let root = &cluster.status.root_key;
+    let mut secrets = cluster
+        .reports
+        .values()
+        .filter_map(|report| report.cluster.as_ref()?.secrets.as_ref());
+    let is_done = !root.rotating
+        && secrets.any(|secrets| secrets.root_keys.loaded.first() == Some(&root.key_id));
+
+    let mut text = String::new();
+    if !is_done {
+        let rotated = cluster.client.rotate_root_key(false).await;
+        text = format!(
+            "rotated to root key {}\n",
+            rotated
+                .or_failure("failed to rotate the root key: ")?
+                .key_id
+        );
+    }
+
+    let is_clean = async || match &cluster.client.cluster_status().await?.root_key.old_records[..] {
+        [] => Ok(()),
+        names => Err(NotYet::Pending(format!(
+            "{} still need the former key; repeat the playbook later",
+            names.join(", ")
+        ))),
+    };
+    wait_until("Erasing older records", nodes.timeout, is_clean).await?;
+    Ok(text)
+}

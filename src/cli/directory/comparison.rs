@@ -1,0 +1,437 @@
+//! Compares a directory with its running cluster. Each command refuses the differences that it
+//! would spread, and `kes diagnose` reports all of them. What can't be compared is no difference.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use keswick_client::Client;
+use keswick_crypto::tls::authority::has_keswick_issuer;
+use keswick_diagnosis::{Finding, Severity};
+use keswick_node::KeptConfig;
+use keswick_wire::diagnosis::NodeReport;
+
+use super::certificates::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, is_superseded, names_of, presented_chains,
+    read_authority, read_certificates, subject, verifies,
+};
+use super::node_config::NodeConfig;
+use super::running_cluster::{RunningCluster, UnknownCluster};
+use super::{ADMIN_KEY_FILE, refused};
+use crate::environment_file::SERVER_CERTIFICATES;
+use crate::failure::Failure;
+use crate::identity::read_api_key;
+use crate::terminal::output::print_labeled_error;
+
+/// What differs between a directory and its cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Subject {
+    /// The directory lacks a member.
+    MissingMember,
+    /// A node of the directory was removed, or has not joined yet.
+    NotMember,
+    Admin,
+    /// Any other setting that all members should share.
+    Setting,
+    /// The root keys, their protection, or the join secrets.
+    Secret,
+    /// A node presents a name that its certificate in the directory lacks.
+    ServedName,
+    /// A node presents a certificate of a later authority.
+    Authority,
+    /// `servers.crt` has an authority that all nodes have left behind.
+    UnusedAuthority,
+    /// `cluster.id` is not saved.
+    MissingId,
+}
+
+impl Subject {
+    fn remedy(self) -> &'static str {
+        match self {
+            Self::MissingMember => {
+                "use the latest copy of the directory, or copy that node's files \
+                                    from its host into a folder with its name"
+            }
+            Self::NotMember => {
+                "if it was removed, run 'kes cluster remove --if-exists NAME'; if it \
+                                is new, finish adding it"
+            }
+            Self::Admin | Self::Setting | Self::Secret => {
+                "if the directory is outdated, use its \
+                 latest copy, or take the files from the hosts; if it is newer, deploy it; see 'An \
+                 outdated directory' in deploy/cluster.md"
+            }
+            Self::ServedName => {
+                "use the latest copy of the directory, or run 'kes cert renew \
+                                 --add-name NAME'"
+            }
+            Self::Authority => "use the copy of the directory in which the authority was replaced",
+            Self::UnusedAuthority => "run 'kes cert renew --drop-old'",
+            Self::MissingId => {
+                "run 'kes cluster save-id'; for separate hosts, see \
+                                deploy/cluster.md"
+            }
+        }
+    }
+}
+
+/// The result of a comparison.
+pub(crate) struct Comparison {
+    directory: PathBuf,
+    pub(crate) cluster: Result<RunningCluster, UnknownCluster>,
+    /// The chain that each node presents, or the reason why it is unknown, by the node's name.
+    pub(crate) presented: BTreeMap<String, Result<Vec<Certificate>, String>>,
+    /// The subject and the description of each difference, with the names of the affected nodes.
+    differences: BTreeMap<(Subject, String), BTreeSet<String>>,
+}
+
+impl Comparison {
+    /// Compares `directory` with the cluster of `client`. Returns `None` if it belongs to another
+    /// cluster, or either can't be read.
+    pub(crate) async fn with_client(directory: &Path, client: &Client) -> Option<Self> {
+        let nodes = NodeConfig::read_all(directory).ok()?;
+        let cluster = RunningCluster::query(client, &nodes).await.ok()?;
+        Some(Self::new(directory, &nodes, Ok(cluster)))
+    }
+
+    /// Compares the `nodes` of `directory` with their `cluster`, and with the certificates that
+    /// they present. Blocks.
+    pub(crate) fn new(
+        directory: &Path,
+        nodes: &[NodeConfig],
+        cluster: Result<RunningCluster, UnknownCluster>,
+    ) -> Self {
+        let presented = probe(nodes, cluster.as_ref().ok());
+        let mut differences = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut add = |name: &str, difference| {
+            differences
+                .entry(difference)
+                .or_default()
+                .insert(name.to_owned());
+        };
+
+        for node in nodes {
+            let of_files = match &cluster {
+                Ok(cluster) => compare_files(node, cluster),
+                Err(UnknownCluster::Denied(_)) => Vec::from_iter(rejected_admin(directory, node)),
+                Err(_) => Vec::new(),
+            };
+            let chain = presented
+                .get(&node.name())
+                .and_then(|chain| chain.as_ref().ok());
+            let of_chain = chain.and_then(|chain| compare_chain(directory, node, chain));
+            for difference in of_files.into_iter().chain(of_chain) {
+                add(&node.name(), difference);
+            }
+        }
+
+        if let Ok(cluster) = &cluster {
+            for member in &cluster.status.members {
+                if !nodes
+                    .iter()
+                    .any(|node| node.name() == member.name && cluster.has_member(node))
+                {
+                    let text = format!("lacks the member at {}", member.address);
+                    add(&member.name, (Subject::MissingMember, text));
+                }
+            }
+        }
+
+        let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
+        for authority in &trusted {
+            let mut chains = presented.values();
+            if chains.all(|chain| {
+                chain
+                    .as_ref()
+                    .is_ok_and(|chain| is_superseded(authority, chain, &trusted))
+            }) {
+                let text = format!("still trusts {}, which no node uses", subject(authority));
+                differences.insert((Subject::UnusedAuthority, text), BTreeSet::new());
+            }
+        }
+
+        Self {
+            directory: directory.to_owned(),
+            cluster,
+            presented,
+            differences,
+        }
+    }
+
+    /// Returns whether the node `name` has a difference of this `subject`.
+    pub(crate) fn has(&self, subject: Subject, name: &str) -> bool {
+        !self
+            .describe(|other, node| other == subject && node == name)
+            .is_empty()
+    }
+
+    /// Fails if there are differences that `is_spread` selects by their subject and node.
+    pub(crate) fn refuse(&self, is_spread: impl Fn(Subject, &str) -> bool) -> Result<(), Failure> {
+        match &self.describe(is_spread)[..] {
+            [] => Ok(()),
+            lines => Err(refused(&lines.join("\n"))),
+        }
+    }
+
+    /// Prints a warning for each difference that has one of the `subjects`.
+    pub(crate) fn warn(&self, subjects: &[Subject]) {
+        for line in self.describe(|subject, _| subjects.contains(&subject)) {
+            print_labeled_error("WARNING:", &line);
+        }
+    }
+
+    /// Prints a warning if the members or their settings are unknown.
+    pub(crate) fn warn_if_incomplete(&self) {
+        let reason = match &self.cluster {
+            Ok(cluster) if !cluster.reports.is_empty() => return,
+            Ok(_) => "the members do not report their settings".to_owned(),
+            Err(reason) => reason.to_string(),
+        };
+        let warning = format!(
+            "'{}' may be outdated, and could not be checked: {reason}",
+            self.directory.display()
+        );
+        print_labeled_error("WARNING:", &warning);
+    }
+
+    fn describe(&self, is_selected: impl Fn(Subject, &str) -> bool) -> Vec<String> {
+        let lines = self
+            .differences
+            .iter()
+            .filter_map(|((subject, text), nodes)| {
+                let nodes = nodes
+                    .iter()
+                    .map(String::as_str)
+                    .filter(|node| is_selected(*subject, node));
+                let nodes = Vec::from_iter(nodes).join(", ");
+                (!nodes.is_empty()).then(|| {
+                    format!(
+                        "{nodes}: '{}' {text}; {}",
+                        self.directory.display(),
+                        subject.remedy()
+                    )
+                })
+            });
+        lines.collect()
+    }
+
+    /// Returns the differences as findings of `kes diagnose`.
+    pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
+        self.differences.iter().map(|((subject, text), nodes)| {
+            let (severity, code) = match subject {
+                Subject::MissingId => (Severity::Note, "cluster_id_missing"),
+                Subject::NotMember | Subject::UnusedAuthority => {
+                    (Severity::Note, "directory_differs")
+                }
+                _ => (Severity::Warning, "directory_differs"),
+            };
+            let message = format!("'{}' {text}", self.directory.display());
+            Finding::new(severity, code, message, subject.remedy())
+                .on(nodes.iter().map(String::as_str))
+        })
+    }
+}
+
+/// Returns the chain that each node presents. Doesn't wait for members that `cluster` can't reach.
+fn probe(
+    nodes: &[NodeConfig],
+    cluster: Option<&RunningCluster>,
+) -> BTreeMap<String, Result<Vec<Certificate>, String>> {
+    let mut results = BTreeMap::new();
+    let mut servers = BTreeMap::new();
+    for node in nodes {
+        let name = node.name();
+        match (
+            node.node(),
+            cluster.and_then(|cluster| cluster.status.member(&name)),
+        ) {
+            (_, Some(member)) if !member.reachable => {
+                drop(results.insert(name, Err(member.error.clone())))
+            }
+            (Err(error), _) => drop(results.insert(name, Err(error.to_string()))),
+            (Ok(place), _) => drop(servers.insert(name, (place.host, place.port))),
+        }
+    }
+
+    let chains = presented_chains(&Vec::from_iter(servers.values().cloned()));
+    let chains = chains
+        .into_iter()
+        .map(|chain| chain.map_err(|error| error.to_string()));
+    results.extend(servers.into_keys().zip(chains));
+    results
+}
+
+/// Returns a difference if the directory has the key of the admin of `node`, which the cluster has
+/// just rejected.
+fn rejected_admin(directory: &Path, node: &NodeConfig) -> Option<(Subject, String)> {
+    let key = read_api_key(&directory.join(ADMIN_KEY_FILE)).ok()?;
+    (!node.is_local() && key.identity().as_str() == node.get("admin.identity")?).then(|| {
+        (
+            Subject::Admin,
+            "has an `admin.identity` that the cluster rejects".to_owned(),
+        )
+    })
+}
+
+fn compare_chain(
+    directory: &Path,
+    node: &NodeConfig,
+    chain: &[Certificate],
+) -> Option<(Subject, String)> {
+    // The directory doesn't manage certificates of the operator's own CA.
+    if !has_keswick_issuer(&chain[0]) {
+        return None;
+    }
+
+    let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES)).ok()?;
+    let signer = read_authority(&directory.join(AUTHORITY_FILE))
+        .ok()
+        .flatten();
+    if !verifies(&trusted, chain, None)
+        || signer.is_some_and(|signer| is_superseded(signer.certificate(), chain, &trusted))
+    {
+        let text = format!(
+            "is outdated, or of another cluster: the node presents another certificate, from the \
+             authority {}",
+            subject(chain.last()?)
+        );
+        return Some((Subject::Authority, text));
+    }
+
+    let kept = read_certificates(&node.directory.join(CERTIFICATE_FILE)).ok()?;
+    let kept = names_of(kept.first().filter(|der| has_keswick_issuer(der))?);
+    let mut missing = names_of(&chain[0]);
+    missing.retain(|name| !kept.contains(name));
+    let text = format!(
+        "lacks names that the node's certificate has: {}",
+        missing.join(", ")
+    );
+    (!missing.is_empty()).then_some((Subject::ServedName, text))
+}
+
+fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<(Subject, String)> {
+    let status = &cluster.status;
+    let name = node.name();
+    let own_report = cluster.reports.get(&name);
+    let is_member = status.member(&name).is_some();
+
+    let mut found = Vec::new();
+    if !is_member && !status.takeover_excluded.contains(&name) {
+        found.push((
+            Subject::NotMember,
+            "has a node that is not a member".to_owned(),
+        ));
+    }
+
+    let host_lacks_id = own_report.is_some_and(|report| {
+        report.config.secrets.is_some() && report.config.cluster_id.is_none()
+    });
+    if is_member && (!node.has("cluster.id") || host_lacks_id && !node.is_local()) {
+        let text = "or the node's host lacks `cluster.id`, so nodes without their volumes would form \
+                    an empty cluster";
+        found.push((Subject::MissingId, text.to_owned()));
+    }
+
+    if is_member && node.is_local() {
+        return found;
+    }
+
+    if let Some(id) = node
+        .get("cluster.id")
+        .filter(|id| !id.eq_ignore_ascii_case(&status.cluster_id))
+    {
+        found.push((
+            Subject::Setting,
+            format!(
+                "has `cluster.id` {id}, but the cluster has {}",
+                status.cluster_id
+            ),
+        ));
+    }
+    if node.has("keystore") != status.keys_elsewhere && !node.has("cluster.migrate") {
+        let text = "disagrees with the cluster on whether the keys are in a `keystore`";
+        found.push((Subject::Setting, text.to_owned()));
+    }
+
+    let kept =
+        KeptConfig::evaluate(node.text.expose(), &node.directory).unwrap_or_else(|| KeptConfig {
+            settings: node
+                .get("admin.identity")
+                .map(|admin| ("admin.identity", admin))
+                .into_iter()
+                .collect(),
+            ..KeptConfig::default()
+        });
+    let active = &status.root_key.key_id;
+    let lacks_root_key = kept
+        .root_keys
+        .as_ref()
+        .is_some_and(|keys| keys.iter().all(|key| key.id().to_string() != *active));
+    if lacks_root_key {
+        found.push((
+            Subject::Secret,
+            format!("lacks root key {active}, which new snapshots and nodes need"),
+        ));
+    }
+
+    if let Some(report) = own_report.or(cluster.reports.get(&status.node)) {
+        found.extend(compare_settings(&kept, report));
+        found.extend(
+            compare_secrets(&kept, report)
+                .filter(|_| !lacks_root_key)
+                .map(|text| (Subject::Secret, text)),
+        );
+    }
+    found
+}
+
+fn compare_settings(
+    kept: &KeptConfig,
+    report: &NodeReport,
+) -> impl Iterator<Item = (Subject, String)> {
+    kept.settings.iter().filter_map(|(setting, own)| {
+        let running = report
+            .settings
+            .get(*setting)
+            .filter(|running| *running != own)?;
+        let subject = match *setting {
+            "admin.identity" => Subject::Admin,
+            _ => Subject::Setting,
+        };
+        Some((
+            subject,
+            format!("has `{setting}` {own}, but the cluster uses {running}"),
+        ))
+    })
+}
+
+/// Describes the first difference between the `kept` secrets and the files of a running node.
+fn compare_secrets(kept: &KeptConfig, report: &NodeReport) -> Option<String> {
+    let running = report.config.secrets.as_ref()?;
+    let keys = kept.root_keys.as_deref().unwrap_or_default();
+
+    let lists: [(_, Vec<String>, _); 3] = [
+        (
+            "other root keys",
+            keys.iter().map(|key| key.id().to_string()).collect(),
+            &running.root_keys,
+        ),
+        (
+            "another protection",
+            keys.iter().map(ToString::to_string).collect(),
+            &running.protections,
+        ),
+        (
+            "other join secrets",
+            kept.join_secrets.clone().unwrap_or_default(),
+            &running.join_secrets,
+        ),
+    ];
+    let (kind, own, running) = lists
+        .into_iter()
+        .find(|(_, own, running)| !own.is_empty() && !running.is_empty() && own != *running)?;
+    Some(format!(
+        "has {kind} ({}) than the cluster ({})",
+        own.join(", "),
+        running.join(", ")
+    ))
+}

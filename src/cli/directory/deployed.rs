@@ -1,0 +1,80 @@
+//! The record of what this copy of a directory has deployed. A host with any other file was changed
+//! by hand or from another copy, so the playbooks don't overwrite it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use keswick_wire::cluster::MemberStatus;
+use serde::{Deserialize, Serialize};
+
+use crate::failure::Failure;
+use crate::files;
+use crate::terminal::output::json;
+
+const RECORD_FILE: &str = "deployed.json";
+
+/// Content of the record. A directory without one has deployed nothing.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Deployed {
+    /// Whether `kes init --from` has written the directory, and no snapshot was restored yet.
+    pub(crate) awaits_restore: bool,
+    /// The nodes by name.
+    pub(crate) nodes: BTreeMap<String, DeployedNode>,
+}
+
+/// What is known about one node.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DeployedNode {
+    /// Whether the node is being installed, and has not been seen in its role yet.
+    pub(crate) is_new: bool,
+    /// Whether a new node joins as a learner.
+    pub(crate) is_learner: bool,
+    /// Whether a change has begun that the node has not confirmed.
+    pub(crate) is_unfinished: bool,
+    /// The digests that each file may have on the host: one, or two during a change. `None` stands
+    /// for a missing file.
+    pub(crate) files: BTreeMap<String, BTreeSet<Option<String>>>,
+}
+
+impl DeployedNode {
+    /// Returns whether a new node has become the `member` that it should be.
+    pub(crate) fn has_joined(&self, member: Option<&MemberStatus>) -> bool {
+        member.is_some_and(|member| member.voter || self.is_learner)
+    }
+}
+
+impl Deployed {
+    pub(crate) fn read(directory: &Path) -> Result<Self, Failure> {
+        let path = directory.join(RECORD_FILE);
+        if !files::exists(&path)? {
+            return Ok(Self::default());
+        }
+
+        serde_json::from_slice(files::read(&path)?.expose()).map_err(|error| {
+            Failure::Refused(format!(
+                "'{}' is damaged ({error}); delete it, and the playbooks will compare all files \
+                 again",
+                path.display()
+            ))
+        })
+    }
+
+    /// Applies `change` to the record of `directory`. Writes nothing if the record stays the same.
+    pub(crate) fn edit(directory: &Path, change: impl FnOnce(&mut Self)) -> Result<(), Failure> {
+        let old = Self::read(directory)?;
+        let mut new = old.clone();
+        change(&mut new);
+
+        if new != old {
+            files::replace_or_create(&directory.join(RECORD_FILE), &(json(&new, true)? + "\n"))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the entry of the node `name`, which is created if it is missing.
+    pub(crate) fn node(&mut self, name: &str) -> &mut DeployedNode {
+        self.nodes.entry(name.to_owned()).or_default()
+    }
+}

@@ -1,0 +1,114 @@
+//! The Ansible inventory of a directory whose nodes run on separate hosts.
+
+use std::path::Path;
+
+use keswick_base::secret::SecretString;
+use keswick_config::edit::{self, EditError};
+
+use super::node_config::NodeConfig;
+use crate::failure::Failure;
+use crate::files;
+use crate::terminal::output::{print_labeled_error, quote};
+
+pub(crate) const INVENTORY_FILE: &str = "inventory.yml";
+
+/// Where the packages install the playbooks.
+const PLAYBOOKS: &str = "/usr/share/keswick/ansible";
+
+/// Path of the section with the hosts.
+const HOSTS: [&str; 2] = ["kes", "hosts"];
+
+const HEADER: &str = "# Hosts for the playbooks. 'kes cluster add' and 'remove' keep what you add, \
+                      such as 'ansible_user'.\nkes:\n  hosts:\n";
+
+/// Returns the command that deploys `directory`, which is quoted for a shell.
+pub(crate) fn deploy_command(directory: &str) -> String {
+    format!("ansible-playbook -i {directory}/{INVENTORY_FILE} {PLAYBOOKS}/deploy.yml")
+}
+
+/// Gives each node of `directory` an entry, except the `removed` one. Creates a missing inventory.
+/// A failure is only a warning, because the playbooks reject an outdated inventory.
+pub(crate) fn update(directory: &Path, removed: Option<&str>) {
+    let path = directory.join(INVENTORY_FILE);
+    if let Err(error) = write(directory, &path, removed) {
+        print_labeled_error(
+            "WARNING:",
+            &format!("update the hosts in {} yourself: {error}", path.display()),
+        );
+    }
+}
+
+fn write(directory: &Path, path: &Path, removed: Option<&str>) -> Result<(), Failure> {
+    let mut hosts = Vec::new();
+    for config in NodeConfig::read_all(directory)? {
+        match config.node() {
+            Ok(node) if node.home.is_none() => hosts.push((config.name(), node.host)),
+            _ => return Ok(()),
+        }
+    }
+
+    let old = files::exists(path)?
+        .then(|| files::read_text(path))
+        .transpose()?;
+    let text = old.clone().unwrap_or_else(|| {
+        let entries = hosts.iter().map(|(name, host)| entry("    ", name, host));
+        SecretString::new(HEADER.to_owned() + &String::from_iter(entries))
+    });
+
+    let text = hosts
+        .iter()
+        .try_fold(text, |text, (name, host)| match removed {
+            Some(removed) if removed == name => {
+                edit::comment_out(text.expose(), &HOSTS, name, &marker(name))
+            }
+            _ => with_host(text, name, host),
+        });
+    let text = text.map_err(|error| Failure::Refused(error.to_string()))?;
+
+    if old.is_none_or(|old| old.expose() != text.expose()) {
+        files::replace_or_create(path, text.expose())?;
+    }
+    Ok(())
+}
+
+fn with_host(text: SecretString, name: &str, host: &str) -> Result<SecretString, EditError> {
+    const PLACEHOLDER: &str = "(new host)";
+
+    if edit::keys(text.expose(), &HOSTS)?
+        .iter()
+        .any(|key| key == name)
+    {
+        return Ok(text);
+    }
+
+    // A former member on the same host gets the operator's variables back.
+    let restored = SecretString::new(text.expose().replace(&marker(name), ""));
+    let variables = edit::settings(restored.expose(), &[HOSTS[0], HOSTS[1], name]);
+    if variables.is_ok_and(|variables| variables.iter().any(|(_, value)| value == host)) {
+        return Ok(restored);
+    }
+
+    let text = SecretString::new(text.expose().replace(&marker(name), "# "));
+    let text = edit::set(text.expose(), &HOSTS, name, PLACEHOLDER)?;
+    let lines = text
+        .expose()
+        .split_inclusive('\n')
+        .map(|line| match line.split_once(name) {
+            Some((indent, value)) if value.contains(PLACEHOLDER) => entry(indent, name, host),
+            _ => line.to_owned(),
+        });
+    Ok(SecretString::new(lines.collect()))
+}
+
+fn entry(indent: &str, name: &str, host: &str) -> String {
+    format!(
+        "{indent}{}:\n{indent}  ansible_host: {}\n",
+        quote(name),
+        quote(host)
+    )
+}
+
+/// Returns the start of the comments with the entry of the removed member `name`.
+fn marker(name: &str) -> String {
+    format!("#removed-{name}# ")
+}

@@ -1,0 +1,38 @@
+//! The folder `root-keys`, with one file for each root key that a playbook has seen. Older
+//! snapshots need these keys, so no command deletes them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use keswick_base::secret::SecretString;
+use keswick_node::RootKeyFile;
+
+use crate::failure::Failure;
+use crate::files;
+
+const FOLDER: &str = "root-keys";
+
+/// Stores each key of `file` durably in `directory`.
+pub(crate) fn add(directory: &Path, file: &RootKeyFile) -> Result<(), Failure> {
+    for (key, line) in file.keys() {
+        let kind = key.wrapped().map_or("plain", |_| "protected");
+        let text = SecretString::new([line, "\n"].concat());
+        files::archive(
+            &directory.join(FOLDER),
+            &format!("{}.{kind}", key.id()),
+            text.expose().as_bytes(),
+        )?;
+    }
+    Ok(())
+}
+
+/// Returns the readable files of the archive, each after its path.
+pub(crate) fn read(directory: &Path) -> Vec<(PathBuf, RootKeyFile)> {
+    let entries = fs::read_dir(directory.join(FOLDER))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let files = entries
+        .filter_map(|entry| Some((entry.path(), RootKeyFile::read(FOLDER, &entry.path()).ok()?)));
+    files.collect()
+}

@@ -1,0 +1,188 @@
+//! Queries the cluster that a directory describes.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use keswick_client::{Client, ClientConfig, ClientError, Credentials, TrustedServerCertificates};
+use keswick_node::KeptConfig;
+use keswick_wire::cluster::ClusterStatus;
+use keswick_wire::diagnosis::NodeReport;
+use tokio::time::timeout;
+
+use super::ADMIN_KEY_FILE;
+use super::node_config::NodeConfig;
+use crate::connect;
+use crate::environment_file::SERVER_CERTIFICATES;
+use crate::identity::read_api_key;
+
+/// Timeout for each request.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The cluster of a directory, as one member sees it.
+pub(crate) struct RunningCluster {
+    /// Client of that member.
+    pub(crate) client: Client,
+    pub(crate) status: ClusterStatus,
+    /// Reports of the members that respond, by name.
+    pub(crate) reports: BTreeMap<String, NodeReport>,
+}
+
+/// Why the state of a directory's cluster is unknown.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UnknownCluster {
+    #[error("no node of the directory is a member of the contacted cluster")]
+    Other,
+    #[error("the cluster rejects the credentials: {0}")]
+    Denied(ClientError),
+    #[error("no member responds: {0}")]
+    Unreachable(String),
+}
+
+/// Whether a client checks the certificates of the nodes.
+#[derive(Clone, Copy)]
+pub(crate) enum Verification {
+    /// The client trusts the directory's `servers.crt`.
+    Required,
+    /// For queries that must work with expired certificates, or with an outdated `servers.crt`.
+    /// They send no secret, and their results must not be written to any file.
+    Skipped,
+}
+
+/// Returns clients of the `nodes`: one with the user's credentials, and one with the admin key of
+/// the `directory`. Omits those whose credentials are missing.
+pub(crate) fn clients(
+    directory: &Path,
+    nodes: &[NodeConfig],
+    verification: Verification,
+) -> Vec<Client> {
+    let admin = read_api_key(&directory.join(ADMIN_KEY_FILE)).map(Credentials::ApiKey);
+    let credentials = connect::credentials_without_prompt()
+        .into_iter()
+        .chain(admin);
+
+    let configs = credentials.map(|credentials| ClientConfig {
+        credentials,
+        endpoints: nodes
+            .iter()
+            .flat_map(NodeConfig::node)
+            .map(|node| node.url())
+            .collect(),
+        trust: match verification {
+            Verification::Required => {
+                TrustedServerCertificates::File(directory.join(SERVER_CERTIFICATES))
+            }
+            Verification::Skipped => TrustedServerCertificates::Insecure,
+        },
+    });
+    configs.flat_map(Client::new).collect()
+}
+
+impl RunningCluster {
+    /// Queries the `nodes` at the addresses that their `directory` has.
+    pub(crate) async fn of_directory(
+        directory: &Path,
+        nodes: &[NodeConfig],
+        verification: Verification,
+    ) -> Result<Self, UnknownCluster> {
+        let mut result = Err(UnknownCluster::Unreachable(
+            "no credentials of an admin are loaded".to_owned(),
+        ));
+        for client in clients(directory, nodes, verification) {
+            result = Self::query(&client, nodes).await;
+            if !matches!(result, Err(UnknownCluster::Denied(_))) {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Queries the servers of `client`, and checks that they are the cluster of the `nodes`.
+    pub(crate) async fn query(
+        client: &Client,
+        nodes: &[NodeConfig],
+    ) -> Result<Self, UnknownCluster> {
+        let (client, status) = match timeout(QUERY_TIMEOUT, client.find_member()).await {
+            Ok(Ok((client, status))) if status.is_from_member() => Ok((client, status)),
+            Ok(Ok((_, status))) => Err(format!(
+                "{} is not a member. {}",
+                status.node, status.problem
+            )),
+            Ok(Err(error @ ClientError::Api { status: 403, .. })) => {
+                return Err(UnknownCluster::Denied(error));
+            }
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err("timed out".to_owned()),
+        }
+        .map_err(UnknownCluster::Unreachable)?;
+
+        // Ignore the error: older releases have no survey, and the comparison names what is unknown.
+        let mut reports = Vec::new();
+        if let Ok(Ok(survey)) = timeout(QUERY_TIMEOUT, client.survey_any()).await {
+            reports.push(survey.server);
+            reports.extend(
+                survey
+                    .members
+                    .into_iter()
+                    .filter_map(|member| member.report),
+            );
+        }
+        reports.retain(|report| !report.settings.is_empty());
+
+        let cluster = Self {
+            client,
+            status,
+            reports: reports
+                .into_iter()
+                .map(|report| (report.name.clone(), report))
+                .collect(),
+        };
+        match nodes
+            .iter()
+            .any(|node| cluster.has_member(node) && cluster.is_origin_of(node))
+        {
+            true => Ok(cluster),
+            false => Err(UnknownCluster::Other),
+        }
+    }
+
+    /// Returns whether the cluster has a member with the name and the address of `node`.
+    pub(crate) fn has_member(&self, node: &NodeConfig) -> bool {
+        let member = self.status.member(&node.name());
+        member.is_some_and(|member| {
+            node.cluster_address()
+                .is_none_or(|own| own == member.address)
+        })
+    }
+
+    /// Returns the IDs of the root keys that the members know to have been replaced.
+    pub(crate) fn former_root_keys(&self) -> Vec<String> {
+        let secrets = self
+            .reports
+            .values()
+            .filter_map(|report| report.cluster.as_ref()?.secrets.as_ref());
+        secrets
+            .flat_map(|secrets| secrets.root_keys.former.clone())
+            .collect()
+    }
+
+    /// Returns whether `node` has the ID, the admin or a root key of this cluster. Addresses alone
+    /// prove nothing, because trial clusters reuse them.
+    fn is_origin_of(&self, node: &NodeConfig) -> bool {
+        let admin = node.get("admin.identity");
+        let has_admin = self
+            .reports
+            .values()
+            .any(|report| report.settings.get("admin.identity") == admin.as_ref());
+        if has_admin || node.get("cluster.id").as_ref() == Some(&self.status.cluster_id) {
+            return true;
+        }
+
+        let mut used = self.former_root_keys();
+        used.push(self.status.root_key.key_id.clone());
+
+        let kept = KeptConfig::evaluate(node.text.expose(), &node.directory).unwrap_or_default();
+        kept.root_keys
+            .is_none_or(|keys| keys.iter().any(|key| used.contains(&key.id().to_string())))
+    }
+}
