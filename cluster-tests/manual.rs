@@ -14,6 +14,21 @@ use self::reader::Manual;
 /// Command blocks that are not run here: page, start of the block, and reason.
 const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     (
+        "deploy/cluster.md",
+        "ansible-playbook",
+        "needs systemd: cluster-tests/rigs/ansible/check.sh",
+    ),
+    (
+        "operate/upgrades.md",
+        "ansible-playbook",
+        "needs systemd: cluster-tests/rigs/ansible/check.sh",
+    ),
+    (
+        "operate/root-key.md",
+        "kes cluster root-key new",
+        "needs systemd: cluster-tests/rigs/ansible/check.sh",
+    ),
+    (
         "deploy/auto-unseal.md",
         "sudo install -d",
         "needs systemd: cluster-tests/rigs/packages/check-start-order.sh",

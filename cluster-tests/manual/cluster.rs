@@ -136,7 +136,7 @@ fn bootstrap(operator: &mut Operator<'_>) {
     }
     operator.switch_to_node(1).start(&[1, 2, 3]);
     operator.follow(PAGE, ". kes-cluster/admin.env");
-    operator.until_status(|status| status.contains("Level      5"));
+    operator.until_status(|status| status.contains("Level      6"));
 }
 
 fn everyday_operation(operator: &mut Operator<'_>) {
@@ -165,20 +165,16 @@ fn everyday_operation(operator: &mut Operator<'_>) {
 }
 
 fn change_members(operator: &mut Operator<'_>) {
-    // The documented command waits for the node, whose files must therefore exist first.
-    let add = operator
-        .reader
-        .apply_replacements("kes cluster add --files-only --host node4.example.org node4");
-    operator.reader.assert_works(&add);
+    operator.follow(MEMBERS, "kes cluster add");
     operator.configure(4);
     operator.switch_to_node(1).start(&[4]);
-    operator.follow(MEMBERS, "kes cluster add");
+    operator.reader.assert_works("kes cluster add node4");
     operator.until_status(|status| status.matches(" yes ").count() == 4);
     operator.follow(MEMBERS, "kes cluster remove node4");
     operator.reader.stop_servers();
     operator.replace_disk(3);
     operator.start(&[1, 2, 3]);
-    operator.follow(MEMBERS, "kes cluster remove node3");
+    operator.follow(MEMBERS, "kes cluster replace node3");
     operator.follow("operate/upgrades.md", "kes status --check ready");
     operator
         .until_status(|status| status.contains("healthy") && status.matches(" yes ").count() == 3);

@@ -86,6 +86,7 @@ fn give_access(reader: &mut Reader<'_>) {
     reader.run_block(page, "kes access grant");
     reader.run_block(page, "kes access ls");
     reader.run_block(page, "kes access grant on-call");
+    reader.run_block(page, "kes access grant alice");
     reader.assert_works(use_key);
     reader.run_block(page, "kes access revoke");
     reader.assert_works(&format!("if {use_key}; then exit 1; fi"));

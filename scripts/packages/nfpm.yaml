@@ -30,6 +30,10 @@ contents:
   - src: ${FILES}/config.yml
     dst: /usr/share/keswick/config.yml
     expand: true
+  - src: ${FILES}/ansible/
+    dst: /usr/share/keswick/ansible/
+    type: tree
+    expand: true
   - src: ${FILES}/man/
     dst: /usr/share/man/man1/
     expand: true

@@ -17,7 +17,7 @@ import threading
 import time
 import urllib.parse
 
-WORKERS = 16
+WORKERS = int(os.environ.get("LOAD_WORKERS", "16"))
 PAUSE = 0.1  # seconds between the operations of a worker
 TIMEOUT = 60
 KEYS = int(os.environ.get("LOAD_KEYS", "0"))

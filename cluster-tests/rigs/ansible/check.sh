@@ -1,0 +1,252 @@
+#!/usr/bin/env bash
+# Runs each job of the playbooks on hosts with the real systemd, sshd and packages, while MinIO is under load. Needs root.
+#
+#     cluster-tests/rigs/ansible/check.sh KES RELEASED-KES.xz MINIO MC OPENBAO [JOB]...
+#
+# All paths are absolute. Without a JOB, all of them run. The installation and the upgrade always come first.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+. cluster-tests/rigs/ansible/hosts.sh
+xz --decompress --stdout "$2" >released-kes
+chmod +x released-kes
+ln -s "$1" bin/kes && ln -s "$3" bin/minio && ln -s "$4" bin/mc && ln -s "$5" bin/bao
+pack "$work/released-kes" old.deb
+pack "$1" new.deb
+dpkg-deb --extract new.deb unpacked
+
+# Runs a playbook of the package. All output is also kept, for the search for secrets.
+play() { # NAME ARGUMENT...
+    ansible-playbook -i "${directory:-kes-cluster}/inventory.yml" "unpacked/usr/share/keswick/ansible/$1.yml" -vvv --diff \
+        -e kes_pause=0 "${@:2}" </dev/null 2>&1 | tee -a all.log >last.log
+}
+last_lines() { grep -E '^(TASK|fatal|\[ERROR|node. +:)|"(msg|stderr)": "[^"]' last.log | tail -n 20 | cut -c 1-700; }
+succeeds() { play "$@" || fail "$*: $(last_lines)"; }
+stops_with() { # PATTERN NAME ARGUMENT...
+    ! play "${@:2}" && grep -Eq -- "$1" last.log || fail "${*:2} has not stopped with '$1': $(last_lines)"
+}
+state() {
+    sha256sum host?/root/etc/kes/*
+    for number in "${!containers[@]}"; do on "$number" systemctl show -P MainPID kes; done
+}
+changes_no_host() { # COMMAND...
+    local before
+    before=$(state)
+    "$@"
+    [ "$before" = "$(state)" ] || fail "$* has changed a host"
+}
+are_equal() { for number; do diff -r "kes-cluster/node$number" "host$number/root/etc/kes"; done; }
+set_in_cluster() { sed -i "s|^cluster:|&\n  $1|" kes-cluster/node?/config.yml; }
+# shellcheck source=/dev/null
+as_admin() { . kes-cluster/admin.env; }
+healthy() { kes cluster status --wait --json 2>/dev/null; }
+new_data_key() { kes key create "key-$1" && kes key dek "key-$1" >"key-$1.json"; }
+decrypts() {
+    for file in key-*.json; do
+        [ "$(kes key decrypt "${file%.json}" "$(jq -r .ciphertext "$file")" | jq .plaintext)" = "$(jq .plaintext "$file")" ]
+    done
+}
+has_restarted_last() { # NODE
+    [ "$(grep -Eo '^changed: \[node.\]' last.log | tail -n 1)" = "changed: [$1]" ] || fail "the leader $1 was not the last"
+}
+
+installation() {
+    for number in 1 2 3; do boot $number; done
+    prints 'ansible-playbook -i kes-cluster/inventory.yml' kes init --hosts 10.77.0.11,10.77.0.12,10.77.0.13 --audit
+    succeeds deploy -e kes_package=old.deb
+    as_admin
+    are_equal 1 2 3
+    grep -q "id: $(healthy | jq .cluster_id)" host3/root/etc/kes/config.yml
+    new_data_key first
+    cp -a kes-cluster outdated
+
+    changes_no_host succeeds deploy
+    [ "$(grep -c ' changed=0 ' last.log)" = 3 ] || fail "the second run reports changes"
+}
+
+start_minio() {
+    kes access grant minio --keys 'minio*' --preset object-store --sidecar >/dev/null
+    kes sidecar minio-access >sidecar.log 2>&1 &
+    retry 30 env -C minio-access curl -fsS --cacert sidecar.crt --cert client.crt --key client.key https://127.0.0.1:7370/v1/ready
+    MINIO_UPDATE=off MINIO_BROWSER=off bash -c '. minio-access/env && exec minio server --address 127.0.0.1:9000 disk' >minio.log 2>&1 &
+    export MC_HOST_store=http://minioadmin:minioadmin@127.0.0.1:9000
+    retry 60 mc mb store/bucket
+    mc anonymous set public store/bucket && mc encrypt set sse-kms minio-default store/bucket
+    echo first | mc pipe --quiet store/bucket/first
+    LOAD_WORKERS=2 "$root/cluster-tests/rigs/object-store/load.py" http://127.0.0.1:9000/bucket 0 30 "MinIO behind its sidecar" &
+    load=$!
+}
+stop_load() { [ -z "$load" ] || { kill "$load" && wait "$load" && load=; } || fail "MinIO has lost requests"; }
+
+upgrade() {
+    local before
+    before=$(healthy)
+    succeeds upgrade -e kes_package=new.deb
+    has_restarted_last "$(jq -r .leader <<<"$before")"
+    healthy | jq -e --argjson old "$before" '.level == $old.level and all(.members[]; .version != $old.members[0].version)'
+    changes_no_host succeeds upgrade -e kes_package=new.deb
+}
+
+settings() {
+    set_in_cluster 'stale_reads: 6m'
+    changes_no_host succeeds deploy --check
+    grep -q 'write config.yml' last.log
+    local leader
+    leader=$(healthy | jq -r .leader)
+    succeeds deploy
+    has_restarted_last "$leader"
+    are_equal 1 2 3
+    kes reload
+
+    step "a rejected file, and an outdated copy"
+    set_in_cluster 'keep_deleted: soon'
+    changes_no_host stops_with 'rejects its files' deploy
+    sed -i /keep_deleted/d kes-cluster/node?/config.yml
+    directory=outdated changes_no_host stops_with 'config.yml differs' deploy
+
+    step "a lost admin key"
+    rm kes-cluster/admin.apikey
+    kes identity new --out kes-cluster/admin.apikey >/dev/null
+    sed -i "s/identity: \"[0-9a-f]*/identity: \"$(kes identity of kes-cluster/admin.apikey)/" kes-cluster/node?/config.yml
+    as_admin
+    succeeds deploy
+    kes reload
+
+    step "a cluster that was installed by hand"
+    rm kes-cluster/{deployed.json,inventory.yml}
+    kes cluster save-id
+    echo '# by hand' >>host2/root/etc/kes/config.yml
+    changes_no_host stops_with 'node2: config.yml differs' deploy
+    changes_no_host succeeds deploy -e kes_keep=hosts
+    are_equal 1 2 3
+}
+
+renewal() {
+    kes cert renew >/dev/null
+    succeeds deploy
+    are_equal 1 2 3
+}
+
+growth() {
+    boot 4
+    # Debian's rpm knows no installed package, so declare what the real one requires.
+    echo '{name: base, arch: all, version: "1", provides: [glibc = 2.17, /bin/sh, /usr/sbin/useradd]}' >base.yaml
+    "$cache/nfpm" package --config base.yaml --target host4/root/base.rpm
+    on 4 rpm --install /base.rpm
+    pack bin/kes new.rpm
+
+    kes cluster add --files-only --host 10.77.0.14 node4 >/dev/null
+    succeeds deploy -e kes_package=new.rpm
+    healthy | jq -e '[.members[] | select(.voter)] | length == 4'
+    are_equal 1 2 3 4
+
+    step "a removed member gets no secrets from an older copy"
+    cp -a kes-cluster with-four
+    kes cluster remove node4
+    directory=with-four changes_no_host stops_with 'node4 is not a member' deploy
+    destroy 4
+    succeeds deploy
+}
+
+# Kills the playbook after each write of a root key file and after the rotation itself, and restarts a node each time.
+rotation() {
+    cat >bin/interrupting-kes <<END
+#!/bin/bash
+progress() { sha256sum $work/{kes-cluster/node?,host?/root/etc/kes}/root.key; }
+interrupt() { kill -KILL -- "-\$(cat $work/playbook.pid)"; exit 1; }
+[ \$# != 0 ] || { progress >$work/progress; exit; }
+progress | cmp -s - $work/progress || interrupt
+output=\$(kes "\$@") || exit
+progress | cmp -s - $work/progress && [[ \$output != rotated* ]] || interrupt
+printf %s "\$output"
+END
+    chmod +x bin/interrupting-kes
+    kes cluster snapshot save before-rotation
+    kes cluster root-key new --out new.key
+
+    local interruptions=0 code
+    while true; do
+        interrupting-kes
+        set -m
+        play rotate-root-key -e kes_new_root_key=new.key -e kes_program=interrupting-kes &
+        set +m
+        echo $! >playbook.pid
+        code=0 && wait $! 2>/dev/null || code=$?
+        [ $code = 137 ] || break
+
+        on $((++interruptions % 3 + 1)) systemctl restart kes
+        retry 60 kes status --check ready
+        healthy >/dev/null
+        new_data_key "$interruptions"
+    done
+    [ "$code $interruptions" = "0 13" ] || fail "exit code $code after $interruptions interruptions: $(last_lines)"
+
+    are_equal 1 2 3
+    cmp new.key host1/root/etc/kes/root.key
+    kes cluster snapshot save after-rotation
+    for snapshot in before-rotation after-rotation; do
+        kes init --from kes-cluster --snapshot $snapshot "for-$snapshot" >/dev/null
+        prints key-first kes cluster snapshot show --key "for-$snapshot/node1/root.key" $snapshot
+    done
+}
+
+wrapped_keys() {
+    kes cluster root-key new --out plain.key
+    kes cluster root-key split --key plain.key --shares 3 --threshold 2 --out split.key >shares
+    changes_no_host stops_with 'key-shares.md' rotate-root-key -e kes_new_root_key=split.key
+
+    export BAO_ADDR=http://10.77.0.1:8200 BAO_TOKEN=root
+    bao server -dev -dev-root-token-id root -dev-listen-address 10.77.0.1:8200 >bao.log 2>&1 &
+    retry 30 bao secrets enable transit
+    {
+        bao write -f transit/keys/root && bao auth enable approle && bao write auth/approle/role/kes token_policies=kes
+        bao policy write kes - <<<'path "transit/*" { capabilities = ["read", "update"] }'
+    } >/dev/null
+    bao write -f -field secret_id auth/approle/role/kes/secret-id >approle.secret
+    local service
+    service="endpoint: '$BAO_ADDR', approle: {id: $(bao read -field role_id auth/approle/role/kes/role-id), secret: $(<approle.secret)}"
+    sed -i "s|^  root_key:|&\n    unseal: {bao: {vault: {$service, transit: {key: root}}}}|" kes-cluster/node?/config.yml
+    kes cluster root-key wrap --config kes-cluster/node1/config.yml --key kes-cluster/node1/root.key --out wrapped
+    for number in 1 2 3; do cp wrapped kes-cluster/node$number/root.key; done
+    succeeds deploy
+
+    changes_no_host stops_with 'a plain root key' rotate-root-key -e kes_new_root_key=plain.key
+    kes cluster root-key new --config kes-cluster/node1/config.yml --out next-wrapped
+    succeeds rotate-root-key -e kes_new_root_key=next-wrapped
+    cmp next-wrapped host1/root/etc/kes/root.key
+    are_equal 1 2 3
+}
+
+restore() {
+    stop_load
+    kes cluster snapshot save latest
+    for number in 1 2 3; do on $number systemctl stop kes && on $number mv /var/lib/kes/data /srv; done
+    stops_with 'mount the volumes' deploy -e kes_timeout=10
+    kes cluster status --json | jq -e '.cluster_id == ""'
+
+    for number in 1 2 3; do destroy $number && boot $number; done
+    mv kes-cluster kept
+    kes init --from kept --snapshot latest >/dev/null
+    succeeds deploy -e kes_package=new.deb
+    kes cluster snapshot restore latest
+    succeeds deploy
+    grep -q "^  id: $(healthy | jq .cluster_id)" host3/root/etc/kes/config.yml
+    retry 60 prints first mc cat store/bucket/first
+}
+
+chosen=("${@:6}")
+[ $# -gt 5 ] || chosen=(settings renewal growth rotation wrapped_keys restore)
+for job in installation start_minio upgrade "${chosen[@]}"; do
+    step "$job"
+    "$job"
+    decrypts
+done
+stop_load
+
+step "no secret is in the output or in a journal"
+for number in 1 2 3; do on $number journalctl >>all.log; done
+find . -maxdepth 3 \( -name '*.key' -o -name '*.apikey' -o -name '*.secret' -o -name '*.plain.*' \) -type f | while read -r file; do
+    grep -E '^[^ ]{32,}$' "$file"
+    base64 -w 0 "$file" | cut -c 1-120
+done >secrets
+! grep -qFf secrets all.log || fail "the output has a secret"
+step "all of it works"

@@ -1,0 +1,18 @@
+---
+# Path of the .deb or .rpm package on this machine.
+kes_package: ""
+# Path of the file with the new root key, for rotate-root-key.yml.
+kes_new_root_key: ""
+# Which side wins if a host has files that the directory has not deployed: "hosts" or "directory".
+kes_keep: ""
+# Seconds to wait for a node or for the cluster.
+kes_timeout: 120
+# Seconds between two restarts. MinIO without a sidecar avoids a restarted node for that long.
+kes_pause: 30
+# The directory of `kes init`, and the program on this machine.
+kes_directory: "{{ inventory_dir }}"
+kes_program: kes
+
+# See ../../update-hosts.yml.
+kes_first_step: ""
+kes_is_continued: false

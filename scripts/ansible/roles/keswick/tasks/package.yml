@@ -1,0 +1,16 @@
+---
+- name: Upload the package
+  ansible.builtin.copy:
+    src: "{{ kes_package_path }}"
+    dest: "{{ kes_uploaded_package }}"
+    mode: "0644"
+  become: true
+  diff: false
+
+- name: Install the package, which restarts a running node
+  ansible.builtin.command:
+    argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'install.sh') }}", sh, "{{ kes_uploaded_package }}"]
+    expand_argument_vars: false
+  become: true
+  register: kes_installed
+  changed_when: kes_installed.stdout != "unchanged"

@@ -1,0 +1,15 @@
+---
+# Without pipelining, Ansible would put the secrets into temporary files.
+ansible_pipelining: true
+
+kes_step:
+  - "{{ kes_program }}"
+  - cluster
+  - deploy-step
+  - --directory={{ kes_directory | expanduser | realpath }}
+  - --timeout={{ kes_timeout }}
+  - --node={{ inventory_hostname }}
+kes_package_path: "{{ kes_package and kes_package | expanduser | realpath }}"
+kes_uploaded_package: /var/cache/keswick{{ kes_package_path | splitext | last }}
+kes_plan: "{{ kes_planned.stdout | from_json }}"
+kes_host: "{{ kes_plan.hosts[inventory_hostname] }}"

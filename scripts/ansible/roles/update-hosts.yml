@@ -1,0 +1,27 @@
+# One pass over the hosts, which the playbooks import. `kes cluster deploy-step` makes all decisions.
+#
+#     kes_job            what to plan
+#     kes_first_step     a step of the whole cluster that comes first, if any
+#     kes_is_continued   whether the pass depends on an earlier one, so that `--check` can't predict it
+---
+- name: Compare the hosts with the directory for {{ kes_job }}
+  hosts: kes
+  gather_facts: false
+  any_errors_fatal: true
+  tasks:
+    - name: Plan
+      ansible.builtin.import_role:
+        name: keswick
+        tasks_from: plan
+      when: not (ansible_check_mode and kes_is_continued)
+
+- name: Change one host after the other
+  hosts: kes_in_order
+  gather_facts: false
+  any_errors_fatal: true
+  serial: 1
+  tasks:
+    - name: Change the host
+      ansible.builtin.import_role:
+        name: keswick
+      when: not (ansible_check_mode and kes_is_continued)
