@@ -84,6 +84,8 @@ upgrade() {
     has_restarted_last "$(jq -r .leader <<<"$before")"
     healthy | jq -e --argjson old "$before" '.level == $old.level and all(.members[]; .version != $old.members[0].version)'
     changes_no_host succeeds upgrade -e kes_package=new.deb
+    kes cluster upgrade
+    changes_no_host stops_with "data needs [0-9.]+ or newer" upgrade -e kes_package=old.deb
 }
 
 settings() {
@@ -103,6 +105,16 @@ settings() {
     sed -i /keep_deleted/d kes-cluster/node?/config.yml
     directory=outdated changes_no_host stops_with 'config.yml differs' deploy
 
+    step "a join secret without the first step"
+    kes cluster join-secret new --out new.secret
+    set_in_cluster 'join_secret: {file: /etc/kes/join.secret}'
+    for node in kes-cluster/node?; do cp new.secret "$node/join.secret"; done
+    changes_no_host stops_with 'would cut node. off' deploy
+    sed -i '1i root-key' kes-cluster/node?/join.secret
+    succeeds deploy --check
+    sed -i /join.secret}/d kes-cluster/node?/config.yml
+    rm kes-cluster/node?/join.secret
+
     step "a lost admin key"
     rm kes-cluster/admin.apikey
     kes identity new --out kes-cluster/admin.apikey >/dev/null
@@ -121,6 +133,10 @@ settings() {
 }
 
 renewal() {
+    cp -a kes-cluster untrusted
+    kes identity new --force --ip 10.77.0.11 --key untrusted/node1/server.key --cert untrusted/node1/server.crt node1 >/dev/null
+    directory=untrusted changes_no_host stops_with 'does not trust the new certificate' deploy
+
     kes cert renew >/dev/null
     succeeds deploy
     are_equal 1 2 3

@@ -4,6 +4,7 @@
 //! services, one host at a time, and [`nodes`] checks each result.
 
 pub(crate) mod args;
+mod connections;
 mod host;
 mod nodes;
 mod plan;

@@ -196,7 +196,8 @@ impl Nodes<'_> {
             deployed.awaits_restore = awaits_restore
         })?;
 
-        self.await_cluster(|status| unhealthy_members(status, ""))
+        let hint = "'kes diagnose' names the next step, such as 'kes cluster unseal'";
+        self.await_cluster(|status| Some(format!("{}; {hint}", unhealthy_members(status, "")?)))
             .await?;
         Ok(changes)
     }

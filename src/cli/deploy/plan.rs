@@ -5,10 +5,12 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_state_machine::MinimumRelease;
 use keswick_wire::cluster::ClusterStatus;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+use super::connections;
 use super::host::{Host, SecretText, named_files};
 use super::nodes::{Nodes, unhealthy_members};
 use super::root_keys::{self, RotationStage};
@@ -58,6 +60,8 @@ pub(super) struct Plan {
     order: Vec<String>,
     hosts: BTreeMap<String, HostPlan>,
     notes: Vec<String>,
+    /// The oldest release that opens the cluster's data.
+    oldest_release: String,
 }
 
 #[derive(Serialize)]
@@ -82,10 +86,14 @@ pub(super) async fn run(nodes: &Nodes<'_>) -> Result<Plan, Failure> {
         .as_ref()
         .map(RunningCluster::former_root_keys)
         .unwrap_or_default();
-    let cluster = cluster.map(|cluster| cluster.status);
-    let status = cluster.as_ref().ok();
 
     let replaced = resolve_conflicts(&mut hosts, &request.keep)?;
+    if let (Ok(running), Job::Deploy) = (&cluster, request.job) {
+        connections::check_join_secrets(&hosts, running)?;
+    }
+
+    let cluster = cluster.map(|cluster| cluster.status);
+    let status = cluster.as_ref().ok();
     check_members(&mut hosts, &cluster)?;
     check_package(&hosts, &request)?;
     if let Job::Rotation(stage) = request.job {
@@ -101,6 +109,10 @@ pub(super) async fn run(nodes: &Nodes<'_>) -> Result<Plan, Failure> {
     root_keys::check_changes(&hosts, status)?;
 
     let mut notes = root_keys::notes(nodes.directory, &hosts);
+    if request.job == Job::Deploy {
+        notes.extend(connections::check_certificates(nodes.directory, &hosts)?);
+        notes.extend(root_keys::rotation_note(&hosts, status.is_some()));
+    }
     notes.extend(replaced.keys().map(|file| {
         format!("the replaced {file} goes to '{REPLACED_FOLDER}'; delete it when all is well")
     }));
@@ -116,7 +128,11 @@ pub(super) async fn run(nodes: &Nodes<'_>) -> Result<Plan, Failure> {
         let is_leader = status.is_some_and(|status| status.leader == host.name);
         (host.record.is_new, is_up, is_leader)
     });
+
+    let level = status.and_then(|status| status.level?.try_into().ok());
+    let required = level.and_then(MinimumRelease::of);
     Ok(Plan {
+        oldest_release: required.map_or_else(|| "0".to_owned(), |required| required.release),
         order: hosts.iter().map(|host| host.name.clone()).collect(),
         hosts: hosts
             .iter()
@@ -293,7 +309,9 @@ fn check_members(
             ),
             Err(_) if host.changes().iter().all(is_own) => continue,
             Err(reason) => format!(
-                "{name} gets no secrets while it is unknown whether it is a member: {reason}"
+                "{name} gets no secrets while it is unknown whether it is a member: {reason}. \
+                 Start the nodes that have their data ('systemctl start kes'). For a restore, \
+                 stop all nodes, and move the content of /var/lib/kes away"
             ),
         };
         return Err(refused(&problem));

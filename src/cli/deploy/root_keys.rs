@@ -85,7 +85,8 @@ pub(super) fn check_changes(
             }
             Some(active) if keys.iter().all(|key| key.id().to_string() != *active) => {
                 format!(
-                    "a file without the active root key {active}; to replace that key, use rotate-root-key.yml"
+                    "a file without the active root key {active}; to replace that key, use \
+                     rotate-root-key.yml"
                 )
             }
             Some(_)
@@ -94,7 +95,8 @@ pub(super) fn check_changes(
                     .any(|keys| keys.iter().all(|key| key.id() != first)) =>
             {
                 format!(
-                    "root key {first} as its first one, before all hosts have that key; deploy it as the second line first"
+                    "root key {first} as its first one, before all hosts have that key; deploy it \
+                     as the second line first"
                 )
             }
             _ => continue,
@@ -139,6 +141,31 @@ pub(super) fn notes(directory: &Path, hosts: &[Host<'_>]) -> Vec<String> {
     notes.collect()
 }
 
+/// Says if the new files leave a rotation unfinished, or may undo one because no cluster runs.
+pub(super) fn rotation_note(hosts: &[Host<'_>], has_cluster: bool) -> Option<String> {
+    hosts.iter().find_map(|host| {
+        let wanted = parse(host, &host.wanted).ok()??.protections();
+        let used = installed_keys(host).first()?.id();
+
+        if !has_cluster && wanted.iter().all(|key| key.id() != used) {
+            return Some(format!(
+                "the hosts change from root key {used} to {}. If that is a former key, rotate \
+                 again after the restore. Newer snapshots need {used}, which is kept in \
+                 'root-keys'",
+                wanted[0].id()
+            ));
+        }
+        wanted
+            .iter()
+            .any(|key| key.id() != wanted[0].id())
+            .then(|| {
+                "the nodes have several root keys; if rotate-root-key.yml was interrupted, repeat \
+                 it"
+                .to_owned()
+            })
+    })
+}
+
 /// Gives each host the root key file of `stage`, unless an interrupted run has come further.
 pub(super) fn advance(
     hosts: &mut [Host<'_>],
@@ -148,7 +175,11 @@ pub(super) fn advance(
     former: &[String],
 ) -> Result<(), Failure> {
     let new_file = match new_file.as_os_str().is_empty() {
-        true => Err("create a key with 'kes cluster root-key new --out new.key', and add '-e kes_new_root_key=new.key'".to_owned()),
+        true => Err(
+            "create a key with 'kes cluster root-key new --out new.key', and add '-e \
+             kes_new_root_key=new.key'"
+                .to_owned(),
+        ),
         false => RootKeyFile::read("kes_new_root_key", new_file).map_err(|error| error.to_string()),
     };
     let new_file = new_file.map_err(|problem| refused(&problem))?;

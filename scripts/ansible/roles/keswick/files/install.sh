@@ -1,11 +1,19 @@
 #!/bin/sh
-# Installs the package in the file $1, or prints `unchanged` if its version is installed.
+# Installs the package in the file $1, or prints `unchanged` if its version is installed. $2 is the oldest release that opens the data.
 set -eu
+
+case $1 in
+*.deb) version=$(dpkg-deb --field "$1" Version) ;;
+*) version=$(rpm --query --queryformat '%{VERSION}' --package "$1") ;;
+esac
+if ! printf '%s\n' "$2" "${version%%[~+-]*}" | sort --version-sort --check=quiet; then
+    echo "the package has release $version, but the cluster's data needs $2 or newer" >&2 && exit 1
+fi
 
 case $1 in
 *.deb)
     installed=$(dpkg-query --show --showformat '${Status} ${Version}' keswick 2>/dev/null || true)
-    [ "$installed" = "install ok installed $(dpkg-deb --field "$1" Version)" ] || exec dpkg --install "$1"
+    [ "$installed" = "install ok installed $version" ] || exec dpkg --install "$1"
     ;;
 *.rpm)
     [ "$(rpm --query keswick)" = "$(rpm --query --package "$1")" ] || exec rpm --upgrade --oldpackage "$1"
