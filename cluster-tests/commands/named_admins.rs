@@ -138,3 +138,14 @@ fn a_revocation_names_the_stored_policy_that_the_configuration_hides() {
     );
     cluster.fails("kes access revoke on-call", "repeat this command");
 }
+
+#[test]
+fn a_named_admin_keeps_her_key_when_she_loads_the_cluster_directory() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds(
+        r#"kes access grant alice --preset admin; rm "$1/admin.apikey"; cp -a "$1" kes-cluster
+        . alice-access/env; . kes-cluster/admin.env; [[ $KES_CA_FILE == */kes-cluster/servers.crt ]]
+        . "$1/admin.env"; kes cert renew --directory "$1" --new-authority; kes access grant alice
+        . alice-access/env; kes access grant app --keys k; cmp "$1/servers.crt" app-access/servers.crt"#,
+    );
+}

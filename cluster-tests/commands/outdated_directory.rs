@@ -103,7 +103,7 @@ const CASES: [Case; 7] = [
 ];
 
 #[test]
-#[ignore = "slow: starts seven clusters"]
+#[ignore = "slow: .ci/run runs it"]
 fn no_command_spreads_the_state_of_an_outdated_copy() {
     for Case(change, difference, effects) in CASES {
         let mut hosts = Hosts::start();

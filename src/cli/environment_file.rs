@@ -95,6 +95,23 @@ unset kes_directory
     }
 }
 
+/// Changes the environment file `text`, so that it keeps the API key of the shell if its own
+/// `key_file` has been locked away. Returns an edited or already changed file as it is.
+pub(crate) fn with_optional_key(text: &str, key_file: &str) -> String {
+    let has_key = format!("[ -f \"$kes_directory/{key_file}\" ]");
+    let has_certificates = format!("[ -f \"$kes_directory/{SERVER_CERTIFICATES}\" ]");
+    let export = format!("export KES_API_KEY=\"$(cat \"$kes_directory/{key_file}\")\"");
+
+    let text = text.replace(
+        &format!("\n{has_key} || kes_directory="),
+        &format!("\n{has_key} || {has_certificates} || kes_directory="),
+    );
+    text.replace(
+        &format!("\n{export}"),
+        &format!("\n! {has_key} && [ -n \"${{KES_API_KEY-}}\" ] || {export}"),
+    )
+}
+
 /// Returns the command that sets MinIO's default key, unless it is set already.
 pub(crate) fn default_key_line(key: &str) -> String {
     format!("export {DEFAULT_KEY}=\"${{{DEFAULT_KEY}:-{key}}}\"\n")

@@ -80,6 +80,10 @@ fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<F
             .nodes
             .iter()
             .all(|name| names.contains(name.as_str()))
+            && !matches!(
+                AbsenceCause::of(&finding.message),
+                Some(AbsenceCause::OtherDataDirectory)
+            )
     };
     let silent = Vec::from_iter(members.iter_mut().filter(is_silent));
 
@@ -123,7 +127,13 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
             severity,
             "server_rejects_diagnosis",
             format!("rejects the request: {error}"),
-            "use the configured admin, or credentials with the preset 'monitor'",
+            match error.contains("policies are temporarily unavailable") {
+                true => {
+                    "the node may lack its data, or may have been removed: check its volume and \
+                     its log, or repeat this command as the configured admin"
+                }
+                false => "use the configured admin, or credentials with the preset 'monitor'",
+            },
         ),
         SurveyFailure::Unreachable(error) => Finding::new(
             severity,

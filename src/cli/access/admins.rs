@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
 use serde::Serialize;
@@ -12,10 +13,12 @@ use super::credentials::Credentials;
 use super::list;
 use super::preset::Preset;
 use super::trust::Servers;
-use crate::connect;
+use crate::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE};
+use crate::environment_file::with_optional_key;
 use crate::failure::{Failure, OrFailure};
 use crate::identity::assignments;
-use crate::terminal::output::{Output, quote, shell_word};
+use crate::terminal::output::{Output, print_note, quote, shell_word};
+use crate::{connect, files};
 
 /// Returns the identity of the admin `name`, or `None` if there is no such admin.
 pub(super) async fn identity_of(
@@ -27,6 +30,26 @@ pub(super) async fn identity_of(
         // This client is no admin, so it can change only policies.
         Err(ClientError::Api { status: 403, .. }) => Ok(None),
         Err(error) => Err(error),
+    }
+}
+
+/// Lets named admins load an `admin.env` that an older release has written.
+fn update_admin_environment() {
+    let Ok(Some(cluster)) = crate::directory::find(None) else {
+        return;
+    };
+    let path = cluster.join(ADMIN_ENVIRONMENT);
+    let Ok(old) = files::read_text(&path) else {
+        return;
+    };
+
+    let new = SecretString::new(with_optional_key(old.expose(), ADMIN_KEY_FILE));
+    if new.expose() != old.expose()
+        && let Err(error) = files::rewrite(&path, new.expose())
+    {
+        print_note(&format!(
+            "{ADMIN_ENVIRONMENT} works only with {ADMIN_KEY_FILE}: {error}"
+        ));
     }
 }
 
@@ -47,8 +70,8 @@ pub(super) async fn grant(
     let is_restricted =
         !args.keys.is_empty() || args.preset.is_some_and(|preset| preset != Preset::Admin);
     if is_restricted || args.protect || credentials.sidecar.is_some() {
-        let message = "an admin has all keys, and no other preset or sidecar; to restrict an admin, \
-                       run 'kes access revoke' first";
+        let message = "an admin has all keys, and no other preset or sidecar; to restrict an \
+                       admin, run 'kes access revoke' first";
         return Err(Failure::usage("kes access grant", message));
     }
 
@@ -58,8 +81,8 @@ pub(super) async fn grant(
         Some(_) => return refused("this admin has another API key; run 'kes access revoke' first"),
         None if !credentials.is_new && !args.reuse => {
             return refused(&format!(
-                "the API key in '{}' was revoked, or has another purpose. For a new API key, delete \
-                 the directory. After a restore, use '--reuse'",
+                "the API key in '{}' was revoked, or has another purpose. For a new API key, \
+                 delete the directory. After a restore, use '--reuse'",
                 directory.display()
             ));
         }
@@ -74,6 +97,7 @@ pub(super) async fn grant(
         },
     }
     let changes = credentials.write(name, None, &servers, args)?;
+    update_admin_environment();
 
     let shown = directory.to_string_lossy();
     if args.json {

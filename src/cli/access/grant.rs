@@ -207,7 +207,9 @@ impl Wanted {
                 );
             }
             (None, Preset::Encrypt | Preset::Sign | Preset::ObjectStore, true) => {
-                return Err("no keys specified; use '--keys'");
+                return Err(
+                    "no keys specified; use '--keys', or '--preset admin' or '--preset monitor'",
+                );
             }
             (None, ..) => (preset.allowed_paths(&keys), Patterns::default()),
         };

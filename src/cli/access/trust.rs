@@ -17,7 +17,7 @@ use crate::directory::certificates::{
 use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY};
 use crate::environment_file::{SERVER_CERTIFICATES, absolute_directory};
 use crate::failure::Failure;
-use crate::terminal::output::print_note;
+use crate::terminal::output::{print_note, quote};
 
 /// How an application reaches and verifies the servers.
 pub(super) struct Servers {
@@ -48,11 +48,10 @@ impl Servers {
             }
         };
 
-        let of_cluster = match args.connection.server {
-            None => of_cluster_directory(&own_file, &urls),
-            Some(_) => None,
+        let (file, urls) = match args.connection.server {
+            None => most_current(own_file, urls, client).await,
+            Some(_) => (own_file, urls),
         };
-        let (file, urls) = of_cluster.unwrap_or((own_file, urls));
 
         // Copy only the certificates, because the file may also have a private key.
         let given = read_certificates(&file)?;
@@ -67,23 +66,76 @@ impl Servers {
     }
 }
 
-/// Returns the trusted file and the servers of `kes-cluster`, if the user's own are a copy that a
-/// grant has made, and that directory fits the running nodes. Only `kes-cluster` follows changes.
+/// Returns the user's own trusted file and servers. If a grant has written those, prefers the ones
+/// of `kes-cluster`, because only they follow changes. Warns if the result may be outdated.
+async fn most_current(
+    own_file: PathBuf,
+    own_urls: Vec<String>,
+    client: &Client,
+) -> (PathBuf, Vec<String>) {
+    let granted = own_file
+        .parent()
+        .and_then(|own| read_environment(own).ok()?);
+    let is_granted = granted.is_some_and(|granted| granted.servers() == own_urls);
+    let of_cluster = is_granted
+        .then(|| of_cluster_directory(&own_file, &own_urls))
+        .flatten();
+    if is_granted && of_cluster.is_none() {
+        print_note(&format!(
+            "using '{}', which does not follow changes of the authority; after one, load the \
+             {ADMIN_ENVIRONMENT} of the current {DEFAULT_DIRECTORY}, and repeat this command",
+            own_file.display()
+        ));
+    }
+
+    let (file, urls) = of_cluster.unwrap_or((own_file, own_urls));
+    warn_of_unlisted_voters(&urls, client).await;
+    (file, urls)
+}
+
+/// Warns if `urls` name several members, but not all voters.
+async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
+    if urls.len() < 2 {
+        return;
+    }
+    let Ok((_, status)) = client.find_member().await else {
+        return;
+    };
+
+    let voters = status
+        .members
+        .iter()
+        .filter(|member| member.voter && !member.api.is_empty());
+    let (listed, unlisted): (Vec<_>, Vec<_>) = voters.partition(|voter| urls.contains(&voter.api));
+    for voter in unlisted.iter().filter(|_| !listed.is_empty()) {
+        print_note(&format!(
+            "the list of servers lacks the voter {}; your {ADMIN_ENVIRONMENT} may be outdated",
+            quote(&voter.name)
+        ));
+    }
+}
+
+/// Returns the trusted file and the servers of `kes-cluster`, if that directory fits the running
+/// nodes, and lacks no authority of `own_file` that they may still use.
 fn of_cluster_directory(own_file: &Path, own_urls: &[String]) -> Option<(PathBuf, Vec<String>)> {
-    let granted = read_environment(own_file.parent()?).ok()??;
     let directory = Path::new(DEFAULT_DIRECTORY);
     let urls = read_variables(&directory.join(ADMIN_ENVIRONMENT))
         .ok()??
         .servers();
-    if granted.servers() != own_urls || !urls.iter().any(|url| own_urls.contains(url)) {
+    if !urls.iter().any(|url| own_urls.contains(url)) {
         return None;
     }
 
     let file = directory.join(SERVER_CERTIFICATES);
     let trusted = read_certificates(&file).ok()?;
-    let fits = chains_of(own_urls)
-        .iter()
-        .all(|chain| verifies(&trusted, chain, None));
+    let own = read_certificates(own_file).ok()?;
+    let known = [&own[..], &trusted].concat();
+    let fits = chains_of(own_urls).iter().all(|chain| {
+        let mut lacking = own
+            .iter()
+            .filter(|der| is_own_authority(der) && !trusted.contains(der));
+        verifies(&trusted, chain, None) && lacking.all(|der| is_superseded(der, chain, &known))
+    });
     fits.then_some((file, urls))
 }
 

@@ -48,12 +48,12 @@ impl Subject {
     fn remedy(self) -> &'static str {
         match self {
             Self::MissingMember => {
-                "use the latest copy of the directory, or copy that node's files \
-                                    from its host into a folder with its name"
+                "use the latest copy of the directory, or copy that node's files from its host \
+                 into a folder with its name"
             }
             Self::NotMember => {
-                "if it was removed, run 'kes cluster remove --if-exists NAME'; if it \
-                                is new, finish adding it"
+                "if it was removed, run 'kes cluster remove --if-exists NAME'; if it is new or \
+                 being replaced, repeat that command"
             }
             Self::Admin | Self::Setting | Self::Secret => {
                 "if the directory is outdated, use its \
@@ -61,14 +61,12 @@ impl Subject {
                  outdated directory' in deploy/cluster.md"
             }
             Self::ServedName => {
-                "use the latest copy of the directory, or run 'kes cert renew \
-                                 --add-name NAME'"
+                "use the latest copy of the directory, or run 'kes cert renew --add-name NAME'"
             }
             Self::Authority => "use the copy of the directory in which the authority was replaced",
             Self::UnusedAuthority => "run 'kes cert renew --drop-old'",
             Self::MissingId => {
-                "run 'kes cluster save-id'; for separate hosts, see \
-                                deploy/cluster.md"
+                "run 'kes cluster save-id'; for separate hosts, see deploy/cluster.md"
             }
         }
     }
@@ -326,8 +324,8 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<(Subject, S
         report.config.secrets.is_some() && report.config.cluster_id.is_none()
     });
     if is_member && (!node.has("cluster.id") || host_lacks_id && !node.is_local()) {
-        let text = "or the node's host lacks `cluster.id`, so nodes without their volumes would form \
-                    an empty cluster";
+        let text = "or the node's host lacks `cluster.id`, so nodes without their volumes would \
+                    form an empty cluster";
         found.push((Subject::MissingId, text.to_owned()));
     }
 

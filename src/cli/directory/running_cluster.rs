@@ -116,7 +116,8 @@ impl RunningCluster {
         }
         .map_err(UnknownCluster::Unreachable)?;
 
-        // Ignore the error: older releases have no survey, and the comparison names what is unknown.
+        // Ignore the error: older releases have no survey, and the comparison names what is
+        // unknown.
         let mut reports = Vec::new();
         if let Ok(Ok(survey)) = timeout(QUERY_TIMEOUT, client.survey_any()).await {
             reports.push(survey.server);

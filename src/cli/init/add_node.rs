@@ -449,7 +449,8 @@ fn start_instructions(node: &PlannedNode, directory: &str, files_only: bool) -> 
 fn next_steps(node: &PlannedNode, directory: &str, needs_trust: bool) -> String {
     let mut text = format!(
         "Added {}. To use it too, load the new list of servers: . {directory}/admin.env\n\
-         To give an application that list, repeat 'kes access grant APPLICATION', and restart it.\n",
+         To give an application that list, repeat 'kes access grant APPLICATION', and restart \
+         it.\n",
         node.name
     );
     if needs_trust {

@@ -21,7 +21,9 @@ use keswick_node::RootKeyFile;
 use self::from_directory::{POSTPONED_MARKER, Prepared};
 use super::args::InitArgs;
 use super::args::positional::Arguments;
-use super::environment_file::{EnvironmentFile, SERVER_CERTIFICATES, absolute_directory};
+use super::environment_file::{
+    EnvironmentFile, SERVER_CERTIFICATES, absolute_directory, with_optional_key,
+};
 use super::failure::Failure;
 use super::files;
 use super::identity::{IdentityError, api_key_line};
@@ -172,7 +174,7 @@ fn admin_environment(nodes: &[PlannedNode], directory: &str) -> String {
         api_key_file: ADMIN_KEY_FILE,
         ca_file: Some(SERVER_CERTIFICATES),
     };
-    file.for_kes()
+    with_optional_key(&file.for_kes(), ADMIN_KEY_FILE)
 }
 
 /// Returns the command that starts `node`. `directory` is quoted for a shell.
@@ -257,7 +259,8 @@ fn restore_instructions(
         true => "",
         false => {
             "If the root key was rotated, wrapped or split after the directory was kept, begin \
-             again with '--root-key'.\n"
+             again with '--root-key'.\n\
+             If the authority was replaced since then, give all clients this 'servers.crt'.\n"
         }
     };
     // The `sed` of macOS needs a suffix after `-i`.

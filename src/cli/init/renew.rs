@@ -24,7 +24,7 @@ use crate::directory::inventory::deploy_command;
 use crate::directory::layout::PlannedNode;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, Verification};
-use crate::directory::{DEFAULT_DIRECTORY, refused};
+use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY, refused};
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::Failure;
 use crate::files;
@@ -439,7 +439,8 @@ impl Directory<'_> {
             ),
         };
         Ok(format!(
-            "{with_ansible}\nA running node uses new files within seconds. The former ones are in {}.\n\
+            "{with_ansible}\nA running node uses new files within seconds. The former ones are in \
+             {}.\n\
              {next_step}",
             self.shown(FORMER_PAIRS)
         ))
@@ -571,8 +572,10 @@ impl Directory<'_> {
         format!(
             "Give {} to all clients, edge servers and clusters that unseal with this one.\n   \
              'kes access grant APPLICATION' updates the copy in an application's directory. MinIO \
-             needs a restart.\n",
-            self.shown(SERVER_CERTIFICATES)
+             needs a restart.\n   \
+             A named admin is a client too: load {} after your own 'env'.\n",
+            self.shown(SERVER_CERTIFICATES),
+            self.shown(ADMIN_ENVIRONMENT)
         )
     }
 
