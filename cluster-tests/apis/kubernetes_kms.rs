@@ -308,3 +308,33 @@ async fn timed_a_provider_keeps_running_after_sighup() {
     provider.until_new_key_id(&[]).await;
     assert_eq!(provider.process.try_wait().expect("a status"), None);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_the_largest_plaintext_is_decrypted_again() {
+    let cluster = Cluster::start(1).await;
+    send_ok(
+        &cluster.dials()[0],
+        "PUT",
+        "/v1/key/create/k8s",
+        &Value::Null,
+    )
+    .await;
+    let provider = Provider::start(&[cluster.nodes[0].port], "k8s");
+    provider.until_new_key_id(&[]).await;
+
+    let encrypt = async |bytes| {
+        let request = PlaintextMessage {
+            plaintext: vec![0; bytes],
+            uid: "1".to_owned(),
+        };
+        let result = provider
+            .call::<_, EncryptResponse>("Encrypt", request)
+            .await;
+        result.ok().map(|_| Value::Null)
+    };
+    let (bytes, _) = super::largest_inputs::largest(749_950, encrypt).await;
+
+    let encrypted = provider.encrypt(&vec![0; bytes]).await;
+    assert!(provider.decrypt(&encrypted).await.expect("a plaintext") == vec![0; bytes]);
+}

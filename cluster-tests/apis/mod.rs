@@ -7,6 +7,7 @@ mod aws_listings;
 mod aws_requests;
 mod aws_secrets;
 mod kubernetes_kms;
+mod largest_inputs;
 mod transit;
 mod transit_digests;
 mod transit_keys;

@@ -243,15 +243,3 @@ async fn a_request_for_response_wrapping_gets_no_key() {
         );
     }
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: .ci/run runs it"]
-async fn the_largest_plaintext_can_be_decrypted_again() {
-    let (_server, client) = start().await;
-    let plaintext = json!({ "plaintext": "A".repeat((32 << 20) - r#"{"plaintext":""}"#.len()) });
-    let encrypted = client
-        .send_ok("POST", "transit/encrypt/k", &plaintext)
-        .await;
-    let body = json!({ "ciphertext": encrypted["ciphertext"] });
-    assert!(client.send_ok("POST", "transit/decrypt/k", &body).await == plaintext);
-}

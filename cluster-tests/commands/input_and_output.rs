@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::new_cluster::{DIRECTORY, NewCluster, finish};
+use crate::harness::http::ClientSettings;
 use crate::harness::pty::Terminal;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
@@ -161,4 +162,39 @@ fn every_command_takes_a_server_and_every_duration_takes_days() {
             ))
             .contains("kes_")
     );
+}
+
+#[test]
+fn the_largest_message_decrypts_and_a_larger_one_is_explained() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds(
+        "kes key create k; head -c 749985 /dev/zero >message; kes key encrypt k --in message >ciphertext
+        kes key rewrap k --in ciphertext | kes key decrypt k --in - --out - | cmp - message",
+    );
+    cluster.fails(
+        "echo >>message; kes key encrypt k --in message",
+        "the input has 749986 bytes",
+    );
+}
+
+#[tokio::test]
+async fn a_key_in_the_place_of_a_name_is_not_logged() {
+    const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8";
+    let cluster = NewCluster::init_with(1, &["--audit"]);
+    let _server = cluster.start(1);
+    cluster.succeeds("kes cluster status --wait");
+
+    cluster.fails(
+        &format!("kes key import {KEY} payments"),
+        "the name comes first",
+    );
+    cluster.fails(&format!("kes key create orders {KEY}="), "got a secret key");
+    let other_client = ClientSettings::named(cluster.port_of(1), "admin");
+    let response = other_client
+        .get(&format!("/v1/key/describe/{KEY}%3D"))
+        .await;
+    assert_eq!(response.expect("a response").status, 403);
+
+    cluster.until_printed(r#"grep -rah /v1/key/describe/ "$1""#, "describe/…");
+    cluster.succeeds(&format!("! grep -r {KEY} ."));
 }

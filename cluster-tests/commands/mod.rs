@@ -6,6 +6,7 @@ mod certificates;
 mod changed_access;
 mod default_key;
 mod encrypted_files;
+mod erasure;
 mod everyday_jobs;
 mod first_steps;
 mod growth;

@@ -162,6 +162,7 @@ fn everyday_operation(operator: &mut Operator<'_>) {
         operator.reader.assert_works(&commands);
     }
     operator.follow("use/keys.md", "kes key rm my-key");
+    operator.follow("use/keys.md", "kes cluster erase");
 }
 
 fn change_members(operator: &mut Operator<'_>) {

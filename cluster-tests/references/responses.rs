@@ -423,6 +423,7 @@ async fn real_responses_fit_the_description() {
     admin.fails("removeMember missing", 404).await;
     admin.ok("removeMember node3").await;
     waiting.ok("leaveCluster").await;
+    admin.ok("eraseDeletedKeys").await;
     admin.ok("reload").await;
     first.run.write("server.yml", "{");
     admin.fails("reload", 409).await;

@@ -25,6 +25,10 @@ const INTENDED_DIFFERENCES: &[(&str, &str)] = &[
         "a key file without key is 502, not a panic",
     ),
     (
+        "http/key-decrypt/decrypt-too-large",
+        "the body may be larger, so that every ciphertext of the server fits",
+    ),
+    (
         "http/key-list/list-hyphen-star",
         "one trailing * of a key pattern is a prefix match",
     ),

@@ -778,6 +778,9 @@ pub struct DescribeResponse {
     /// Whether the node has had contact with a quorum within its election timeout.
     #[prost(bool, tag = "28")]
     pub has_quorum: bool,
+    /// Paths at which the node has copies of keys that an erasure doesn't delete.
+    #[prost(string, repeated, tag = "29")]
+    pub other_copies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `DescribeResponse`.
 pub mod describe_response {

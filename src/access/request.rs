@@ -15,7 +15,7 @@ use std::time::Instant;
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::text::printable::truncate;
-use keswick_base::text::redaction::redact_keys;
+use keswick_base::text::redaction::redact_name;
 use keswick_base::trace::RequestTrace;
 use keswick_telemetry::traces::SPAN_TARGET;
 use keswick_wire::diagnosis::ClientProblemKind;
@@ -41,7 +41,7 @@ macro_rules! log {
     ($level:ident, $request:expr, $text:expr) => {
         tracing::$level!(
             req.method = $request.info.method,
-            req.path = &*redact_keys(truncate(&$request.info.path, LOGGED_PATH_BYTES_MAX)),
+            req.path = &*redact_name(truncate(&$request.info.path, LOGGED_PATH_BYTES_MAX)),
             req.ip = %DisplayIp($request.info.peer),
             req.identity = %DisplayIdentity(&$request.identity),
             req.id = %$request.info.trace.request,

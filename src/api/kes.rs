@@ -278,6 +278,7 @@ impl FrontEndOperation for Operation {
             }
             Self::RemoveMember => Box::pin(cluster::remove(api, request, &body)).await,
             Self::ReplaceMember => Box::pin(cluster::replace(api, request)).await,
+            Self::EraseDeletedKeys => Box::pin(cluster::erase(api, request)).await,
             Self::AddAdmin => Box::pin(identity::add_admin(api, request, body)).await,
             Self::LeaveCluster => Box::pin(cluster::leave(api, request, &body)).await,
             Self::SaveSnapshot => Box::pin(snapshot::save(api, request)).await,

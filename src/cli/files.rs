@@ -10,8 +10,8 @@ use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::misplaced_secret::{HIDDEN_PATH, looks_like_secret};
 use sha2::{Digest as _, Sha256};
 
-/// Maximum size of a key or certificate file, in bytes.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
+/// Maximum size of an input file, in bytes. The largest ciphertext fits, also in UTF-16.
+const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// A file could not be opened, read or written.
 #[derive(Debug, thiserror::Error)]

@@ -71,6 +71,12 @@ impl Client {
         self.send_expecting_success(membership_call(&path)).await
     }
 
+    /// `POST /v1/cluster/erase`: makes the members erase deleted and expired keys from their disks.
+    pub async fn erase_deleted_keys(&self) -> Result<(), ClientError> {
+        self.send_expecting_success(membership_call("/v1/cluster/erase"))
+            .await
+    }
+
     /// `POST /v1/cluster/bootstrap`: founds an empty cluster on nodes that wait because of
     /// `cluster.id`.
     pub async fn bootstrap_cluster(&self) -> Result<(), ClientError> {

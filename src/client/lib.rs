@@ -18,7 +18,7 @@ use keswick_base::clock::{Clock, SystemClock};
 use keswick_base::limits::KEY_DESCRIPTION_BYTES_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_base::text::redaction::has_key_prefix;
+use keswick_base::text::redaction::{has_key_prefix, redact_name};
 use keswick_http_client::tls::TlsConfigs;
 use keswick_wire::aws_secrets::{
     AWS_SECRETS_PATH, AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY, parse_aws_secrets,
@@ -602,15 +602,18 @@ fn path(route: &str, kind: NameKind, name: &str) -> Result<String, ClientError> 
 
 /// Rejects a secret key that was passed as a name, so that the key is never sent.
 fn reject_secret_as_name(name: &str) -> Result<(), ClientError> {
-    match has_key_prefix(name) {
-        false => Ok(()),
-        true => Err(ClientError::Api {
-            status: 400,
-            message: "expected a name, got a secret key; 'kes identity of' prints the identity of \
-                      an API key"
-                .to_owned(),
-        }),
-    }
+    let message = if has_key_prefix(name) {
+        "expected a name, got a secret key; 'kes identity of' prints the identity of an API key"
+    } else if redact_name(name) != name {
+        "expected a name, got a secret key; to store a key, use 'kes key import NAME KEY'"
+    } else {
+        return Ok(());
+    };
+
+    Err(ClientError::Api {
+        status: 400,
+        message: message.to_owned(),
+    })
 }
 
 #[cfg(test)]

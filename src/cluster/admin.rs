@@ -98,6 +98,8 @@ pub struct ClusterStatusView {
     /// Names of the members whose disks may still hold purged keys, or records encrypted with an
     /// older root key.
     pub old_records: Vec<String>,
+    /// Hours within which the members begin to erase deleted and expired keys from their disks.
+    pub erasure_in_hours: Option<u8>,
     /// The other members that responded.
     pub reachable: Vec<ReportedMemberStatus>,
     /// The members that didn't respond, each with the reason.
@@ -107,6 +109,8 @@ pub struct ClusterStatusView {
     /// Whether this node rejects the leader, because it has committed log entries that the leader
     /// lacks.
     pub rejects_leader: bool,
+    /// Paths at which the node has copies of keys that an erasure doesn't delete.
+    pub other_copies: Vec<String>,
     /// This node's phase, which indicates whether it can serve keys. `None` if not yet known.
     pub phase: Option<Phase>,
     /// The cluster's feature level, which determines the data formats it may write.
@@ -345,10 +349,12 @@ impl ClusterAdmin {
             root,
             root_problem,
             old_records,
+            erasure_in_hours: state.hours_until_erasure(),
             reachable,
             unreachable,
             is_disk_full,
             rejects_leader: self.raft.recovery().conflicts_with_leader(),
+            other_copies: self.raft.old_records().other_copies(),
             phase,
             level,
             essential_keys: Vec::from_iter(
@@ -574,6 +580,7 @@ mod tests {
             level: 0,
             clean_epoch,
             rejects_leader: false,
+            other_copies: Vec::new(),
         };
         // Node 5 doesn't respond, and node 4 runs an older release.
         let reachable = [answer(2, Some(3)), answer(3, Some(2)), answer(4, None)];

@@ -67,6 +67,7 @@ impl ClusterAdmin {
             rotation_is_unfinished: state.roots().len() > 1,
             runs_rotation: self.runs_rotation(),
             has_old_records: raft.old_records().clean_epoch() != root.epoch,
+            erasure_in_hours: state.hours_until_erasure(),
             root_keys: LoadedSecrets {
                 loaded: self
                     .seals()

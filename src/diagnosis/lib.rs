@@ -6,6 +6,7 @@
 
 mod clients;
 mod cluster;
+mod erasure;
 mod finding;
 mod node;
 mod observations;
@@ -35,6 +36,7 @@ pub fn diagnose(observed: &Observations<'_>) -> Vec<Finding> {
         cluster::findings,
         sites::findings,
         snapshots::findings,
+        erasure::findings,
         clients::findings,
     ];
     let mut findings = Vec::from_iter(rules.iter().flat_map(|rule| rule(observed)));

@@ -5,6 +5,7 @@ mod certificate_issuer;
 mod former_data;
 mod key_shares;
 mod keystore;
+mod other_copies;
 mod prepared;
 mod reload;
 mod snapshots;

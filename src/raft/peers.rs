@@ -84,6 +84,8 @@ pub(crate) struct NodeDescription {
     /// Whether the node rejects the leader, because it has committed log entries that the leader
     /// lacks.
     pub rejects_leader: bool,
+    /// Paths at which the node has copies of keys that an erasure doesn't delete.
+    pub other_copies: Vec<String>,
     /// Whether the node serves no keys because it knows that it was removed or excluded.
     pub has_left: bool,
     /// Whether the node has had contact with a quorum within its election timeout. False for

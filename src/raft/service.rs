@@ -55,6 +55,7 @@ impl ControlRpc for RaftHandle {
                 has_left: self.recovery().is_removed() || self.recovery().is_excluded(),
                 process_id: Some(self.members().dialer.process_id),
                 rejects_leader: self.recovery().conflicts_with_leader(),
+                other_copies: self.old_records().other_copies(),
                 settings: Some(self.local().settings.shared()),
                 backups: **self.members().snapshot_status.load(),
                 site: self.local().settings.site.clone(),

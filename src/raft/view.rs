@@ -80,6 +80,8 @@ pub struct ReportedMemberStatus {
     /// Whether the member rejects the leader, because it has committed log entries that the leader
     /// lacks.
     pub rejects_leader: bool,
+    /// Paths at which the node has copies of keys that an erasure doesn't delete.
+    pub other_copies: Vec<String>,
 }
 
 /// The cluster as this node sees it.

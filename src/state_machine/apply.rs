@@ -15,7 +15,7 @@ use crate::keys::attributes::KeyAttributes;
 use crate::keys::removed_keys::{RemovedKeyRecord, RemovedVersion};
 use crate::keys::settings::{KeySettings, SettingChange};
 use crate::keys::uses::LastUse;
-use crate::level::Level;
+use crate::level::{ERASURE_LEVEL, Level};
 use crate::limits::RECORD_BYTES_MAX;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{
@@ -67,7 +67,7 @@ impl Batch<'_> {
         }
 
         self.admit(id, &proposal.op)?;
-        let performed = self.perform(id, &proposal.op);
+        let performed = self.with_erasure(|batch| batch.perform(id, &proposal.op));
         self.remember_if_needed(proposal, &performed);
         performed
     }
@@ -92,6 +92,10 @@ impl Batch<'_> {
             Op::DeleteIdentity { identity } => self.delete_identity(identity),
             Op::AddAdmin { identity, admin } => self.add_admin(identity, admin),
             Op::RemoveAdmin { identity } => self.remove_admin(identity),
+            Op::EraseDeletedKeys => {
+                self.erase_now();
+                Ok(Outcome::Done)
+            }
             Op::BeginRootRotation { root } => self.begin_rotation(root),
             Op::Reseal {
                 name,
@@ -582,8 +586,15 @@ impl Batch<'_> {
 
     fn raise_level(&mut self, level: Level) -> Outcome {
         let header = Header::clone(&self.state.header);
+        // Lower levels don't record whether keys were deleted, or versions have expired.
+        let may_have_deleted_keys =
+            header.level < ERASURE_LEVEL && (header.delete_epoch > 0 || header.hours > 0);
+
         if level > header.level {
             self.set_header(Header { level, ..header });
+        }
+        if may_have_deleted_keys {
+            self.schedule_erasure();
         }
         Outcome::Done
     }
@@ -670,14 +681,6 @@ impl Batch<'_> {
     pub(crate) fn count_deletion(&mut self) {
         let mut header = Header::clone(&self.state.header);
         header.delete_epoch = header.delete_epoch.saturating_add(1);
-        self.set_header(header);
-    }
-
-    /// Increments the purge counter, which makes all nodes wipe leftover data of purged keys from
-    /// their disks.
-    pub(crate) fn count_purge(&mut self) {
-        let mut header = Header::clone(&self.state.header);
-        header.purges = header.purges.saturating_add(1);
         self.set_header(header);
     }
 

@@ -47,6 +47,8 @@ impl Batch<'_> {
         self.remember_outcome(known.request_id, Outcome::Rejected(Rejection::Changed));
         if known.change == PendingKeyChange::Delete {
             self.count_deletion();
+            // The claim with which the key was created has contained its value.
+            self.schedule_erasure();
         }
 
         self.advance_migration_if_no_claims(known.created_at);

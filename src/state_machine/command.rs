@@ -760,6 +760,8 @@ pub enum Op {
         /// Identity of the admin.
         identity: String,
     },
+    /// Makes all nodes erase deleted keys from their disks now. Requires level 6.
+    EraseDeletedKeys,
     /// Stores a dummy text. Only available at the test-only feature level.
     #[cfg(debug_assertions)]
     Note {

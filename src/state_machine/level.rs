@@ -89,6 +89,9 @@ pub const NAMED_ADMINS_LEVEL: Level = 6;
 /// Feature level from which the state knows that a new node replaces a voter.
 pub const REPLACEMENTS_LEVEL: Level = 6;
 
+/// Feature level from which deleted and expired keys are erased from the disks without a purge.
+pub const ERASURE_LEVEL: Level = 6;
+
 /// Test-only feature level of `Op::Note`. Only builds with debug assertions can support it.
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;
 

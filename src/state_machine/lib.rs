@@ -14,6 +14,7 @@ mod apply;
 mod claims;
 pub mod codec;
 mod command;
+mod erasure;
 pub mod image;
 mod keys;
 pub mod level;

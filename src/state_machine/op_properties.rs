@@ -9,9 +9,9 @@ use crate::keys::merge::MergedKey;
 #[cfg(debug_assertions)]
 use crate::level::TEST_ONLY_LEVEL;
 use crate::level::{
-    ESSENTIAL_KEYS_LEVEL, KEPT_AFTER_MIGRATION_LEVEL, KEY_ATTRIBUTES_LEVEL, KEY_MERGES_LEVEL,
-    KEY_VERSIONS_LEVEL, Level, MEMBER_RECORDS_LEVEL, NAMED_ADMINS_LEVEL, REMOVED_KEY_RULES_LEVEL,
-    level_of_name,
+    ERASURE_LEVEL, ESSENTIAL_KEYS_LEVEL, KEPT_AFTER_MIGRATION_LEVEL, KEY_ATTRIBUTES_LEVEL,
+    KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level, MEMBER_RECORDS_LEVEL, NAMED_ADMINS_LEVEL,
+    REMOVED_KEY_RULES_LEVEL, level_of_name,
 };
 use crate::record::{Sealed, SealedVersion};
 
@@ -128,6 +128,7 @@ impl Op {
             | Self::ChangeSites { .. }
             | Self::AddAdmin { .. }
             | Self::RemoveAdmin { .. }
+            | Self::EraseDeletedKeys
             | Self::PassHour { .. } => KeyEffect::Independent,
             #[cfg(debug_assertions)]
             Self::Note { .. } => KeyEffect::Independent,
@@ -142,6 +143,7 @@ impl Op {
             Self::ExpireMember { .. } | Self::ChangeEssentialKey { .. } => ESSENTIAL_KEYS_LEVEL,
             Self::ChangeSites { change } => change.level(),
             Self::AddAdmin { .. } | Self::RemoveAdmin { .. } => NAMED_ADMINS_LEVEL,
+            Self::EraseDeletedKeys => ERASURE_LEVEL,
             Self::PutMember { .. }
             | Self::ConfirmMemberStopped { .. }
             | Self::CompleteDeletion { .. } => MEMBER_RECORDS_LEVEL,
@@ -287,6 +289,7 @@ impl Op {
             | Self::ChangeSites { .. }
             | Self::AddAdmin { .. }
             | Self::RemoveAdmin { .. }
+            | Self::EraseDeletedKeys
             | Self::PassHour { .. } => (&[], None),
             #[cfg(debug_assertions)]
             Self::Note { .. } => (&[], None),
@@ -384,6 +387,7 @@ impl Op {
                 | Self::ChangeSites { .. }
                 | Self::AddAdmin { .. }
                 | Self::RemoveAdmin { .. }
+                | Self::EraseDeletedKeys
                 | Self::EndRestore { .. } => FIXED,
                 Self::PutMember { record } => record.name.len() + record.address.len(),
                 Self::EditKey { edit, .. } => FIXED + edit.bytes(),

@@ -390,6 +390,9 @@ pub(crate) struct Header {
     /// Number of purges that asked all nodes to wipe a key or version from their disks.
     #[serde(skip)]
     pub(crate) purges: u64,
+    /// Hours until `purges` increases because of deleted keys, or 0 if there are none to erase.
+    #[serde(skip)]
+    pub(crate) hours_until_erasure: u8,
     /// Text stored by [`Op::Note`](crate::Op::Note).
     #[cfg(debug_assertions)]
     #[serde(skip)]
@@ -402,9 +405,12 @@ const LEVEL_VERSION: u8 = 2;
 /// Header encoding version that also appends the cluster clock and the purge counter.
 const HOURS_VERSION: u8 = 3;
 
+/// Header encoding version that also appends the hours until the scheduled erasure.
+const ERASURE_VERSION: u8 = 4;
+
 /// Header encoding version that also appends the test-only note.
 #[cfg(debug_assertions)]
-const NOTE_VERSION: u8 = 4;
+const NOTE_VERSION: u8 = 5;
 
 /// Fields that [`HOURS_VERSION`] appends: feature level, excluded nodes, cluster clock and purge
 /// counter.
@@ -414,9 +420,13 @@ impl Header {
     /// Encodes the header in the oldest format that can represent it.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let later = || (self.level, &self.excluded, self.hours, self.purges);
+        let erasure = self.hours_until_erasure;
         #[cfg(debug_assertions)]
         if !self.note.is_empty() {
-            return codec::encode_as(NOTE_VERSION, &(self, later(), &self.note));
+            return codec::encode_as(NOTE_VERSION, &(self, later(), erasure, &self.note));
+        }
+        if erasure > 0 {
+            return codec::encode_as(ERASURE_VERSION, &(self, later(), erasure));
         }
 
         match (self.level, self.hours, self.purges) {
@@ -439,11 +449,20 @@ impl Header {
                     codec::decode_as(HOURS_VERSION, bytes)?;
                 Ok(header.with_extension(later))
             }
+            ERASURE_VERSION => {
+                let (header, later, hours_until_erasure): (Self, HeaderExtension, _) =
+                    codec::decode_as(ERASURE_VERSION, bytes)?;
+                Ok(Self {
+                    hours_until_erasure,
+                    ..header.with_extension(later)
+                })
+            }
             #[cfg(debug_assertions)]
             NOTE_VERSION => {
-                let (header, later, note): (Self, HeaderExtension, _) =
+                let (header, later, hours_until_erasure, note): (Self, HeaderExtension, _, _) =
                     codec::decode_as(NOTE_VERSION, bytes)?;
                 Ok(Self {
+                    hours_until_erasure,
                     note,
                     ..header.with_extension(later)
                 })

@@ -369,6 +369,7 @@ impl State {
                 0
             },
             purges: 0,
+            hours_until_erasure: 0,
             #[cfg(debug_assertions)]
             note: String::new(),
             ..Header::clone(&self.header)

@@ -59,7 +59,7 @@ pub use raft_snapshot::file::RaftSnapshotFile;
 use raft_snapshot::store::RaftSnapshotStore;
 use repair::clean_mark::DiskCleanupTracker;
 pub use repair::clean_mark::OldRecordLocation;
-pub use repair::renewal::RenewalError;
+pub use repair::renewal::{RenewalError, copies_kept_by_repairs};
 use repair::startup::{OnDataLoss, OpenedDb};
 pub use repair::working_copy::DataDirCopy;
 pub use state::applied::AppliedState;

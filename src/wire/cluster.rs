@@ -111,6 +111,13 @@ pub struct ClusterStatus {
     /// ended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub takeover_excluded: Vec<String>,
+    /// Hours within which the members begin to erase deleted and expired keys from their disks.
+    /// Omitted if no erasure is scheduled.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "Option::deserialize"
+    )]
+    pub erasure_in_hours: Option<u64>,
 }
 
 impl ClusterStatus {
@@ -268,8 +275,8 @@ pub struct RootKeyStatus {
     /// root keys are available.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
-    /// Members that may still have records on disk encrypted with an older root key; omitted if
-    /// empty.
+    /// Members that may still have purged keys on disk, or records encrypted with an older root
+    /// key; omitted if empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub old_records: Vec<String>,
 }
@@ -315,6 +322,9 @@ pub struct MemberStatus {
     /// if it doesn't.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub rejects_leader: bool,
+    /// Paths at which the node has copies of keys that an erasure doesn't delete.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_copies: Vec<String>,
     /// Program version of the member; empty if it doesn't respond.
     pub version: String,
     /// Highest feature level that the member supports; omitted if it doesn't respond.
@@ -625,6 +635,7 @@ mod tests {
                 error: String::new(),
                 disk_full: false,
                 rejects_leader: false,
+                other_copies: Vec::new(),
                 version: "v".to_owned(),
                 level: Some(3),
                 phase: "ready".to_owned(),

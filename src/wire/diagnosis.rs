@@ -214,6 +214,8 @@ pub struct MemberFacts {
     pub leader: Option<String>,
     /// Whether the node rejects the leader, because it has changes that the leader lacks.
     pub rejects_leader: bool,
+    /// Paths at which the node has copies of keys that an erasure doesn't delete.
+    pub other_copies: Vec<String>,
     /// Names of the nodes that have lost leadership in the last 15 minutes, one for each leader
     /// change.
     pub former_leaders: Vec<String>,

@@ -3,7 +3,7 @@
 //! Released servers report some causes only as text. Each text on which a client decides is in this
 //! file, and must not change.
 
-use keswick_base::text::redaction::redact_keys;
+use keswick_base::text::redaction::redact_name;
 use serde::Deserialize;
 
 use crate::{go_json, lenient};
@@ -66,7 +66,7 @@ pub const ROUTE_NOT_FOUND: &str = "404 page not found\n";
 /// Returns the error message (400) for an invalid name. `what` describes the name, such as "key
 /// name".
 pub fn invalid_name(what: &str, name: &str) -> String {
-    let name = redact_keys(name);
+    let name = redact_name(name);
     format!("{what} '{name}{INVALID_NAME_END}")
 }
 
@@ -117,7 +117,7 @@ impl AbsenceCause {
 
 /// Returns the error message (400) for an invalid list pattern.
 pub fn invalid_pattern(pattern: &str) -> String {
-    let pattern = redact_keys(pattern);
+    let pattern = redact_name(pattern);
     format!("listing pattern '{pattern}' is empty, too long or is invalid")
 }
 

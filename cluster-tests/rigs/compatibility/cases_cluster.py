@@ -61,6 +61,7 @@ def roles_and_essential_keys(recording: Recording) -> None:
     change(second, "POST /v1/cluster/demote/node1")
     change(second, "POST /v1/cluster/replace/node1")
     change(second, "POST /v1/cluster/admin/add/alice", {"identity": "a" * 64})
+    change(second, "POST /v1/cluster/erase")
 
 
 def snapshots(recording: Recording) -> None:

@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use futures_util::future::BoxFuture;
 use keswick_base::identity::Identity;
 use keswick_base::tasks::published::Published;
+use keswick_base::text::redaction::redact_name;
 use keswick_wire::audit_search::ADMIN_POLICY;
 use keswick_wire::diagnosis::DIAGNOSE_PATH;
 use tokio::sync::Semaphore;
@@ -34,7 +35,7 @@ pub enum AccessDenied<'a> {
     /// The identity has no policy and is not the admin.
     #[error(
         "access denied: this identity has no policy; add it to 'identities' of one that allows \
-         '{path}'"
+         '{}'", redact_name(.path)
     )]
     UnknownIdentity {
         /// The requested path.
@@ -45,8 +46,8 @@ pub enum AccessDenied<'a> {
     RoleWithoutPolicy,
     /// No rule of the policy allows the path.
     #[error(
-        "access denied: policy '{policy}' has no rule for this path; to allow it, add '{path}' to \
-         its 'allow'"
+        "access denied: policy '{policy}' has no rule for this path; to allow it, add '{}' to \
+         its 'allow'", redact_name(.path)
     )]
     NoRule {
         /// Name of the policy.

@@ -43,7 +43,7 @@ use crate::route_list::{FrontEnd, ListedRoute};
 #[cfg(test)]
 pub(crate) use signature::sign_request;
 
-/// Maximum size of a request body. A ciphertext may have up to 6144 bytes before base64 encoding.
+/// Maximum size of a request body without a ciphertext or signature.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// The header that names the operation.
@@ -78,12 +78,13 @@ pub(crate) async fn respond(
     client: &Client<'_>,
     receiver: &mut impl BodyReceiver,
 ) -> Reply {
-    let body = receiver.receive(BODY_BYTES_MAX, REQUEST_BODY_TIMEOUT).await;
-    let Some(call) = head
+    let call = head
         .headers
         .text(TARGET)
-        .and_then(AwsOperation::from_target)
-    else {
+        .and_then(AwsOperation::from_target);
+    let limit = call.map_or(BODY_BYTES_MAX, body_limit);
+    let body = receiver.receive(limit, REQUEST_BODY_TIMEOUT).await;
+    let Some(call) = call else {
         return error::unknown_operation();
     };
 
@@ -283,9 +284,20 @@ async fn derive_secret(
     ))
 }
 
+/// Returns the maximum body size of `operation`. The result of every accepted request fits into the
+/// request that takes it back.
+fn body_limit(operation: AwsOperation) -> usize {
+    match operation {
+        // The request has a ciphertext and two encryption contexts.
+        AwsOperation::ReEncrypt => 3 * BODY_BYTES_MAX,
+        AwsOperation::Decrypt | AwsOperation::Verify => 4 * BODY_BYTES_MAX,
+        _ => BODY_BYTES_MAX,
+    }
+}
+
 impl FrontEndOperation for AwsOperation {
     fn body_bytes_max(self, _route: &Route) -> usize {
-        BODY_BYTES_MAX
+        body_limit(self)
     }
 
     fn is_served_while_sealed(self) -> bool {

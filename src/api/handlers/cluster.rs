@@ -20,6 +20,7 @@ use keswick_wire::cluster::{
     RootKeyStatus, RotationSummary, UpgradeSummary,
 };
 use keswick_wire::go_json::to_go_json;
+use keswick_wire::key::KeyPurgeResponse;
 
 use crate::context::Api;
 use crate::message::error::ApiError;
@@ -173,6 +174,16 @@ pub(crate) async fn end_takeover(
         Box::pin(cluster.end_takeover())
     })
     .await
+}
+
+pub(crate) async fn erase(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let keystore = cluster(api)?.keystore();
+    let change = async move {
+        let erased = keystore.erase_deleted_keys().await;
+        let pending = erased.map_err(|error| KeyError::store(StoreCall::Change, error))?;
+        Ok(Reply::json(to_go_json(&KeyPurgeResponse { pending })))
+    };
+    run_recorded(api, request, change).await
 }
 
 pub(crate) async fn add_essential_key(
@@ -343,6 +354,7 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
             .map(|time| time.to_rfc3339())
             .unwrap_or_default(),
         takeover_excluded: overview.sites.takeover.clone().unwrap_or_default(),
+        erasure_in_hours: overview.erasure_in_hours.map(u64::from),
     }
 }
 
@@ -453,6 +465,10 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
         rejects_leader: match is_own {
             true => overview.rejects_leader,
             false => asked.is_some_and(|member| member.rejects_leader),
+        },
+        other_copies: match is_own {
+            true => overview.other_copies.clone(),
+            false => asked.map_or_else(Vec::new, |member| member.other_copies.clone()),
         },
         version: if is_own {
             VERSION.to_owned()

@@ -17,6 +17,7 @@ use keswick_wire::go_json::to_go_json;
 use keswick_wire::status::{ApiRoute, NodeStatus, StatusResponse, VersionResponse};
 
 use crate::context::Api;
+use crate::limits::{BODY_BYTES_MAX, DECRYPT_BODY_BYTES_MAX};
 use crate::message::error::ApiError;
 use crate::message::reply::Reply;
 use crate::phase;
@@ -188,7 +189,11 @@ pub(crate) fn routes(api: &Api) -> Reply {
         .map(|(route, settings)| ApiRoute {
             method: route.method.to_owned(),
             path: route.path.to_owned(),
-            max_body: route.body_bytes_max as u64,
+            max_body: match route.body_bytes_max {
+                // Clients compare this list with that of MinIO KES.
+                DECRYPT_BODY_BYTES_MAX => BODY_BYTES_MAX as u64,
+                bytes => bytes as u64,
+            },
             timeout: settings.timeout.as_secs(),
         })
         .collect();

@@ -446,7 +446,7 @@ impl Headers for HeaderMap {
     }
 }
 
-/// The largest body that the API accepts must fit into the connection's flow control window.
+/// The largest body that MinIO KES accepts must fit into the connection's flow control window.
 const _: () = assert!(CONNECTION_WINDOW as usize >= BODY_BYTES_MAX);
 
 #[cfg(test)]

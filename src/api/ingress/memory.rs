@@ -211,7 +211,7 @@ impl AsRef<[u8]> for ReservedBytes {
 
 #[cfg(test)]
 mod tests {
-    use crate::limits::TRANSIT_BODY_BYTES_MAX;
+    use crate::limits::TRANSIT_DECRYPT_BODY_BYTES_MAX;
 
     use super::*;
 
@@ -259,7 +259,7 @@ mod tests {
     fn the_largest_body_fits_and_its_response_holds_memory_until_it_is_sent() {
         let budget = MemoryBudget::new();
         let mut request = budget.admit(0, || false).expect("admitted");
-        assert!(request.cover_body(TRANSIT_BODY_BYTES_MAX + (4 << 20), usize::MAX));
+        assert!(request.cover_body(TRANSIT_DECRYPT_BODY_BYTES_MAX, usize::MAX));
         assert!(request.resize(5000));
         let rest = request.transfer_to(vec![0; 5000].into()).split_off(4999);
         drop(request);

@@ -6,7 +6,7 @@
 //! identities, but no secrets.
 
 use keswick_access::{Peer, Request};
-use keswick_base::text::redaction::redact_keys;
+use keswick_base::text::redaction::redact_name;
 use keswick_base::trace::RequestTrace;
 use keswick_telemetry::traces::{TracingState, entry_span};
 use tracing::Span;
@@ -26,7 +26,7 @@ pub(crate) fn begin(
     path: &str,
 ) -> Span {
     traces.begin(trace, || {
-        let path = &*redact_keys(path);
+        let path = &*redact_name(path);
         let pattern = route.path;
         let resource = if pattern.ends_with('/') { "{name}" } else { "" };
         let key = matches!(route.operation, Operation::Key(_));

@@ -41,6 +41,7 @@ pub(crate) enum Operation {
     RemoveMember,
     ReplaceMember,
     AddAdmin,
+    EraseDeletedKeys,
     LeaveCluster,
     SaveSnapshot,
     SaveSnapshotAlone,

@@ -13,7 +13,7 @@ use keswick_wire::reload::RELOAD_PATH;
 use keswick_wire::signing::CREATE_SIGNING_KEY_PATH;
 
 use super::Operation;
-use crate::limits::BODY_BYTES_MAX;
+use crate::limits::{BODY_BYTES_MAX, DECRYPT_BODY_BYTES_MAX};
 
 /// Maximum body size of a request that writes a policy. The cluster's limit for storing a policy is
 /// lower: `RECORD_BYTES_MAX`.
@@ -149,8 +149,12 @@ const fn policy_route(
 }
 
 /// All routes. The most frequently called ones come first.
-pub(crate) static ROUTES: [Route; 72] = [
-    key_route(keswick_keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
+pub(crate) static ROUTES: [Route; 73] = [
+    key_route(
+        keswick_keys::Operation::Decrypt,
+        "PUT",
+        DECRYPT_BODY_BYTES_MAX,
+    ),
     key_route(keswick_keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
     key_route(keswick_keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
     key_route(keswick_keys::Operation::Hmac, "PUT", BODY_BYTES_MAX),
@@ -160,7 +164,11 @@ pub(crate) static ROUTES: [Route; 72] = [
     key_route(keswick_keys::Operation::List, "GET", 0),
     key_route(keswick_keys::Operation::Delete, "DELETE", 0),
     key_route(keswick_keys::Operation::Rotate, "PUT", 0),
-    key_route(keswick_keys::Operation::Rewrap, "POST", BODY_BYTES_MAX),
+    key_route(
+        keswick_keys::Operation::Rewrap,
+        "POST",
+        DECRYPT_BODY_BYTES_MAX,
+    ),
     key_route(keswick_keys::Operation::Schedule, "PUT", CHANGE_BYTES_MAX),
     key_route(keswick_keys::Operation::Disable, "PUT", CHANGE_BYTES_MAX),
     key_route(keswick_keys::Operation::Enable, "PUT", CHANGE_BYTES_MAX),
@@ -170,7 +178,11 @@ pub(crate) static ROUTES: [Route; 72] = [
     key_route(keswick_keys::Operation::ListDeleted, "GET", 0),
     key_route(keswick_keys::Operation::Edit, "PUT", EDIT_BYTES_MAX),
     key_route(keswick_keys::Operation::Sign, "PUT", BODY_BYTES_MAX),
-    key_route(keswick_keys::Operation::Verify, "PUT", BODY_BYTES_MAX),
+    key_route(
+        keswick_keys::Operation::Verify,
+        "PUT",
+        DECRYPT_BODY_BYTES_MAX,
+    ),
     Route {
         policy_path: keswick_keys::Operation::Create.path(),
         ..route(
@@ -265,6 +277,12 @@ pub(crate) static ROUTES: [Route; 72] = [
         access: Access::ConfiguredAdmin,
         ..member_route(Operation::AddAdmin, "/v1/cluster/admin/add/")
     },
+    cluster_route(
+        Operation::EraseDeletedKeys,
+        "POST",
+        "/v1/cluster/erase",
+        120,
+    ),
     cluster_route(Operation::DemoteMember, "POST", "/v1/cluster/demote/", 120),
     cluster_route(
         Operation::TransferLeadership,

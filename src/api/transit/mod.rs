@@ -24,7 +24,7 @@ use keswick_telemetry::metrics::Rejection;
 use keswick_wire::transit::{data_response, parse_settings, weak};
 use serde::de::DeserializeOwned;
 
-use crate::limits::TRANSIT_BODY_BYTES_MAX;
+use crate::limits::{TRANSIT_BODY_BYTES_MAX, TRANSIT_DECRYPT_BODY_BYTES_MAX};
 
 pub(crate) use self::route::listed_routes;
 use self::route::{TransitOperation, TransitRoute};
@@ -41,10 +41,6 @@ use crate::route::{Route, RouteMatch, index_of};
 
 /// Maximum body size of key settings, logins and requests for random bytes.
 const SETTINGS_BYTES_MAX: usize = 4096;
-
-/// Additional body size for requests with a ciphertext, so that the largest accepted plaintext can
-/// be decrypted again.
-const CIPHERTEXT_EXTRA_BYTES: usize = 4096;
 
 /// Finds the Vault route for a request. Returns `None` if the path belongs to another API, and
 /// `Some(None)` for an unsupported Vault path.
@@ -136,12 +132,12 @@ impl FrontEndOperation for TransitOperation {
             Self::Encrypt
             | Self::DataKey { .. }
             | Self::Hmac(_)
-            | Self::Verify(_)
-            | Self::VerifySignature(_)
             | Self::Sign(_)
             | Self::RestoreKey
             | Self::Hash(_) => TRANSIT_BODY_BYTES_MAX,
-            Self::Decrypt | Self::Rewrap => TRANSIT_BODY_BYTES_MAX + CIPHERTEXT_EXTRA_BYTES,
+            Self::Decrypt | Self::Rewrap | Self::Verify(_) | Self::VerifySignature(_) => {
+                TRANSIT_DECRYPT_BODY_BYTES_MAX
+            }
             Self::CreateKey
             | Self::ConfigureKey
             | Self::LogInByRole

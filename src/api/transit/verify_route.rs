@@ -12,7 +12,7 @@ use keswick_wire::transit::{VerifiedFields, parse_verified_fields};
 use super::error::no_route;
 use super::route::{PathArguments, TransitOperation, TransitRoute, transit_route};
 use crate::context::Api;
-use crate::limits::TRANSIT_BODY_BYTES_MAX;
+use crate::limits::TRANSIT_DECRYPT_BODY_BYTES_MAX;
 use crate::message::incoming::{Body, BodyReceiver, ReceivedBody, RequestHead};
 use crate::message::reply::Reply;
 use crate::request::dispatch::{body_timeout, dispatch};
@@ -59,7 +59,7 @@ pub(super) async fn respond(
 
     let timeout = body_timeout(api.routes.load().settings(hmac_index).timeout);
     let (body, fields) = match receiver
-        .receive(declared.min(TRANSIT_BODY_BYTES_MAX), timeout)
+        .receive(declared.min(TRANSIT_DECRYPT_BODY_BYTES_MAX), timeout)
         .await
     {
         Body::Complete(bytes) => {

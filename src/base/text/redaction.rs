@@ -104,6 +104,22 @@ pub fn redact_keys(text: &str) -> Cow<'_, str> {
     Cow::Owned(kept)
 }
 
+/// Like [`redact_keys`], for a name or a request path. Also replaces a 256-bit key in base64 at its
+/// end, which a user has typed in the place of a name.
+pub fn redact_name(text: &str) -> Cow<'_, str> {
+    const KEY_CHARACTERS: usize = 43;
+
+    let unpadded = text.strip_suffix('=').or_else(|| text.strip_suffix("%3D"));
+    let parts = unpadded
+        .and_then(|text| text.split_at_checked(text.len().checked_sub(KEY_CHARACTERS)?))
+        .filter(|(_, key)| key.chars().all(is_key_char));
+
+    match (redact_keys(text), parts) {
+        (Cow::Borrowed(_), Some((start, _))) => Cow::Owned(format!("{start}…")),
+        (redacted, _) => redacted,
+    }
+}
+
 /// Returns whether `char` can occur in an encoded key: any base64 alphabet, possibly
 /// percent-encoded.
 fn is_key_char(char: char) -> bool {

@@ -45,6 +45,7 @@ pub(crate) enum ClusterCommand {
     )]
     Replace(ServerCommandArgs),
     DeployStep(DeployStepArgs),
+    Erase(EraseArgs),
     Remove(RemoveArgs),
     Leave(LeaveArgs),
     Reset(ResetArgs),
@@ -238,6 +239,25 @@ pub(crate) struct ObjectStoreFlag {
     /// environment variables
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
+}
+
+/// Erase deleted and expired keys from the members' disks now
+#[derive(Args)]
+#[command(
+    override_usage = "kes cluster erase [options]",
+    after_help = "Without this command, the members erase such keys within a day. Removed keys \
+                  that can still be\n\
+                  restored are kept; 'kes key purge' erases those. The command names the copies \
+                  that are left.\n\
+                  It fails if a member has not finished within a minute.\n\n\
+                  Examples:\n    $ kes cluster erase"
+)]
+pub(crate) struct EraseArgs {
+    /// Print the resulting status of the cluster as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Show the health and members of a cluster

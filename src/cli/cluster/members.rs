@@ -64,7 +64,8 @@ impl OwnDirectory {
         }
     }
 
-    /// Prints the result of an update. A failure is only a warning, because the cluster has changed.
+    /// Prints the result of an update. A failure is only a warning, because the cluster has
+    /// changed.
     fn report(&self, result: Result<(), Failure>) {
         let path = self.path.display();
         match result {
@@ -88,7 +89,8 @@ pub(super) async fn replace(client: &Client, name: &str) -> Result<String, Failu
     match with_progress("Replacing the member", &member, member.replace_member(name)).await {
         Err(ClientError::NotClustered) => {
             return Err(Failure::Refused(format!(
-                "{context}{} runs an older release; use 'kes cluster remove' and 'kes cluster join'",
+                "{context}{} runs an older release; use 'kes cluster remove' and 'kes cluster \
+                 join'",
                 before.node
             )));
         }

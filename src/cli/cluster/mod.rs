@@ -4,6 +4,7 @@
 //! string. Both steps can therefore be tested without starting a process.
 
 pub(crate) mod args;
+mod erasure;
 mod join_secret;
 mod members;
 mod recover;
@@ -162,6 +163,7 @@ enum Plan<'a> {
 enum Request<'a> {
     Status(&'a StatusArgs),
     Bootstrap,
+    Erase { json: bool },
     Join(JoinRequest, Option<&'a Path>),
     Replace(&'a str),
     Promote(&'a str, bool),
@@ -189,6 +191,9 @@ impl<'a> Plan<'a> {
             ClusterCommand::Bootstrap(args) => {
                 Self::server_request("bootstrap", &args.call, |_| Ok(Request::Bootstrap))
             }
+            ClusterCommand::Erase(args) => Self::server_request("erase", &args.call, |_| {
+                Ok(Request::Erase { json: args.json })
+            }),
             ClusterCommand::Join(args) => {
                 Self::server_request("join", &args.call, |rest| join_request(args, rest))
             }
@@ -361,6 +366,7 @@ impl Request<'_> {
     async fn perform(&self, client: &Client, output: &Output) -> Result<String, Failure> {
         match self {
             Self::Status(args) => status::fetch(client, output, args).await,
+            Self::Erase { json } => erasure::erase(client, output, *json).await,
             Self::Replace(name) => members::replace(client, name).await,
             Self::Join(request, directory) => {
                 let directory = OwnDirectory::find(*directory, client).await?;

@@ -152,11 +152,8 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         let note = "the rotation is unfinished; unless 'kes cluster root-key rotate' is still \
                     running, repeat it";
         rows.push(("Note", note.to_owned()));
-    } else if !status.root_key.old_records.is_empty() {
-        let note = "older records are left by a purge or a root key rotation; each running node \
-                    erases its own";
-        rows.push(("Note", note.to_owned()));
     }
+    rows.extend(super::erasure::status_rows(status));
 
     let rejecting = status.members.iter().filter(|member| member.rejects_leader);
     rows.extend(rejecting.map(|member| {

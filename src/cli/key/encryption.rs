@@ -9,8 +9,14 @@ use keswick_wire::response::parse_ciphertext;
 use super::args::{InputFlag, KeyCipherArgs, KeyDecryptArgs, KeyDekArgs, KeyHmacArgs, KeyUseArgs};
 use crate::args::positional::Arguments;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, json_object, print_labeled_error, quote};
+use crate::terminal::output::{Output, json_object, print_labeled_error, print_note, quote};
 use crate::{connect, files};
+
+/// Size up to which a message and its context fit into a request.
+const MESSAGE_BYTES_MAX: usize = 749_970;
+
+/// Size up to which a ciphertext and its context fit into a request.
+const CIPHERTEXT_BYTES_MAX: usize = 1_499_970;
 
 pub(super) async fn encrypt(args: &KeyCipherArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key encrypt", &args.call.keys.rest);
@@ -20,6 +26,8 @@ pub(super) async fn encrypt(args: &KeyCipherArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.call.keys.connection)?.client;
     let ciphertext = client.encrypt(name, message.expose(), &context).await;
+    let bytes = message.expose().len() + context.len();
+    let ciphertext = explain_size(ciphertext, bytes, MESSAGE_BYTES_MAX);
     let ciphertext = ciphertext.or_failure(&use_context("encrypt message", name))?;
     print_values(&args.call, &[("ciphertext", &base64::encode(&ciphertext))])
 }
@@ -31,6 +39,7 @@ pub(super) async fn hmac(args: &KeyHmacArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.call.keys.connection)?.client;
     let hmac = client.hmac(name, message.expose()).await;
+    let hmac = explain_size(hmac, message.expose().len(), MESSAGE_BYTES_MAX);
     let hmac = hmac.or_failure(&use_context("compute HMAC", name))?;
     print_values(&args.call, &[("hmac", &base64::encode(&hmac))])
 }
@@ -41,6 +50,11 @@ pub(super) async fn decrypt(
     let (name, ciphertext, context) = ciphertext_arguments("kes key decrypt", args)?;
     let client = connect::connect(&args.call.keys.connection)?.client;
     let plaintext = client.decrypt(name, &ciphertext, &context).await;
+    let plaintext = explain_size(
+        plaintext,
+        ciphertext.len() + context.len(),
+        CIPHERTEXT_BYTES_MAX,
+    );
     let plaintext = plaintext.or_failure(&use_context("decrypt ciphertext", name))?;
 
     match out {
@@ -56,8 +70,13 @@ pub(super) async fn decrypt(
 pub(super) async fn rewrap(args: &KeyCipherArgs) -> Result<(), Failure> {
     let (name, ciphertext, context) = ciphertext_arguments("kes key rewrap", args)?;
     let client = connect::connect(&args.call.keys.connection)?.client;
-    let ciphertext = client.rewrap(name, &ciphertext, &context).await;
-    let ciphertext = ciphertext.or_failure(&use_context("rewrap ciphertext", name))?;
+    let rewrapped = client.rewrap(name, &ciphertext, &context).await;
+    let rewrapped = explain_size(
+        rewrapped,
+        ciphertext.len() + context.len(),
+        CIPHERTEXT_BYTES_MAX,
+    );
+    let ciphertext = rewrapped.or_failure(&use_context("rewrap ciphertext", name))?;
     print_values(&args.call, &[("ciphertext", &base64::encode(&ciphertext))])
 }
 
@@ -144,6 +163,18 @@ fn parse_ciphertext_file(content: &SecretBytes) -> Option<Vec<u8>> {
         text => base64::decode(text).ok(),
     };
     ciphertext.filter(|ciphertext| !ciphertext.is_empty())
+}
+
+/// Prints why a request with an input of `bytes` has failed, if that exceeds the `limit`. A server
+/// only reports an invalid body, or closes the connection.
+fn explain_size<T, E>(result: Result<T, E>, bytes: usize, limit: usize) -> Result<T, E> {
+    if result.is_err() && bytes > limit {
+        print_note(&format!(
+            "the input has {bytes} bytes, but a server accepts about {limit}, including the \
+             context; 'kes file encrypt' and 'kes file decrypt' handle any size"
+        ));
+    }
+    result
 }
 
 /// Returns the start of the error message for a failed `action`. Only a terminal gets the key's

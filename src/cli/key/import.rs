@@ -21,6 +21,15 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
     };
     arguments.finish()?;
 
+    // A key in hexadecimal digits or without padding is a valid name, which the server would log.
+    let is_key_sized = |text: &str| text.len() >= 43;
+    if text != "-" && !is_key_sized(text) && is_key_sized(name) {
+        return Err(Failure::Refused(
+            "the key is too short; the name comes first, as in 'kes key import NAME KEY'"
+                .to_owned(),
+        ));
+    }
+
     let key = match text {
         "-" => {
             let file = args.input.file.as_deref().unwrap_or(Path::new("-"));

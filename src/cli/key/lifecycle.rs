@@ -439,7 +439,11 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.keys.connection)?.client;
     let context = format!("failed to purge key {}: ", quote(name));
-    let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), false, &context).await?;
+    let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), false, &context).await;
+    if id.is_err() {
+        erase_if_already_deleted(&client, name).await;
+    }
+    let id = id?;
 
     DefaultKeys::find(&client).await.warn_if_needed(name);
     if !args.force && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
@@ -456,6 +460,25 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Starts the scheduled erasure now if the key `name` may have expired, or was deleted at once. The
+/// purge still fails, because the name may also be mistyped.
+async fn erase_if_already_deleted(client: &Client, name: &str) {
+    let removed = client.deleted_keys(name).await;
+    if !removed.is_ok_and(|keys| keys.iter().all(|key| key.name != name)) {
+        return;
+    }
+
+    let status = client.cluster_status().await;
+    if status.is_ok_and(|status| status.erasure_in_hours.is_some())
+        && client.erase_deleted_keys().await.is_ok()
+    {
+        print_stderr(
+            "The nodes now erase all keys that have expired or were deleted at once; \
+             'kes cluster status' shows what is left\n",
+        );
+    }
+}
+
 fn report_pending_nodes(nodes: &[String]) {
     if !nodes.is_empty() {
         let names: Vec<_> = nodes
@@ -463,12 +486,15 @@ fn report_pending_nodes(nodes: &[String]) {
             .map(|name| escape_for_display(name).into_owned())
             .collect();
         print_stderr(&format!(
-            "The disks of these nodes may still have it: {}. They remove it as soon as they can; \
-             'kes cluster status' tells when that is done\n",
+            "The disks of these nodes may still have it: {}. They rewrite their databases as soon \
+             as they can; 'kes cluster status' tells when that is done\n",
             names.join(", ")
         ));
     }
-    print_stderr("Snapshots that were saved before still have it\n");
+    print_stderr(
+        "Snapshots that were saved before still have it; 'kes cluster status' names the copies on \
+         the nodes\n",
+    );
 }
 
 /// Expands an ID prefix to the full ID of a removed key named `name`. Fails if no key or several

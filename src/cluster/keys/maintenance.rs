@@ -207,7 +207,7 @@ async fn run_clock<R: Replica>(
     }
 }
 
-/// Returns whether the cluster clock has to run, because a rotation or purge is scheduled.
+/// Returns whether the cluster clock has to run, because a rotation, purge or erasure is due later.
 fn needs_clock(state: &State) -> bool {
     state.level() >= KEY_VERSIONS_LEVEL
         && state.restore_in_progress().is_none()

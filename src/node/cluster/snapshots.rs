@@ -67,6 +67,7 @@ impl SnapshotTask {
             overview.clone(),
             former_data.clone(),
         );
+        let listing = super::other_copies::watch(raft.clone(), data.clone(), overview.clone());
 
         let scheduler = SnapshotScheduler::new(
             raft.clone(),
@@ -78,7 +79,7 @@ impl SnapshotTask {
         let writing = scheduler.run(schedule.clone());
         let counting = coverage.clone().run(raft);
         let task = task::spawn(async {
-            tokio::join!(writing, counting, comparing);
+            tokio::join!(writing, counting, comparing, listing);
         });
 
         Self {

@@ -30,7 +30,8 @@ pub fn with_data(data_directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn all(data_directory: &Path) -> Vec<PathBuf> {
+/// Returns all former data directories next to `data_directory`.
+pub(crate) fn all(data_directory: &Path) -> Vec<PathBuf> {
     let prefix = format!(
         "{}.removed",
         data_directory.file_name().unwrap_or_default().display()

@@ -190,6 +190,7 @@ impl Members {
                     level: answer.support.level,
                     clean_epoch: answer.clean_epoch,
                     rejects_leader: answer.rejects_leader,
+                    other_copies: answer.other_copies,
                 }),
                 Err(reason) => unreachable.push((member.id, reason)),
             }

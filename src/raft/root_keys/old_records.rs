@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keswick_base::tasks::backoff::{next_pause, random_up_to};
+use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::Epoch;
 use keswick_state_machine::State;
 use keswick_storage::{DbError, LogId, OldRecordLocation, RenewalError};
@@ -75,6 +76,7 @@ pub struct OldRecords {
     recovery: Arc<Recovery>,
     /// Whether this node is rewriting its database. Reported to other nodes.
     pub(crate) renews_database: AtomicBool,
+    other_copies: Published<Vec<String>>,
 }
 
 impl OldRecords {
@@ -90,7 +92,18 @@ impl OldRecords {
             elections: Arc::clone(elections),
             recovery: Arc::clone(recovery),
             renews_database: AtomicBool::new(false),
+            other_copies: Published::new(Vec::new()),
         })
+    }
+
+    /// Returns the paths at which this node has copies of keys that an erasure doesn't delete.
+    pub fn other_copies(&self) -> Vec<String> {
+        Vec::clone(&self.other_copies.load())
+    }
+
+    /// Sets the result of [`Self::other_copies`].
+    pub fn set_other_copies(&self, paths: Vec<String>) {
+        self.other_copies.publish(paths);
     }
 
     /// Returns the current root key epoch if this node's disk is clean, and 0 otherwise. A clean

@@ -135,6 +135,7 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::DeleteIdentity { .. }
         | Op::AddAdmin { .. }
         | Op::RemoveAdmin { .. }
+        | Op::EraseDeletedKeys
         | Op::ReleaseClaim { .. }
         | Op::BeginRestore { .. }
         | Op::RemoveKey { .. }

@@ -204,8 +204,9 @@ impl Batch<'_> {
 
         let id = removed_version_id(name, key, number);
         self.put(&id, RemovedVersion(version.erased()))?;
-        if wipes {
-            self.count_purge();
+        match wipes {
+            true => self.erase_now(),
+            false => self.schedule_erasure(),
         }
         Ok(Outcome::Done)
     }

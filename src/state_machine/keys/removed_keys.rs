@@ -442,7 +442,7 @@ impl Batch<'_> {
         self.drop_removed_key(name, key)?;
         self.drop_added_keys(name, key)?;
         if wipes {
-            self.count_purge();
+            self.erase_now();
         }
         Ok(Outcome::Deleted)
     }

@@ -65,7 +65,7 @@ impl State {
 
     /// Returns whether any record may have a deadline that depends on the cluster clock.
     pub fn has_deadlines(&self) -> bool {
-        self.needs_versions()
+        self.needs_versions() || self.hours_until_erasure().is_some()
     }
 
     /// Returns the cluster clock value for a deadline that is at least `hours` full hours away.
@@ -151,6 +151,7 @@ impl Batch<'_> {
             let mut header = crate::record::Header::clone(&self.state.header);
             header.hours = hour.saturating_add(1);
             self.set_header(header);
+            self.advance_erasure();
         }
         Outcome::Done
     }

@@ -313,8 +313,9 @@ impl Batch<'_> {
         let known = self.state.version(name, number);
         let erased = known.ok_or(Rejection::NotFound)?.erased();
         self.put(&version_id(name, number), erased)?;
-        if wipes {
-            self.count_purge();
+        match wipes {
+            true => self.erase_now(),
+            false => self.schedule_erasure(),
         }
         Ok(Outcome::Done)
     }

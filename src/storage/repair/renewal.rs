@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use crate::StorageHandle;
 use crate::db::table::Batch;
 use crate::db::{DurableDb, ReplacementDb, Tables};
-use crate::dir::{DataDir, QUARANTINE, sync_directory};
+use crate::dir::{QUARANTINE, sync_directory};
 use crate::error::{DbError, catch_panic};
 use crate::executor::JobKind;
 use crate::hooks::Step;
@@ -334,6 +334,9 @@ impl Renewal {
         }
 
         let meta: Result<Vec<_>, DbError> = tables.meta.scan_all().collect();
+        let mut left = copies_kept_by_repairs(db.dir().path())?;
+        left.insert(0, COPY_DIR.to_owned());
+
         Ok(Some(RemainingData {
             log,
             meta: meta?,
@@ -343,7 +346,7 @@ impl Renewal {
                 epoch: self.root.epoch,
                 key_id: self.root.key_id,
                 purges: self.purges,
-                left: other_copies(db.dir())?,
+                left,
             },
         }))
     }
@@ -510,17 +513,18 @@ fn write_position(
     table.apply(batch)
 }
 
-/// Lists leftover copies that may contain obsolete records: databases replaced by this renewal or
-/// by a recovery, and quarantined Raft snapshots. Paths are relative to the data directory.
-fn other_copies(dir: &DataDir) -> Result<Vec<String>, DbError> {
+/// Lists the databases that recoveries have replaced, and quarantined Raft snapshots. The paths are
+/// relative to the data `directory`. Blocks.
+///
+/// # Errors
+///
+/// [`DbError`] if a directory can't be listed.
+pub fn copies_kept_by_repairs(directory: &Path) -> Result<Vec<String>, DbError> {
     let failed = || DbError::io("list the data directory");
-    let mut found = vec![COPY_DIR.to_owned()];
+    let mut found = names_in(directory).map_err(failed())?;
+    found.retain(|name| name.starts_with(REPLACED_DIR));
 
-    let mut replaced = names_in(dir.path()).map_err(failed())?;
-    replaced.retain(|name| name.starts_with(REPLACED_DIR));
-    found.append(&mut replaced);
-
-    let mut damaged = names_in(&dir.quarantine()).map_err(failed())?;
+    let mut damaged = names_in(&directory.join(QUARANTINE)).map_err(failed())?;
     damaged.retain(|name| name.contains(".snap"));
     found.extend(damaged.iter().map(|name| format!("{QUARANTINE}/{name}")));
     Ok(found)

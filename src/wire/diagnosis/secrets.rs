@@ -23,6 +23,8 @@ pub struct SecretFacts {
     pub runs_rotation: bool,
     /// Whether this node has yet to erase records with a former root key, or of purged keys.
     pub has_old_records: bool,
+    /// Hours within which the members begin to erase deleted and expired keys from their disks.
+    pub erasure_in_hours: Option<u8>,
     /// The root keys that the node has loaded.
     pub root_keys: LoadedSecrets,
     /// The join secrets that the node has loaded.

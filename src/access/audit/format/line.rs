@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::{is_deceptive, truncate};
-use keswick_base::text::redaction::redact_keys;
+use keswick_base::text::redaction::redact_name;
 
 use crate::audit::record::{Detail, RequestRecord, ResponseDelivery};
 
@@ -148,7 +148,7 @@ pub(in crate::audit) fn end_request(out: &mut Vec<u8>, answer: ResponseDelivery)
 
 /// Appends a text that a client has chosen, truncated and without secrets.
 fn client_text(out: &mut Vec<u8>, text: &str) {
-    string(out, &redact_keys(truncate(text, PATH_BYTES)));
+    string(out, &redact_name(truncate(text, PATH_BYTES)));
 }
 
 /// Appends the field `name`. A list that is too long is truncated, and followed by a field with its

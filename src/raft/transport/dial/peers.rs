@@ -378,6 +378,7 @@ fn description(
             duplicates,
             expects_cluster: answer.expects_cluster,
             rejects_leader: answer.rejects_leader,
+            other_copies: answer.other_copies,
             has_left: answer.has_left,
             has_quorum: answer.has_quorum,
             process_id: answer.process_id,
@@ -441,6 +442,7 @@ mod tests {
             duplicates: Vec::new(),
             expects_cluster: true,
             rejects_leader: true,
+            other_copies: Vec::new(),
             raise_level_after_seconds: 6,
         };
         let described = description(answer(7), 7).expect("a description");

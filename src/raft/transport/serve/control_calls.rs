@@ -64,6 +64,7 @@ impl ControlService for NodeServer {
             duplicates: description.duplicates,
             expects_cluster: description.expects_cluster,
             rejects_leader: description.rejects_leader,
+            other_copies: description.other_copies,
             has_left: description.has_left,
             has_quorum: description.has_quorum,
             process_id: description.process_id,

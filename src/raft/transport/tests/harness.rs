@@ -123,6 +123,7 @@ impl ControlRpc for StubControlService {
                 duplicates: Vec::new(),
                 expects_cluster: false,
                 rejects_leader: false,
+                other_copies: Vec::new(),
                 has_left: false,
                 has_quorum: false,
                 process_id: None,

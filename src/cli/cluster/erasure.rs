@@ -1,0 +1,105 @@
+//! `kes cluster erase`, and the lines of the status that say where deleted keys may still be.
+
+use std::time::Duration;
+
+use keswick_base::text::printable::escape_for_display;
+use keswick_client::{Client, ClientError};
+use keswick_wire::cluster::{ClusterStatus, MemberStatus};
+
+use super::{json_text, rows};
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::Output;
+use crate::wait::{NotYet, wait_until};
+
+/// How long the command waits for the members. They continue without it.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Runs `kes cluster erase`, and returns the text to print. Fails unless all members have finished.
+pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Result<String, Failure> {
+    let context = "failed to erase deleted keys: ";
+    let (member, before) = client.find_member().await.or_failure(context)?;
+    match member.erase_deleted_keys().await {
+        Err(ClientError::NotClustered) => {
+            let node = escape_for_display(&before.node);
+            return Err(Failure::Refused(format!(
+                "{context}{node} runs an older release"
+            )));
+        }
+        requested => requested.or_failure(context)?,
+    }
+    let requested_at = member.cluster_status().await.or_failure(context)?.applied;
+
+    let check = async || {
+        let status = member.cluster_status().await?;
+        let pending = pending_members(&status, requested_at);
+        match pending.is_empty() || status.members.iter().any(|member| !member.reachable) {
+            true => Ok(()),
+            false => Err(NotYet::Pending(format!(
+                "not finished: {}",
+                pending.join(", ")
+            ))),
+        }
+    };
+    // Ignore a timeout: the last status says what is left.
+    let _ = wait_until("Erasing", WAIT_MAX, check).await;
+
+    let status = member.cluster_status().await.or_failure(context)?;
+    let details = rows(output, &status_rows(&status));
+    match &pending_members(&status, requested_at)[..] {
+        [] if json => json_text(output, &status),
+        [] => Ok(format!(
+            "All members have erased deleted and expired keys from their databases\n{details}\
+             Older snapshots and the disks of former members still have them. \
+             'kes key ls --deleted' lists the keys that are kept for a restore\n"
+        )),
+        pending => Err(Failure::Refused(format!(
+            "the erasure is unfinished on {}; 'kes cluster status' shows when it has ended\n{}",
+            pending.join(", "),
+            details.trim_end()
+        ))),
+    }
+}
+
+/// Returns the members that have not finished the erasure that the log has up to `requested_at`.
+fn pending_members(status: &ClusterStatus, requested_at: u64) -> Vec<&str> {
+    let pending = status.members.iter().filter(|member| {
+        member.applied < Some(requested_at) || status.root_key.old_records.contains(&member.name)
+    });
+    pending.map(|member| member.name.as_str()).collect()
+}
+
+/// Returns the rows of the status about scheduled and unfinished erasures, and about other copies.
+pub(super) fn status_rows(status: &ClusterStatus) -> Vec<(&'static str, String)> {
+    let mut rows = Vec::new();
+    if !status.root_key.rotating && !status.root_key.old_records.is_empty() {
+        let progress = match can_voters_rewrite(&status.members) {
+            true => "each running node erases them from its database",
+            false => "no voter erases them until more voters run",
+        };
+        let cause = "older records are left by a purge or a root key rotation";
+        rows.push(("Note", format!("{cause}; {progress}")));
+    }
+
+    rows.extend(status.erasure_in_hours.map(|hours| {
+        let text = format!("of deleted keys within {hours} h, or now with 'kes cluster erase'");
+        ("Erasure", text)
+    }));
+
+    for member in &status.members {
+        rows.extend(member.other_copies.iter().map(|path| {
+            let path = escape_for_display(path);
+            ("Not erased", format!("{}: {path}", member.name))
+        }));
+    }
+    rows
+}
+
+/// Returns whether all voters accept changes, or a majority does while one of them pauses.
+fn can_voters_rewrite(members: &[MemberStatus]) -> bool {
+    let voters = members.iter().filter(|member| member.voter);
+    let all = voters.clone().count();
+    let working = voters
+        .filter(|voter| voter.reachable && !voter.disk_full)
+        .count();
+    working == all || 2 * working.saturating_sub(1) > all
+}
