@@ -30,6 +30,11 @@ contents:
   - src: ${FILES}/config.yml
     dst: /usr/share/keswick/config.yml
     expand: true
+  - src: ${FILES}/read-snapshot.py
+    dst: /usr/share/keswick/read-snapshot.py
+    expand: true
+    file_info:
+      mode: 0755
   - src: ${FILES}/ansible/
     dst: /usr/share/keswick/ansible/
     type: tree
@@ -72,6 +77,11 @@ scripts:
   postinstall: scripts/packages/postinstall.sh
   preremove: scripts/packages/preremove.sh
   postremove: scripts/packages/postremove.sh
+
+# Only read-snapshot.py needs these packages.
+suggests:
+  - python3
+  - python3-cryptography
 
 overrides:
   deb:

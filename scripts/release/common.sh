@@ -21,7 +21,7 @@ require_variables() { # NAME...
     done
 }
 
-# Writes the files that accompany the program on every system: man pages, completions, the manual and licences.
+# Writes the files that accompany the program on every system: man pages, completions, the manual, licences and scripts.
 write_documentation() { # KES TRIPLE FOLDER
     mkdir -p "$3"/{man,completions,doc,ansible}
     "$1" man "$3/man"
@@ -29,7 +29,7 @@ write_documentation() { # KES TRIPLE FOLDER
     "$1" completion bash >"$3/completions/kes.bash"
     "$1" completion zsh >"$3/completions/_kes"
     "$1" completion fish >"$3/completions/kes.fish"
-    cp LICENSE "$3"
+    cp LICENSE scripts/read-snapshot.py "$3"
     cp -R scripts/ansible/* "$3/ansible"
     cp -R src/docs/* scripts/grafana/keswick.json scripts/prometheus/*.yml "$3/doc"
     cargo metadata --locked --format-version 1 --filter-platform "$2" |

@@ -61,6 +61,7 @@ class Keswick < Formula
     bin.install "kes"
     man1.install Dir["man/*"]
     doc.install Dir["doc/*"]
+    pkgshare.install "read-snapshot.py"
     bash_completion.install "completions/kes.bash" => "kes"
     zsh_completion.install "completions/_kes"
     fish_completion.install "completions/kes.fish"

@@ -14,6 +14,7 @@ check() {
     step "install"
     install
     kes --version
+    [ -x /usr/share/keswick/read-snapshot.py ] || fail "the package lacks read-snapshot.py"
     systemctl is-active kes && fail "it started without a configuration"
 
     step "the documented first start"

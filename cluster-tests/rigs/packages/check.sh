@@ -33,6 +33,7 @@ step "libraries: glibc 2.17 at most"
 for archive in "$dist"/*-linux-*.tar.gz; do
     tar -xf "$archive" -C "$work"
     program=$work/$(basename "$archive" .tar.gz)/kes
+    [ -x "${program%/*}/read-snapshot.py" ] || fail "$archive lacks read-snapshot.py"
     newest=$(readelf --version-info "$program" | grep -o 'GLIBC_[0-9.]*' | sort -uV | tail -1)
     echo "$(basename "$archive"): $newest"
     [ "$(printf 'GLIBC_2.17\n%s\n' "$newest" | sort -V | tail -1)" = GLIBC_2.17 ] || fail "too new"
