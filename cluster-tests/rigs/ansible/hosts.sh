@@ -100,7 +100,7 @@ pack() { # KES PACKAGE
     local files=$work/files
     mkdir -p "$files"/{man,completions,doc,ansible}
     touch "$files"/{LICENSE,copyright,changelog.Debian.gz,man/kes.1,doc/README.md,completions/{kes.bash,_kes,kes.fish}}
-    cp "$root"/scripts/packages/{kes.service,kes-sidecar@.service,config.yml} "$files"
+    cp "$root"/scripts/packages/{kes.service,kes-sidecar@.service,config.yml} "$root/scripts/read-snapshot.py" "$files"
     cp -R "$root"/scripts/ansible/* "$files/ansible"
     strip -o "$files/kes" "$1"
     sed '/^rpm:/,/^deb:/s/: xz/: gzip:0/; s/: xz/: none/' "$root/scripts/packages/nfpm.yaml" >"$work/nfpm.yaml"
