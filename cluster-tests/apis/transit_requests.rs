@@ -6,10 +6,12 @@ use tokio::time::Instant;
 
 use crate::apis::transit::single_node_server;
 use crate::apis::transit_keys::edge_with_transit;
-use crate::harness::certs::encode_base64;
+use crate::harness::certs::{api_key, encode_base64, identity};
+use crate::harness::clients::requests::post;
 use crate::harness::clients::transit::Client;
+use crate::harness::diagnose::until_finding;
 use crate::harness::edge::central;
-use crate::harness::http::Request;
+use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
@@ -241,5 +243,101 @@ async fn a_request_for_response_wrapping_gets_no_key() {
             status == 200,
             "{ttl}"
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_body_may_be_a_form() {
+    let (_server, client) = start().await;
+    let send = async |operation: &str, body: &str| {
+        let request = Request::new("POST", &format!("/v1/transit/{operation}/k"))
+            .header("X-Vault-Token", &client.token)
+            .header("Content-Type", "application/x-www-form-urlencoded")
+            .body(body.replace('+', "%2B"));
+        client
+            .dial
+            .request(&request)
+            .await
+            .expect("a response")
+            .json()["data"]
+            .take()
+    };
+    let text = |value: &Value| value.as_str().expect("text").to_owned();
+
+    let ciphertext = text(&send("encrypt", "plaintext=+/8=&key_version=1").await["ciphertext"]);
+    assert_eq!(
+        send("decrypt", &format!("ciphertext={ciphertext}")).await["plaintext"],
+        "+/8="
+    );
+    let hmac = text(&send("hmac", r#"{"input":"aGk="}"#).await["hmac"]);
+    assert_eq!(
+        send("verify", &format!("input=aGk=&hmac={hmac}")).await["valid"],
+        true
+    );
+    assert_eq!(
+        send("encrypt", "plaintext=aGk=&plaintext=").await,
+        Value::Null
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ceph_behind_an_agent_gets_an_empty_response() {
+    let (_server, client) = start().await;
+    for (suffix, status) in [("", 204), ("; hvac", 200)] {
+        let request = Request::new("POST", "/v1/transit/keys/k/config")
+            .header("X-Vault-Token", &client.token)
+            .header(
+                "User-Agent",
+                &format!("Vault Agent API Proxy/2.7.2 (+https://example.org; go1.25){suffix}"),
+            )
+            .body(r#"{"deletion_allowed":true}"#);
+        assert_eq!(
+            client
+                .dial
+                .request(&request)
+                .await
+                .expect("a response")
+                .status,
+            status
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_lists_its_prefix_and_its_unserved_requests_are_reported() {
+    let (server, mut client) = start().await;
+    for name in ["spire-1", "spire-2"] {
+        client
+            .send_ok("POST", &format!("transit/keys/{name}"), &json!({}))
+            .await;
+    }
+    let admin = ClientSettings::named(server.port, "admin");
+    post(
+        &admin,
+        "/v1/policy/write/spire",
+        &json!({"allow": ["/v1/key/list/spire-*"]}),
+    )
+    .await;
+    post(
+        &admin,
+        "/v1/policy/assign/spire",
+        &json!({"identity": identity("unknown")}),
+    )
+    .await;
+    client.token = api_key("unknown");
+
+    for (query, keys) in [
+        ("", json!(["spire-1", "spire-2"])),
+        ("?after=spire-1", json!(["spire-2"])),
+    ] {
+        let listed = client
+            .send_ok("LIST", &format!("transit/keys{query}"), &Value::Null)
+            .await;
+        assert_eq!(listed["keys"], keys);
+    }
+    for path in ["transit/export/encryption-key/k/1", "other/keys/k"] {
+        assert_eq!(client.send("GET", path, &Value::Null).await.status, 404);
+        server.until_logged(&[path]);
+        until_finding(&server, "unserved_request", path);
     }
 }

@@ -115,7 +115,14 @@ async fn a_snapshot_needs_level_5_and_a_merge_keeps_the_versions_of_both_sides()
     node.kes_ok("cluster snapshot restore early");
     node.kes_ok("key rotate k");
     let (own, public_key) = (sign(node.port, "k").await, node.kes_ok("key public k"));
-    node.kes_ok("cluster snapshot merge late");
+    for _ in 0..2 {
+        let merged = node.kes(&["cluster", "snapshot", "merge", "-k", "late"]);
+        assert_eq!(merged.status.code(), Some(3), "{merged:?}");
+        assert!(
+            String::from_utf8_lossy(&merged.stderr).contains("neither sign"),
+            "{merged:?}"
+        );
+    }
     for (key, signed) in [("k", &first), ("k", &lost), ("k", &own), ("late", &late)] {
         assert!(is_valid(node.port, key, signed).await, "{signed}");
     }

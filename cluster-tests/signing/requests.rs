@@ -120,7 +120,7 @@ async fn transit_reports_the_same_errors_at_a_node_and_at_an_edge_server() {
             );
         }
         let batch = json!({"batch_input": [with(&signed, "reference", "a"), with(&signed, "signature", "vault:v9:AAAA")]});
-        let results = json!([{"valid": true, "reference": "a"}, {"error": "invalid signature: version is too new", "reference": ""}]);
+        let results = json!([{"valid": true, "reference": "a"}, {"valid": false, "error": "invalid signature: version is too new", "reference": ""}]);
         assert_eq!(
             post(port, "verify/k", &batch).await.expect("verified")["batch_results"],
             results
@@ -279,4 +279,37 @@ async fn aws_uses_version_1_and_reports_its_own_exceptions() {
         call("DescribeKey", &request).await["KeyMetadata"]["KeySpec"],
         "ECC_NIST_P256"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edge_server_accepts_an_existing_key_and_the_hash_function_none() {
+    let cluster = cluster_with_transit().await;
+    let edge = start_edge_server(&cluster.nodes[0]);
+    let kind = json!({"type": "ecdsa-p256"});
+    for port in [cluster.nodes[0].port, edge.port] {
+        post(port, "keys/k", &kind).await.expect("a key");
+    }
+    assert_fails(post(edge.port, "keys/other", &kind).await, "501");
+
+    let input = "A".repeat(43) + "=";
+    assert_fails(
+        post(edge.port, "sign/k/none", &json!({"input": input})).await,
+        "needs 'prehashed'",
+    );
+    let signed = post(
+        edge.port,
+        "sign/k/none",
+        &json!({"input": input, "prehashed": true}),
+    )
+    .await;
+    let items = json!([{"input": input, "signature": signed.expect("a signature")["signature"]}, {"input": input}]);
+
+    let verified = post(
+        edge.port,
+        "verify/k/none",
+        &json!({"batch_input": items, "prehashed": true}),
+    )
+    .await;
+    let results = &verified.expect("results")["batch_results"];
+    assert_eq!([&results[0]["valid"], &results[1]["valid"]], [true, false]);
 }

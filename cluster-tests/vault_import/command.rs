@@ -434,3 +434,25 @@ async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatur
         Ok(json!({"valid": true}))
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn keys_that_were_imported_into_the_source_or_exported_from_it_are_explained() {
+    let cluster = cluster_with_transit().await;
+    let (node, bao) = (&cluster.nodes[0], start_source(&cluster.nodes[0]));
+    let read = |path: &str| {
+        bao.root_request("GET", &format!("transit/{path}"), &Value::Null)["data"].take()
+    };
+    bao.put("transit/keys/exported", &json!({"exportable": true}));
+    bao.put("transit/keys/pair", &json!({"type": "ecdsa-p256"}));
+    let public =
+        json!({"type": "ecdsa-p256", "public_key": read("keys/pair")["keys"]["1"]["public_key"]});
+    bao.put("transit/keys/public/import", &public);
+
+    let texts = [
+        "already exportable",
+        "has no private key",
+        "Keys: 2 copied, 1 failed",
+    ];
+    assert_import(node, &bao, "--make-exportable", 3, &texts);
+}

@@ -96,7 +96,11 @@ fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
         _ if latest.age > CURRENT_SECONDS => Note,
         Kind::RemovedKey => Critical,
         Kind::DisabledKey | Kind::RejectedCertificate => Warning,
-        Kind::MissingKey | Kind::BadCiphertext | Kind::Denied | Kind::InvalidBody
+        Kind::MissingKey
+        | Kind::BadCiphertext
+        | Kind::Denied
+        | Kind::InvalidBody
+        | Kind::UnservedRequest
             if count >= REPEATED =>
         {
             Warning
@@ -156,6 +160,9 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
         }
         Kind::Handshake => "see 'KesTlsHandshakeFailures' in repair/alerts.md",
         Kind::InvalidBody => "correct the client; the error log has the paths of its requests",
+        Kind::UnservedRequest => {
+            "correct the client; see 'Differences from Vault' in connect/vault-transit.md"
+        }
         Kind::Other => "read the error log; see repair/messages.md",
     }
 }

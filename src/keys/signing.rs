@@ -189,10 +189,12 @@ pub fn signature_options(request: &SignatureRequest) -> Result<SignatureOptions,
         number => number.parse().ok().map(SaltLength::Bytes),
     };
     let is_jws = |name: &str| matches!(name, "asn1" | "jws").then_some(name == "jws");
+    let has_no_hash = request.hash_algorithm.as_deref() == Some("none");
 
     Ok(SignatureOptions {
+        has_no_hash,
         hash: option(
-            request.hash_algorithm.as_deref(),
+            request.hash_algorithm.as_deref().filter(|_| !has_no_hash),
             HashAlgorithm::parse,
             "invalid hash algorithm; use sha2- or sha3- with 224, 256, 384 or 512",
         )?,

@@ -316,6 +316,8 @@ pub enum ClientProblemKind {
     Handshake,
     /// The client's request body is malformed.
     InvalidBody,
+    /// The client sends a Vault request that the server doesn't serve.
+    UnservedRequest,
     /// The cause lies with the server, or is known only to a newer release.
     #[default]
     #[serde(other)]
@@ -324,7 +326,7 @@ pub enum ClientProblemKind {
 
 impl ClientProblemKind {
     /// All kinds that lie with the client, in the order of their declaration.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::RemovedKey,
         Self::DisabledKey,
         Self::MissingKey,
@@ -334,6 +336,7 @@ impl ClientProblemKind {
         Self::ExpiredCertificate,
         Self::Handshake,
         Self::InvalidBody,
+        Self::UnservedRequest,
     ];
 
     /// Returns the name used in JSON, log records and metrics.
@@ -348,6 +351,7 @@ impl ClientProblemKind {
             Self::ExpiredCertificate => "expired_certificate",
             Self::Handshake => "handshake",
             Self::InvalidBody => "invalid_body",
+            Self::UnservedRequest => "unserved_request",
             Self::Other => "other",
         }
     }

@@ -190,8 +190,8 @@ pub(super) fn requested_type(body: &AwsRequest) -> Result<Option<SigningKeyType>
 pub(super) async fn check_rotatable(api: &Api, name: KeyName<'_>) -> Result<(), KeyError> {
     match api.keys().is_signing_key(name).await? {
         Some(true) => Err(unsupported(
-            "a signing key cannot be rotated through this API; create a new key, and move the \
-             alias",
+            "a signing key cannot be rotated through this API; create a new key, and give its \
+             name to the clients, or point an alias from CreateAlias at it",
         )),
         _ => Ok(()),
     }

@@ -50,6 +50,7 @@ pub(super) async fn respond(
                 let text = status_and_text(call, &error).1.into_owned();
                 match call {
                     TransitOperation::Decrypt => BatchResult::DecryptionError(text),
+                    TransitOperation::VerifySignature(_) => BatchResult::VerificationError(text),
                     _ => BatchResult::Error(text),
                 }
             }

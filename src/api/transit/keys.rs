@@ -1,5 +1,6 @@
 //! Handlers of the Vault transit API that read and change keys.
 
+use keswick_access::Peer;
 use keswick_access::audit::Detail;
 use keswick_base::clock::Timestamp;
 use keswick_crypto::cipher::Cipher;
@@ -19,7 +20,7 @@ use super::signing::describe_versions;
 use super::{data_reply, invalid_request, no_content, settings};
 use crate::context::Api;
 use crate::message::error::ApiError;
-use crate::message::incoming::Body;
+use crate::message::incoming::{Body, RequestHead};
 use crate::message::reply::Reply;
 use crate::request::routed_request::RoutedRequest;
 
@@ -105,14 +106,26 @@ pub(super) async fn create(
         }
     };
 
-    match created {
-        Err(KeyError::Store(_, error)) if matches!(*error, StoreError::Exists) => {
+    // An edge server can't create signing keys, but clients also send this for a key that exists.
+    let is_unsupported = |error: &StoreError| matches!(error, StoreError::Unsupported { .. });
+    let exists = match &created {
+        Err(KeyError::Store(_, error)) if is_unsupported(error) && signing_type.is_some() => {
+            let permission = Permission::<CreateWith>::of(&request.common)?;
+            let describe = permission.additional_if_allowed::<Describe>(api.guard());
+            describe_after_change(api, describe).await.is_some()
+        }
+        Err(KeyError::Store(_, error)) => matches!(**error, StoreError::Exists),
+        _ => false,
+    };
+
+    match exists {
+        true => {
             request
                 .common
                 .add_detail("unchanged", Detail::text("the key exists"));
             warnings.push("the key already existed, and its settings are unchanged".to_owned());
         }
-        created => drop(created?),
+        false => drop(created?),
     }
 
     let data = describe_after_change(api, describe)
@@ -171,8 +184,8 @@ pub(super) async fn configure(
 
     // Ceph 18 and 19 delete a key only after an empty response, as older releases of Vault sent it.
     // Other clients read the key from the response, and unlike Ceph they send a user agent.
-    let is_ceph = (wanted.every, wanted.is_protected) == (None, Some(false))
-        && request.head.headers.text("user-agent").is_none();
+    let is_ceph =
+        (wanted.every, wanted.is_protected) == (None, Some(false)) && !has_user_agent(request.head);
 
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let mut warnings = Vec::new();
@@ -213,6 +226,13 @@ pub(super) async fn configure(
         &data.unwrap_or_default(),
         &warnings,
     )))
+}
+
+/// Returns whether the client has sent a user agent. An agent of Vault or OpenBao sends its own,
+/// and appends that of its client after a semicolon.
+fn has_user_agent(head: &RequestHead<'_>) -> bool {
+    let user_agent = head.headers.text("user-agent");
+    user_agent.is_some_and(|text| !text.contains(" API Proxy/") || text.contains("); "))
 }
 
 /// Accepts a `requested` minimum version only if `key` has it already. An unknown key is assumed to
@@ -272,6 +292,28 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     }
 
     Ok(data_reply(request, &json!({ "keys": names })))
+}
+
+/// Narrows the `path` that lists all keys, if the client may list only the keys with one prefix.
+/// Vault's listing has no parameter for that.
+pub(super) fn allowed_listing(api: &Api, peer: &Peer, path: &str) -> Option<String> {
+    let route = keswick_keys::Operation::List.path();
+    let policies = api.authorizer.policies();
+    let policy = policies
+        .assigned_policy(peer.identity.as_ref().ok()?)?
+        .policy;
+
+    let rules = policy.allow().iter().map(|rule| rule.as_str());
+    let mut prefixes = rules.filter_map(|rule| rule.strip_prefix(route)?.strip_suffix('*'));
+    let prefix = prefixes
+        .next()
+        .filter(|_| prefixes.next().is_none() && !policy.allows(path))?;
+
+    // The name at which a listing continues is given without the prefix.
+    match path.split_once('~').filter(|(_, after)| *after > prefix) {
+        Some((_, after)) => Some(format!("{route}{prefix}*~{}", after.strip_prefix(prefix)?)),
+        None => Some(format!("{route}{prefix}*")),
+    }
 }
 
 /// Describes a key after a successful change. Returns `None` if the client lacks permission or the

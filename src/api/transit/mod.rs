@@ -9,12 +9,14 @@ mod batch;
 mod digests;
 mod encryption;
 mod error;
+mod form;
 mod jwt_login;
 mod keys;
 mod login;
 mod route;
 mod signing;
 mod system;
+mod unserved;
 mod verify_route;
 
 use std::borrow::Cow;
@@ -50,12 +52,10 @@ pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<Trans
         .transit()
         .filter(|settings| settings.has(head.path) || is_for_another_engine(api, head))?;
 
-    let namespace = head.headers.text("x-vault-namespace").unwrap_or_default();
-    let is_root = matches!(namespace.trim_matches('/'), "" | "root");
     let found = settings
         .find(head)
         .or_else(|| route::find_login(&routes.logins, head));
-    Some(found.filter(|_| is_root))
+    Some(found.filter(|_| !unserved::has_namespace(head)))
 }
 
 /// Returns whether a Vault client requests a path that no API serves. Such a client can't parse the
@@ -97,9 +97,11 @@ pub(crate) async fn respond(
         peer = Cow::Owned(Peer { ip, identity });
     }
 
-    let Some((index, found)) = found.and_then(|found| Some((index_of(found.operation)?, found)))
+    let Some((index, mut found)) =
+        found.and_then(|found| Some((index_of(found.operation)?, found)))
     else {
         api.metrics.count_rejection(Rejection::Route);
+        unserved::report(api, head, &peer);
         return error::no_route(head.path);
     };
 
@@ -108,6 +110,11 @@ pub(crate) async fn respond(
             api, found, arguments, head, &peer, body,
         ))
         .await;
+    }
+    if found.call == TransitOperation::ListKeys
+        && let Some(path) = keys::allowed_listing(api, &peer, &found.path)
+    {
+        found.path = Cow::Owned(path);
     }
 
     let mut request = RoutedRequest::new(api, head, &peer, index, found.path);
@@ -176,6 +183,11 @@ impl FrontEndOperation for TransitOperation {
                 "response wrapping is not supported; send the request without a wrap TTL",
             ));
         }
+
+        let body = match form::is_form(request.head, &body) {
+            true => Box::pin(form::to_json(body)).await,
+            false => body,
+        };
 
         match self {
             Self::Decrypt => encryption::decrypt(api, request, body).await,

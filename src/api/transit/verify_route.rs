@@ -10,6 +10,7 @@ use keswick_keys::{Operation, offload_if_large};
 use keswick_wire::transit::{VerifiedFields, parse_verified_fields};
 
 use super::error::no_route;
+use super::form;
 use super::route::{PathArguments, TransitOperation, TransitRoute, transit_route};
 use crate::context::Api;
 use crate::limits::TRANSIT_DECRYPT_BODY_BYTES_MAX;
@@ -58,10 +59,13 @@ pub(super) async fn respond(
     }
 
     let timeout = body_timeout(api.routes.load().settings(hmac_index).timeout);
-    let (body, fields) = match receiver
-        .receive(declared.min(TRANSIT_DECRYPT_BODY_BYTES_MAX), timeout)
-        .await
-    {
+    let limit = declared.min(TRANSIT_DECRYPT_BODY_BYTES_MAX);
+    let mut body = receiver.receive(limit, timeout).await;
+    if form::is_form(head, &body) {
+        body = form::to_json(body).await;
+    }
+
+    let (body, fields) = match body {
         Body::Complete(bytes) => {
             let length = bytes.len();
             let parse = move || (Body::Complete(bytes.clone()), parse_verified_fields(&bytes));

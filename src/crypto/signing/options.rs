@@ -9,6 +9,8 @@ use crate::hash::HashAlgorithm;
 pub struct SignatureOptions {
     /// Hash function for ECDSA and RSA, or `None` for [`SigningKeyType::default_hash`].
     pub hash: Option<HashAlgorithm>,
+    /// Whether the request names the hash function `none`.
+    pub has_no_hash: bool,
     /// Whether the input for ECDSA or RSA is the digest of the message.
     pub is_prehashed: bool,
     /// Padding of an RSA signature.
@@ -137,6 +139,14 @@ impl SignatureOptions {
         key_type: SigningKeyType,
         input: &[u8],
     ) -> Result<Self, SignatureError> {
+        let hashes_input = key_type.default_hash().is_some() && !self.is_prehashed;
+        if self.has_no_hash && (key_type.is_rsa() || hashes_input) {
+            return Err(SignatureError::InvalidInput(
+                "invalid hash algorithm; 'none' needs 'prehashed' with ECDSA, and is not supported \
+                 with RSA",
+            ));
+        }
+
         let Some(algorithm) = self.aws_algorithm else {
             return Ok(Self {
                 hash: self.hash.or(key_type.default_hash()),

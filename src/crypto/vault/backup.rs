@@ -219,7 +219,8 @@ impl VaultBackup {
             let archived = backup
                 .index_of(number)
                 .and_then(|index| backup.archived_keys.keys.get_mut(index));
-            let archived = archived.filter(|archived| archived.key == entry.key);
+            // The archive lacks a private key that was imported after its public key.
+            let archived = archived.filter(|old| old.key == entry.key || !old.has_secret());
             *archived.ok_or(BackupError::Version(number))? = entry;
         }
 
@@ -258,6 +259,13 @@ impl VaultBackup {
         let versions = if let Some(key_type) = settings.signing_type() {
             settings.check()?;
             check_signing_key(key_type, settings.derived, kept.clone(), accepted)?;
+
+            let mut entries = kept.clone().filter_map(|number| self.entry(number));
+            if entries.any(|entry| !entry.has_secret()) {
+                return Err(BackupError::Unsupported(
+                    "with a version that has no private key",
+                ));
+            }
             VaultVersions::Signing(
                 self.decode_all(kept.clone(), |entry| entry.decode_signing(key_type))?,
             )
@@ -294,9 +302,7 @@ impl VaultBackup {
         decode: impl Fn(&Entry) -> Option<V>,
     ) -> Result<BTreeMap<u32, V>, BackupError> {
         let versions = numbers.map(|number| {
-            let entry = self
-                .index_of(number)
-                .and_then(|index| self.archived_keys.keys.get(index));
+            let entry = self.entry(number);
             Ok((
                 number,
                 entry
@@ -305,6 +311,10 @@ impl VaultBackup {
             ))
         });
         versions.collect()
+    }
+
+    fn entry(&self, number: u32) -> Option<&Entry> {
+        self.archived_keys.keys.get(self.index_of(number)?)
     }
 
     /// Returns the index of a version in the archive, or `None` if the key can't have that version.
@@ -381,6 +391,12 @@ impl Settings {
 }
 
 impl Entry {
+    fn has_secret(&self) -> bool {
+        self.key.as_ref().is_some_and(|key| !key.is_empty())
+            || self.ec_d.is_some()
+            || self.rsa_key.is_some()
+    }
+
     /// Decodes the version of a signing key. Returns `None` if a field is invalid.
     fn decode_signing(&self, key_type: SigningKeyType) -> Option<SigningKeyVersion> {
         let seed = Zeroizing::new(

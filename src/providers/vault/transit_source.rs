@@ -91,6 +91,11 @@ impl TransitKeyInfo {
         self.min_decryption_version > self.min_available_version.max(1)
     }
 
+    /// Returns whether the key was made exportable for another purpose than a backup.
+    pub fn allows_only_exports(&self) -> bool {
+        self.exportable && !self.allow_plaintext_backup
+    }
+
     /// Returns whether the engine hands out a backup of the key.
     pub fn allows_backup(&self) -> bool {
         self.exportable && self.allow_plaintext_backup
@@ -135,7 +140,11 @@ impl TransitSource {
     /// Returns the names of all keys. Fails with the status 404 if there are none.
     pub async fn names(&self) -> Result<Vec<String>, RemoteError> {
         let request = Request::new(Method::GET, format!("{}/keys?list=true", self.engine));
-        Ok(data::<Names>(&self.send(request, "list the keys").await?)?.keys)
+        let mut names = data::<Names>(&self.send(request, "list the keys").await?)?.keys;
+
+        // The engine lists the folder of the key with which clients wrap their imports.
+        names.retain(|name| name != "import/");
+        Ok(names)
     }
 
     /// Returns the settings of a key.

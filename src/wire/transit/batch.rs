@@ -74,6 +74,8 @@ pub enum BatchResult {
     /// The error message for an item that can't be decrypted. As in Vault, the result also has an
     /// empty plaintext.
     DecryptionError(String),
+    /// The error message for an item that can't be verified. The result is also marked as invalid.
+    VerificationError(String),
 }
 
 impl BatchResult {
@@ -84,9 +86,10 @@ impl BatchResult {
             Self::Plaintext(plaintext) => plaintext.expose().len(),
             Self::Hmac(text) => text.expose().len(),
             Self::Valid(_) => 0,
-            Self::Signature(_, text) | Self::Error(text) | Self::DecryptionError(text) => {
-                text.len()
-            }
+            Self::Signature(_, text)
+            | Self::Error(text)
+            | Self::DecryptionError(text)
+            | Self::VerificationError(text) => text.len(),
         }
     }
 }
@@ -106,7 +109,9 @@ pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)])
             BatchResult::Hmac(_) | BatchResult::Signature(..) | BatchResult::Valid(_) => {
                 result.bytes()
             }
-            BatchResult::Error(error) | BatchResult::DecryptionError(error) => quote(error).len(),
+            BatchResult::Error(error)
+            | BatchResult::DecryptionError(error)
+            | BatchResult::VerificationError(error) => quote(error).len(),
         };
         RESULT_BYTES + value + quote(reference).len()
     });
@@ -141,6 +146,9 @@ pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)])
                 }
                 BatchResult::Error(error) => {
                     let _ = write!(text, r#""error":{}"#, quote(error));
+                }
+                BatchResult::VerificationError(error) => {
+                    let _ = write!(text, r#""valid":false,"error":{}"#, quote(error));
                 }
                 BatchResult::DecryptionError(error) => {
                     let _ = write!(text, r#""plaintext":"","error":{}"#, quote(error));

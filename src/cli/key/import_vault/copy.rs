@@ -1,6 +1,8 @@
 //! Copies one key from a transit engine, and proves that the copy decrypts, or has the same public
 //! keys.
 
+use std::sync::Once;
+
 use keswick_base::name::is_valid_key_name;
 use keswick_client::{Client, ClientError};
 use keswick_crypto::signing::SigningKeyType;
@@ -14,6 +16,7 @@ use keswick_wire::error::KEY_EXISTS;
 use keswick_wire::transit::BackupRequest;
 
 use super::args::ImportVaultArgs;
+use crate::terminal::output::{print_note, quote};
 
 /// Plaintext and context of the ciphertexts that prove a copy.
 const TEST_MESSAGE: &[u8] = b"kes key import-vault";
@@ -66,6 +69,8 @@ impl Copier<'_> {
     /// report, and what the key can do only at the source.
     pub(super) async fn copy(&self, name: &str) -> Result<(&'static str, &'static str), CopyError> {
         let info = self.check_settings(name).await?;
+        print_differences(name, &info);
+
         let losses = match SigningKeyType::parse(&info.kind) {
             Some(key_type) if key_type.is_rsa() => {
                 "it only signs and verifies here; its ciphertexts and HMACs do not move"
@@ -260,6 +265,36 @@ impl Copier<'_> {
         }
 
         Ok(ciphertexts)
+    }
+}
+
+/// Prints the ways in which clients may use the key `name` only at the source.
+fn print_differences(name: &str, info: &TransitKeyInfo) {
+    static HASH_NOTE: Once = Once::new();
+
+    let name = quote(name);
+    if info.allows_only_exports() {
+        print_note(&format!(
+            "{name} is already exportable, but the cluster exports no secret keys. If Ceph reads \
+             objects that way, they become unreadable; see deploy/from-vault.md"
+        ));
+    }
+
+    let Some(key_type) = SigningKeyType::parse(&info.kind) else {
+        return;
+    };
+    if info.min_encryption_version > 1 {
+        print_note(&format!(
+            "min_encryption_version of {name} is not copied: every enabled version can sign"
+        ));
+    }
+    if key_type.default_hash().is_some() {
+        HASH_NOTE.call_once(|| {
+            print_note(
+                "HashiCorp Vault ignores the field 'algorithm' of a request to sign. If a client \
+                 has sent it, verify those signatures with sha2-256",
+            );
+        });
     }
 }
 

@@ -32,6 +32,13 @@ pub enum MergeConflict {
          in operate/backup.md"
     )]
     OtherKey,
+    /// Both sides have rotated a signing key, and have different key pairs under one number.
+    #[error(
+        "a signing key has other versions in the snapshot under the same numbers. After the merge \
+         they verify, but neither sign nor have their public keys listed; keep the snapshot until \
+         all verifiers have the cluster's public keys"
+    )]
+    OtherSigningVersion,
     /// The change needs a higher feature level.
     #[error(
         "removed keys, and keys that have a schedule, added keys or disabled parts, can be merged \
@@ -221,6 +228,10 @@ impl Planner<'_> {
 
         let diverged = own.map(|own| self.split_off_diverged(entry, own));
         let diverged = diverged.transpose()?.flatten();
+        if diverged.is_some() && is_current && entry.key.record.signing_type().is_some() {
+            plan.conflicts.insert(MergeConflict::OtherSigningVersion);
+        }
+
         let (entry, diverged) = match &diverged {
             Some((rest, diverged)) => (rest, Some(diverged)),
             None => (entry, None),
