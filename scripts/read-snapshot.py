@@ -368,7 +368,9 @@ def decrypt_transit(key: Key, ciphertext: bytes, context: bytes, associated: byt
 
 
 def decrypt(keys: list[Key], name: str | None, ciphertext: bytes, context: bytes, associated: bytes = b"") -> bytes:
-    """Decrypts a ciphertext of any API, which may be in base64, with the current or a removed key of that name."""
+    """Decrypts a ciphertext of any API, which may be in base64 or JSON, with the current or a removed key of that name."""
+    with suppress(ValueError, KeyError, TypeError, AttributeError, RecursionError):
+        ciphertext = json.loads(ciphertext)["ciphertext"].encode()
     with suppress(ValueError):
         ciphertext = from_base64(b"".join(ciphertext.split()))
     if ciphertext.startswith(b"kes:aws:"):
@@ -400,6 +402,8 @@ def decrypt_file(keys: list[Key], file: BinaryIO) -> Iterator[bytes]:
 
 def write_secret(path: str, parts: Iterable[bytes]) -> None:
     """Writes a new file with mode 0600, which gets its name only when it is complete."""
+    if path == "-":
+        raise Error("secrets are written only to new files, not to standard output")
     if os.path.lexists(path):
         raise Error(f"{path} already exists: secrets are written only to new files")
     try:
@@ -466,7 +470,7 @@ def argument_parser() -> argparse.ArgumentParser:
     commands.add_parser("list", help="print one line for each key version").set_defaults(run=list_command)
 
     command = commands.add_parser("decrypt", help="decrypt a ciphertext of any API, or an encrypted file")
-    command.add_argument("input", help="file with one ciphertext (binary, base64 or vault:vN:...), or from 'kes file encrypt'")
+    command.add_argument("input", help="file with one ciphertext (binary, base64, JSON or vault:vN:...), or from 'kes file encrypt'")
     command.add_argument("output", help="new file for the plaintext")
     command.add_argument("--key", metavar="NAME", help="name of the key; AWS KMS blobs and encrypted files contain it")
     context = command.add_mutually_exclusive_group()
@@ -492,6 +496,8 @@ def main() -> None:
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, lambda *_: sys.exit("Error: interrupted"))
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    if any("kes:root:" in argument for argument in sys.argv):
+        sys.exit("Error: give the path of the root key file, not the key")
     options = argument_parser().parse_args()
     try:
         options.run(load_keys(options.snapshot, options.root_key), options)

@@ -129,7 +129,7 @@ fn purged_keys_and_versions_are_erased_and_removed_keys_are_kept() {
         "k.00000002",
         "for step in disable rm purge; do kes key version $step k 2; done",
     );
-    cluster.succeeds("kes key rm k; kes cluster erase; kes key restore k; kes key dek k");
+    cluster.succeeds("kes key rm k; kes cluster erase | grep 'versions of k can'; kes key restore k; kes key dek k");
 }
 
 #[test]

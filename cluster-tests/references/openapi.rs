@@ -227,7 +227,7 @@ fn derived_schemas() -> Map<String, Value> {
     requests.extend(schemas!(settings.for_serialize();
         aws_secrets::AwsSecretsResponse, cluster::ClusterStatus, cluster::KeyShareStatus,
         cluster::MergeSummary, cluster::RestoreBeginResponse, cluster::RestoreSummary,
-        cluster::RotationSummary, cluster::SnapshotSummary, cluster::UpgradeSummary,
+        cluster::RotationSummary, cluster::SnapshotSummary, cluster::UpgradeSummary, cluster::ErasureSummary,
         diagnosis::Survey, identity::IdentityDescription, identity::IdentityList,
         identity::SelfDescription, key::DeletedKeyList, key::KeyDescription, key::KeyList,
         key::KeyPurgeResponse, key::KeyRotationResponse, log::AuditEvent, log::ErrorEvent,

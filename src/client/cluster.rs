@@ -72,9 +72,10 @@ impl Client {
     }
 
     /// `POST /v1/cluster/erase`: makes the members erase deleted and expired keys from their disks.
-    pub async fn erase_deleted_keys(&self) -> Result<(), ClientError> {
-        self.send_expecting_success(membership_call("/v1/cluster/erase"))
-            .await
+    pub async fn erase_deleted_keys(&self) -> Result<cluster::ErasureSummary, ClientError> {
+        let call = membership_call("/v1/cluster/erase");
+        let answer = self.send(&call).await?.into_success().await?;
+        read(answer, RESPONSE_BYTES_MAX, cluster::parse_erasure_summary).await
     }
 
     /// `POST /v1/cluster/bootstrap`: founds an empty cluster on nodes that wait because of

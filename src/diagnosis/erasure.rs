@@ -34,7 +34,8 @@ fn unfinished(observed: &Observations<'_>) -> Option<Finding> {
         Note,
         "erasure_unfinished",
         "the data directory may still have purged keys, or records of a former root key",
-        "start all voters; if this lasts, see 'Remove a key for good' in use/keys.md",
+        "if this lasts, a voter is down or a copy is left; see 'Remove a key for good' in \
+         use/keys.md",
     );
     Some(finding.on(members.map(|(name, _)| name))).filter(|finding| !finding.nodes.is_empty())
 }

@@ -281,6 +281,19 @@ pub struct RootKeyStatus {
     pub old_records: Vec<String>,
 }
 
+/// Response body of `/v1/cluster/erase`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct ErasureSummary {
+    /// Names of the members that have not finished yet.
+    pub pending: Vec<String>,
+    /// Number of names with a removed key or version that can still be restored, and is not erased.
+    pub kept_count: usize,
+    /// The first 20 of those names.
+    pub kept: Vec<String>,
+}
+
 /// Status of one member of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -587,6 +600,7 @@ reader!(parse_restore_begun -> RestoreBeginResponse, "/v1/cluster/restore/begin"
 reader!(parse_restore_summary -> RestoreSummary, "/v1/cluster/restore/commit/");
 reader!(parse_merge_summary -> MergeSummary, "/v1/cluster/merge/commit/");
 reader!(parse_snapshot_summary -> SnapshotSummary, "/v1/cluster/snapshot/inspect");
+reader!(parse_erasure_summary -> ErasureSummary, "/v1/cluster/erase");
 reader!(parse_upgrade_summary -> UpgradeSummary, "/v1/cluster/upgrade");
 reader!(parse_key_share_status -> KeyShareStatus, "/v1/cluster/unseal");
 reader!(parse_rotation_summary -> RotationSummary, "/v1/cluster/root-key/rotate");

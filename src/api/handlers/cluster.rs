@@ -20,7 +20,6 @@ use keswick_wire::cluster::{
     RootKeyStatus, RotationSummary, UpgradeSummary,
 };
 use keswick_wire::go_json::to_go_json;
-use keswick_wire::key::KeyPurgeResponse;
 
 use crate::context::Api;
 use crate::message::error::ApiError;
@@ -180,8 +179,8 @@ pub(crate) async fn erase(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
     let keystore = cluster(api)?.keystore();
     let change = async move {
         let erased = keystore.erase_deleted_keys().await;
-        let pending = erased.map_err(|error| KeyError::store(StoreCall::Change, error))?;
-        Ok(Reply::json(to_go_json(&KeyPurgeResponse { pending })))
+        let summary = erased.map_err(|error| KeyError::store(StoreCall::Change, error))?;
+        Ok(Reply::json(to_go_json(&summary)))
     };
     run_recorded(api, request, change).await
 }

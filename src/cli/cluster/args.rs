@@ -253,7 +253,7 @@ pub(crate) struct ObjectStoreFlag {
                   Examples:\n    $ kes cluster erase"
 )]
 pub(crate) struct EraseArgs {
-    /// Print the resulting status of the cluster as JSON
+    /// Print what is left as JSON
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]

@@ -1,10 +1,11 @@
 //! `kes cluster erase`, and the lines of the status that say where deleted keys may still be.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
-use keswick_wire::cluster::{ClusterStatus, MemberStatus};
+use keswick_wire::cluster::{ClusterStatus, ErasureSummary, MemberStatus};
 
 use super::{json_text, rows};
 use crate::failure::{Failure, OrFailure};
@@ -18,7 +19,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Result<String, Failure> {
     let context = "failed to erase deleted keys: ";
     let (member, before) = client.find_member().await.or_failure(context)?;
-    match member.erase_deleted_keys().await {
+    let summary = match member.erase_deleted_keys().await {
         Err(ClientError::NotClustered) => {
             let node = escape_for_display(&before.node);
             return Err(Failure::Refused(format!(
@@ -26,12 +27,13 @@ pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Resul
             )));
         }
         requested => requested.or_failure(context)?,
-    }
+    };
     let requested_at = member.cluster_status().await.or_failure(context)?.applied;
 
     let check = async || {
         let status = member.cluster_status().await?;
-        let pending = pending_members(&status, requested_at);
+        let mut pending = pending_members(&status, requested_at);
+        pending.retain(|name| !status.member(name).is_some_and(waits_for_operator));
         match pending.is_empty() || status.members.iter().any(|member| !member.reachable) {
             true => Ok(()),
             false => Err(NotYet::Pending(format!(
@@ -44,13 +46,26 @@ pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Resul
     let _ = wait_until("Erasing", WAIT_MAX, check).await;
 
     let status = member.cluster_status().await.or_failure(context)?;
-    let details = rows(output, &status_rows(&status));
+    let mut details = status_rows(&status);
+    details.extend(kept_row(&summary));
+    let details = rows(output, &details);
+
     match &pending_members(&status, requested_at)[..] {
-        [] if json => json_text(output, &status),
+        [] if json => {
+            let copies = status
+                .members
+                .iter()
+                .map(|member| (&member.name, &member.other_copies));
+            let report = serde_json::json!({
+                "kept": summary.kept,
+                "kept_count": summary.kept_count,
+                "other_copies": BTreeMap::from_iter(copies),
+            });
+            json_text(output, &report)
+        }
         [] => Ok(format!(
             "All members have erased deleted and expired keys from their databases\n{details}\
-             Older snapshots and the disks of former members still have them. \
-             'kes key ls --deleted' lists the keys that are kept for a restore\n"
+             Older snapshots and the disks of former members still have them\n"
         )),
         pending => Err(Failure::Refused(format!(
             "the erasure is unfinished on {}; 'kes cluster status' shows when it has ended\n{}",
@@ -58,6 +73,27 @@ pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Resul
             details.trim_end()
         ))),
     }
+}
+
+/// Names the keys that an erasure has left alone, if there are any.
+fn kept_row(summary: &ErasureSummary) -> Option<(&'static str, String)> {
+    let more = match summary.kept_count.saturating_sub(summary.kept.len()) {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    let text = format!(
+        "removed keys or versions of {}{more} can still be restored; use 'kes key purge' or \
+         'kes key version purge'",
+        escape_for_display(&summary.kept.join(", "))
+    );
+    (summary.kept_count > 0).then_some(("Not erased", text))
+}
+
+/// Returns whether `member` has a copy inside its data directory. Its erasure counts as unfinished
+/// until the operator deletes that copy.
+fn waits_for_operator(member: &MemberStatus) -> bool {
+    let mut copies = member.other_copies.iter();
+    copies.any(|path| path.contains("/before-recovery") || path.contains("/quarantine"))
 }
 
 /// Returns the members that have not finished the erasure that the log has up to `requested_at`.
@@ -73,6 +109,9 @@ pub(super) fn status_rows(status: &ClusterStatus) -> Vec<(&'static str, String)>
     let mut rows = Vec::new();
     if !status.root_key.rotating && !status.root_key.old_records.is_empty() {
         let progress = match can_voters_rewrite(&status.members) {
+            true if status.members.iter().any(waits_for_operator) => {
+                "delete the copies in the data directories once you no longer need them"
+            }
             true => "each running node erases them from its database",
             false => "no voter erases them until more voters run",
         };

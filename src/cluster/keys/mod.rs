@@ -2,6 +2,7 @@
 
 pub(crate) mod added_versions;
 pub(crate) mod attributes;
+mod erasure;
 mod essential;
 mod import;
 pub(crate) mod keystore;

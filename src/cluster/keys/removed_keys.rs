@@ -251,17 +251,6 @@ impl<R: Replica> RaftKeyStore<R> {
         Ok(self.raft.until_wiped().await)
     }
 
-    /// Makes all members erase deleted and expired keys from their disks now. Returns the names of
-    /// the members that have not finished after a short wait.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`] if the feature level is too low, or the request can't be committed.
-    pub async fn erase_deleted_keys(&self) -> Result<Vec<String>, StoreError> {
-        self.propose_change(Op::EraseDeletedKeys).await?;
-        Ok(self.raft.until_wiped().await)
-    }
-
     /// Checks that the removed key exists. Reports `NotFound` only if this node's state is up to
     /// date.
     async fn check_removed_key_exists(&self, name: &str, id: RequestId) -> Result<(), StoreError> {

@@ -29,7 +29,7 @@ pub(super) async fn watch(
         let name = raft.local().settings().name.clone();
         if let Ok(mut found) = spawn_blocking(move || left_by_repairs(&data, &name)).await {
             // Scheduled snapshots are wanted, so they need no mention until a key is gone.
-            if raft.local().with_state(has_deleted_keys) {
+            if raft.local().with_state(State::may_have_deleted_keys) {
                 found.extend(Option::as_ref(&scheduled.load()).map(|own| own.directory.clone()));
             }
             raft.old_records().set_other_copies(found);
@@ -37,10 +37,6 @@ pub(super) async fn watch(
 
         sleep(PAUSE).await;
     }
-}
-
-fn has_deleted_keys(state: &State) -> bool {
-    state.purge_count() > 0 || state.hours_until_erasure().is_some()
 }
 
 /// Returns the sorted paths of the copies in and beside the data directory of node `name`. Blocks.
