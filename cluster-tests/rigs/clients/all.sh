@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Tests a binary with all clients that install.sh has installed in the folder CLIENTS. Needs curl, ip, jq and openssl,
-# and root for Ceph.
+# Tests a binary with all clients that install.sh has installed in the folder CLIENTS. Needs curl, ip, jq, openssl and ss.
 # Usage: cluster-tests/rigs/clients/all.sh KES CLIENTS [PATTERN]
 # PATTERN is a regular expression that selects runs, such as 'sops|tink'. Prints the output of failed runs only.
 set -euo pipefail

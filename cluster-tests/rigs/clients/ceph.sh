@@ -1,107 +1,172 @@
 #!/usr/bin/env bash
-# Tests the Vault transit API with the object gateway of a small Ceph cluster. Needs root.
+# Tests the Vault transit API with the object gateway of a small Ceph cluster, also while the gateway's node fails.
 # Usage: cluster-tests/rigs/clients/ceph.sh KES CLIENTS sse-s3|sse-kms
+# Needs only the part `ceph` of install.sh.
 set -euo pipefail
 # shellcheck source=cluster-tests/rigs/clients/steps.sh
 . "$(dirname "$0")/steps.sh"
 
 mode=${3:-}
 [[ $mode == sse-s3 || $mode == sse-kms ]] || fail "name a mode: sse-s3 or sse-kms"
-# Prefix for commands that run in the Debian system of install.sh, where the working directory appears as /mnt.
-debian=(unshare --mount sh -c 'mount --bind . "$0/mnt" && mount --rbind /proc "$0/proc" &&
-    exec chroot "$0" env --chdir=/mnt CEPH_CONF=/mnt/ceph.conf "$@"' "$clients/ceph")
-in_debian() { client "${debian[@]}" "$@"; }
+ceph=$clients/ceph/wrappers libraries=$clients/ceph/usr/lib/$(uname -m)-linux-gnu
+run_ceph() { client "$ceph/$1" --conf "$work/ceph.conf" "${@:2}"; }
+start_ceph() { daemon "$1" "$ceph/$1" --conf "$work/ceph.conf" -d "${@:2}"; }
 
-mkdir run mon osd rgw
-monitor="[v2:127.0.0.1:3300,v1:127.0.0.1:6789]" gateway=127.0.0.1:7480
-fsid=$(cat /proc/sys/kernel/random/uuid) osd=$(cat /proc/sys/kernel/random/uuid)
+mkdir mon osd rgw
+monitor=127.0.0.1:3300 gateway=127.0.0.1:7480 fsid=$(cat /proc/sys/kernel/random/uuid)
 cat >base.conf <<END
 [global]
 fsid = $fsid
-mon host = $monitor
+mon host = v2:$monitor
 public addr = 127.0.0.1
+auth cluster required = none
+auth service required = none
+auth client required = none
+ms mon client mode = crc
 osd pool default size = 1
-osd pool default min size = 1
-osd pool default pg num = 4
+osd pool default pg num = 1
 osd crush chooseleaf type = 0
-mon allow pool size one = true
-mon data avail warn = 1
+paxos propose interval = 0.05
 mon data avail crit = 1
-run dir = /mnt/run
-log file = /mnt/\$name.log
-admin socket = /mnt/run/\$name.asok
-pid file = /mnt/run/\$name.pid
-keyring = /mnt/keyring
-[mon.a]
-mon data = /mnt/mon
-[osd.0]
-osd data = /mnt/osd
+run dir = $work
+crash dir = $work
+log to file = false
+mon cluster log to file = false
+mon data = $work/mon
+osd data = $work/osd
 osd objectstore = memstore
-# The default of Debian is a relative path.
-osd class dir = /usr/lib/$(uname -m)-linux-gnu/rados-classes
+osd class dir = $libraries/rados-classes
+plugin dir = $libraries/ceph
+erasure code dir = $libraries/ceph/erasure-code
 [client.rgw]
-rgw data = /mnt/rgw
+rgw data = $work/rgw
 rgw frontends = beast endpoint=$gateway
+rgw thread pool size = 16
 rgw crypt require ssl = false
+# With the cache, a new gateway would wait for responses from a killed gateway.
+rgw cache enabled = false
 END
 cp base.conf ceph.conf
-in_debian radosgw --version
-in_debian monmaptool --create --addv a "$monitor" --fsid "$fsid" monmap >/dev/null
-in_debian ceph-authtool --create-keyring keyring --gen-key -n mon. --cap mon 'allow *' >/dev/null
-for name in client.admin client.rgw osd.0; do
-    in_debian ceph-authtool keyring -n $name --gen-key --cap mon 'allow *' --cap osd 'allow *' --cap mgr 'allow *' >/dev/null
-done
-in_debian ceph-mon --mkfs -i a --monmap monmap --keyring keyring
-daemon monitor "${debian[@]}" ceph-mon -i a -f
-in_debian ceph osd new "$osd"
-in_debian ceph-osd -i 0 --mkfs --osd-uuid "$osd"
-daemon storage "${debian[@]}" ceph-osd -i 0 -f
-in_debian ceph osd crush add osd.0 1 root=default host=here
-in_debian radosgw-admin user create --uid=user --display-name=user --access-key=access --secret=secret >/dev/null
+version=$(run_ceph radosgw --version | cut -d ' ' -f 3)
+# The gateway of Ceph 18.2.7 crashes if its key server dies during a request.
+[ "${version%%.*}" -ge 20 ] || fail "this test needs Ceph 20 or newer, but found $version"
+step "start Ceph $version"
+run_ceph monmaptool --create --addv a "[v2:$monitor]" --fsid "$fsid" monmap >/dev/null
+run_ceph ceph-mon --mkfs -i a --monmap monmap
+start_ceph ceph-mon -i a
+wait_for is_listening "${monitor#*:}"
+run_ceph ceph-osd -i 0 --mkfs --no-mon-config
+start_ceph ceph-osd -i 0
+run_ceph radosgw-admin user create --uid=user --display-name=user --access-key=access --secret=secret >/dev/null
+
+check_gateway_runs() { kill -0 "${daemons[radosgw]}" 2>/dev/null || fail "the gateway has exited"; }
 
 # Restarts the gateway with the settings of the manual, except for the address and the paths.
+# Fails if the previous gateway has exited, so that the restart does not hide a crash.
 reconnect() {
+    [ -z "${daemons[radosgw]:-}" ] || check_gateway_runs
     connect "$@"
     (umask 077 && printf %s "$api_key" >kes.token)
     cp "$SSL_CERT_FILE" kes-ca.pem
-    sed -n "/^rgw crypt/{s|https://kes.example.org:7373|$KES_SERVER|; s|/etc/ceph|/mnt|; p}" \
+    sed -n "/^rgw crypt/{s|https://kes.example.org:7373|$KES_SERVER|; s|/etc/ceph|$work|; p}" \
         "$checkout/src/docs/connect/vault-transit.md" | cat base.conf - >ceph.conf
-    daemon gateway "${debian[@]}" radosgw -n client.rgw -f
-    wait_for is_listening "${gateway#*:}"
+    start_ceph radosgw -n client.rgw
+    retry 120 s3 GET ''
 }
-aws() {
-    client env AWS_ACCESS_KEY_ID=access AWS_SECRET_ACCESS_KEY=secret AWS_REQUEST_CHECKSUM_CALCULATION=when_required \
-        aws --endpoint-url "http://$gateway" --region us-east-1 "$@"
+
+# Sends one request to the gateway, without retries. Older versions of curl sign the query as it is written, so its
+# parameters must be sorted, and each needs a `=`.
+s3() { # METHOD PATH [CURL-OPTION]...
+    client curl --silent --show-error --fail-with-body --max-time 120 --aws-sigv4 aws:amz:us-east-1:s3 --user access:secret \
+        --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD' --header 'Content-Type: application/octet-stream' \
+        --request "$1" "http://$gateway/$2" "${@:3}"
 }
 declare -A buckets=() # by the name of their key
-encrypt() { aws s3 cp - "s3://${buckets[$1]}/$2" <<<"$secret"; }
-decrypt() { aws s3api get-object --bucket "${buckets[$1]}" --key "$2" object >/dev/null && cat object; }
+encrypt() { s3 PUT "${buckets[$1]}/$2" --data-binary "$secret"; }
+decrypt() { s3 GET "${buckets[$1]}/$2"; }
+
+upload_in_parts() { # PATH FILE...
+    local upload file etag number=0 parts=''
+    upload=$(s3 POST "$1?uploads=" | grep -oP '<UploadId>\K[^<]+')
+    for file in "${@:2}"; do
+        number=$((number + 1))
+        etag=$(s3 PUT "$1?partNumber=$number&uploadId=$upload" --data-binary "@$file" --write-out '%header{etag}')
+        parts+="<Part><PartNumber>$number</PartNumber><ETag>$etag</ETag></Part>"
+    done
+    s3 POST "$1?uploadId=$upload" --data-binary "<CompleteMultipartUpload>$parts</CompleteMultipartUpload>" >/dev/null
+}
+
+set_default_encryption() { # BUCKET ALGORITHM [KEY]
+    s3 PUT "$1?encryption=" --data-binary "<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>
+        <SSEAlgorithm>$2</SSEAlgorithm>${3:+<KMSMasterKeyID>$3</KMSMasterKeyID>}
+        </ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>"
+}
 
 # Creates a bucket with default encryption, stores an object in several parts, and sets `key` to the name of its key.
 create_bucket() { # NAME
-    local algorithm=AES256 key_setting=''
-    aws s3 mb "s3://$1"
+    local algorithm=AES256 kms_key=''
+    s3 PUT "$1"
     if [ "$mode" = sse-kms ]; then
-        key=$1 algorithm=aws:kms key_setting=,KMSMasterKeyID=$1
+        key=$1 algorithm=aws:kms kms_key=$1
         "$kes" key create "$key"
     else
-        key=$(in_debian radosgw-admin bucket stats --bucket "$1" | jq -er .id)
+        key=$(run_ceph radosgw-admin bucket stats --bucket "$1" | jq -er .id)
     fi
     buckets[$key]=$1
-    aws s3api put-bucket-encryption --bucket "$1" --server-side-encryption-configuration \
-        "Rules=[{ApplyServerSideEncryptionByDefault={SSEAlgorithm=$algorithm$key_setting}}]"
-    aws s3 cp --no-progress large "s3://$1/large"
-    aws s3 cp "s3://$1/large" - | cmp large
-    prints "$algorithm" aws s3api head-object --bucket "$1" --key large --query ServerSideEncryption
+    set_default_encryption "$1" "$algorithm" "$kms_key"
+    upload_in_parts "$1/large" part-*
+    s3 GET "$1/large" | cmp large
+    prints "^x-amz-server-side-encryption: $algorithm" s3 HEAD "$1/large" --head
     prints "^Name *$key" "$kes" key info "$key"
+}
+
+# Prints the number of bytes that have arrived at the API port of the gateway's node, and that the node has not read.
+unread_bytes() {
+    ss --no-header --tcp --numeric state established "sport = :${KES_SERVER##*:}" | awk '{ sum += $1 } END { print sum + 0 }'
+}
+unread_bytes_exceed() { [ "$(unread_bytes)" -gt "$1" ]; }
+
+# Starts a request that must end with an S3 error, adds its process ID to `requests`, and waits until the gateway has called
+# the frozen node. Counts bytes, because the gateway's calls may share one connection.
+start_pending_request() { # COMMAND...
+    local before
+    before=$(unread_bytes)
+    rejects '<Error>' "$@" &
+    requests+=($!)
+    wait_for unread_bytes_exceed "$before"
+}
+
+# Freezes the first node, and kills it while two reads and a write wait for its response.
+kill_node_during_requests() {
+    local requests=() request
+    kill -STOP "${nodes[1]}"
+    start_pending_request decrypt "$key" small-0
+    start_pending_request decrypt "$other" large
+    start_pending_request encrypt "$key" interrupted
+    kill_node 1
+    for request in "${requests[@]}"; do wait "$request"; done
 }
 
 step "tutorial"
 head -c 10000000 /dev/urandom >large
+split --bytes 8M large part-
 reconnect 1
 create_bucket other
 other=$key
 create_bucket orders
+encrypt "$key" small-0
+
+for round in 1 2 3; do
+    step "the same gateway process reads all objects after its node was frozen and killed, round $round"
+    kill_node_during_requests
+    start_node 1
+    until_ready 1
+    check_gateway_runs
+    encrypt "$key" "small-$round"
+    for number in $(seq 0 $round); do decrypts "$key" "small-$number"; done
+    for bucket in "${buckets[@]}"; do s3 GET "$bucket/large" | cmp large; done
+    rejects NoSuchKey decrypt "$key" interrupted
+done
 
 disabled="InvalidArgument.*Failed to retrieve the actual key"
 common_steps "$key" "$other" "AccessDenied.*Failed to retrieve the actual key" generate decrypt
@@ -111,10 +176,14 @@ if [ "$mode" = sse-s3 ]; then
     restricted=$(api_key_for "${key%%.*}.*" create generate decrypt schedule delete)
     reconnect 2 "$restricted"
     create_bucket temporary
-    aws s3 rb --force s3://temporary
+    s3 DELETE temporary/large
+    s3 DELETE temporary
     prints "$key" "$kes" key ls --deleted
 else
     step "a missing key"
     reconnect 2
-    rejects "$disabled" aws s3 cp --sse aws:kms --sse-kms-key-id missing - s3://orders/missing <<<"$secret"
+    set_default_encryption orders aws:kms missing
+    rejects "$disabled" encrypt "$key" missing
 fi
+check_gateway_runs
+echo "Ceph $version has passed with $mode"

@@ -2,7 +2,7 @@
 # Installs the clients that all.sh tests, in the versions of versions.sh and requirements.txt.
 # Usage: cluster-tests/rigs/clients/install.sh CLIENTS [PART]...
 # CLIENTS is the target folder. PART is programs, opentofu, spring, mongodb, kube-apiserver, apiserver-library or ceph; the default is all.
-# Needs micromamba, Maven and Go, and for Ceph root and debootstrap.
+# Needs micromamba, Maven and Go. The part ceph needs only apt and debian-archive-keyring.
 set -euo pipefail
 clients=$(realpath -m "${1:?name a folder for the clients}")
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --caches --write "$clients" bash "$0" "$@"
@@ -27,14 +27,34 @@ build_apiserver_library() { # VERSION
     go -C "$module" build -buildvcs=false -gcflags='all=-N -l -dwarf=false' -ldflags=-w -o kubernetes .
 }
 
+# Unpacks Debian's packages of Ceph and its libraries, and writes a wrapper for each program to ROOT/wrappers.
+# Keeps a complete installation of the same Debian release. Delete ROOT to get newer packages.
 install_ceph() { # ROOT
-    [ -x "$1/usr/sbin/policy-rc.d" ] || debootstrap --variant=minbase "$debian_release" "$1"
-    # Keep the packages from starting services.
-    printf '#!/bin/sh\nexit 101\n' | install /dev/stdin "$1/usr/sbin/policy-rc.d"
-    cp /etc/hosts "$1/etc"
-    # Use apt, because debootstrap installs the dependencies of Ceph in the wrong order.
-    DEBIAN_FRONTEND=noninteractive chroot "$1" apt-get install --yes --no-install-recommends \
-        systemd-standalone-sysusers ceph-common ceph-mon ceph-osd radosgw
+    local root=$1 keyring=/usr/share/keyrings/debian-archive-keyring.gpg apt mirror package libraries loader program
+    ! grep -qsx "$debian_release" "$root/installed" || return 0
+    [ -e $keyring ] || { echo "$keyring is missing: install debian-archive-keyring" >&2 && exit 1; }
+    rm -rf --one-file-system "$root"
+    mkdir -p "$root"/{apt/{lists,archives}/partial,wrappers}
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+    echo "deb [signed-by=$keyring] ${mirror:-http://deb.debian.org/debian} $debian_release main" >"$root/apt/sources.list"
+    # With an empty list of installed packages, apt downloads all dependencies, including the C library.
+    : >"$root/apt/status"
+    apt=(apt-get -qq -o Dir::State="$root/apt" -o Dir::State::status="$root/apt/status" -o Dir::Cache="$root/apt"
+        -o Dir::Etc::sourcelist="$root/apt/sources.list" -o Dir::Etc::sourceparts=- -o Acquire::Languages=none)
+    "${apt[@]}" update --error-on=any
+    "${apt[@]}" install --download-only --no-install-recommends ceph-mon ceph-osd radosgw
+    for package in "$root"/apt/archives/{lib,zlib,ceph,radosgw,openssl}*.deb; do dpkg-deb --extract "$package" "$root"; done
+    rm -r "$root/apt"
+
+    libraries=$root/usr/lib/$(uname -m)-linux-gnu
+    loader=("$libraries"/ld-linux*.so.*)
+    for program in ceph-mon ceph-osd monmaptool radosgw radosgw-admin; do
+        printf '#!/bin/bash\nexec %q --library-path %q %q "$@"\n' "${loader[0]}" "$libraries:$libraries/ceph" "$root/usr/bin/$program" \
+            >"$root/wrappers/$program"
+        chmod +x "$root/wrappers/$program"
+    done
+    "$root/wrappers/radosgw" --version
+    echo "$debian_release" >"$root/installed"
 }
 
 parts=("${@:2}")

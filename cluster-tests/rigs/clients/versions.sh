@@ -9,5 +9,5 @@ mongodb_version=8.0.23
 # Releases of kube-apiserver that conda-forge has. Newer releases are tested through their library, k8s.io/apiserver.
 kube_apiserver_versions=(1.29.4 1.30.3 1.31.4 1.32.3 1.33.4 1.34.3)
 apiserver_library_versions=(0.35.12 0.36.8 0.37.2)
-# Debian 13, which has Ceph 18.2.
-debian_release=trixie
+# Debian release that provides Ceph. ceph.sh needs Ceph 20 or newer, and Debian 13 has Ceph 18.
+debian_release=sid
