@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use keswick_config as config;
 
 use super::*;
+use crate::directory::certificates;
 use std::fs;
 
 fn init(directory: &Path, hosts: &[&str]) -> Result<String, String> {
@@ -18,6 +19,7 @@ fn init_with(
     root_key: Option<PathBuf>,
 ) -> Result<String, String> {
     let args = InitArgs {
+        snapshot: None,
         audit: false,
         root_key,
         nodes: None,
@@ -107,6 +109,7 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
             vec![path(name).display().to_string()],
         );
         let args = InitArgs {
+            snapshot: None,
             nodes: None,
             hosts,
             port: None,
