@@ -20,6 +20,10 @@ use crate::lenient_yaml;
 /// Maximum nesting depth of a document. The configuration needs six levels.
 const DEPTH_MAX: usize = 64;
 
+/// Maximum depth of the tree if each alias counts as the value of its anchor. Hashing and dropping
+/// a tree are recursive, so a long chain of aliases would overflow the stack.
+const EXPANDED_DEPTH_MAX: usize = 1000;
+
 /// Maximum number of YAML nodes that a fingerprint can cover.
 const FINGERPRINT_NODES_MAX: usize = 10_000;
 
@@ -36,6 +40,8 @@ pub(crate) struct Node {
     /// Position at which the value starts.
     pub(crate) at: Position,
     pub(crate) kind: Kind,
+    /// Number of levels below this node, including those that aliases add.
+    depth: usize,
 }
 
 /// Content of a node.
@@ -338,9 +344,12 @@ impl Builder {
 
                 let text = lenient_yaml::unmask_control_chars(text);
                 let kind = Kind::Scalar(Scalar { text, tag });
-                Ok(self.complete(anchor_id, Node { at, kind }))
+                Ok(self.complete(anchor_id, Node { at, kind, depth: 0 }))
             }
             Event::Alias { anchor_id, .. } => match self.anchors.get(&anchor_id) {
+                Some(node) if self.open.len() + node.depth > EXPANDED_DEPTH_MAX => {
+                    Err(problem(at.line, "aliases exceed the maximum nesting depth"))
+                }
                 Some(node) => Ok(self.add_to_parent(Rc::clone(node))),
                 None => Err(problem(at.line, "an anchor's value contains itself")),
             },
@@ -397,6 +406,8 @@ impl Builder {
 
 impl OpenCollection {
     fn close(self) -> Node {
+        let depth = self.items.iter().map(|item| item.depth + 1).max();
+
         let kind = if self.is_mapping {
             let mut items = self.items.into_iter();
             let mut entries = Vec::new();
@@ -407,7 +418,12 @@ impl OpenCollection {
         } else {
             Kind::Sequence(self.items)
         };
-        Node { at: self.at, kind }
+
+        Node {
+            at: self.at,
+            kind,
+            depth: depth.unwrap_or(0),
+        }
     }
 }
 
@@ -572,6 +588,26 @@ mod tests {
     fn the_number_of_syntax_fixes_is_bounded() {
         let text = format!("a: [{}]", "\"b\"#c\n,".repeat(100_000));
         assert!(error(&text).starts_with("yaml: line "));
+    }
+
+    #[test]
+    fn a_chain_of_aliases_does_not_overflow_the_stack() {
+        // The list ends with the deepest value, so that dropping it drops the whole chain.
+        let chain = |length: usize| {
+            let links = (1..length).map(|link| format!("- &a{link} {{b: *a{}}}\n", link - 1));
+            format!("- &a0 x\n{}", String::from_iter(links))
+        };
+
+        assert_eq!(
+            error(&chain(60_000)),
+            "yaml: line 1001: aliases exceed the maximum nesting depth"
+        );
+
+        let longest = parse_document(&chain(1000)).expect("YAML");
+        let Kind::Sequence(links) = &longest.kind else {
+            panic!("a sequence");
+        };
+        assert!(links[999].fingerprint().is_some());
     }
 
     #[test]
