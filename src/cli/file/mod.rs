@@ -2,13 +2,14 @@
 //! key comes from the server.
 
 pub(crate) mod args;
+mod header;
 mod recipient;
 mod transfer;
 
 use std::io::{self, BufReader, Cursor, ErrorKind, IsTerminal as _, Read as _};
 use std::path::Path;
 
-use age::{DecryptError, Decryptor, Encryptor};
+use age::{DecryptError, Encryptor};
 use keswick_base::name::is_valid_key_name;
 use keswick_base::secret::{Key256, SecretBytes};
 use keswick_wire::error::DECRYPT_FAILED;
@@ -129,7 +130,7 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
     let key = data_key(&plaintext, encrypted)?;
     transfer::run("Decrypting", input, args, move |input, output| {
         let damaged = || StreamError::Read(io::Error::other(DAMAGED));
-        let decryptor = Decryptor::new_buffered(BufReader::new(Cursor::new(start).chain(input)));
+        let decryptor = header::read(BufReader::new(Cursor::new(start).chain(input)));
         let plaintext =
             decryptor.and_then(|decryptor| decryptor.decrypt(std::iter::once(&key as _)));
         match transfer::copy(&mut plaintext.map_err(|_| damaged())?, output) {

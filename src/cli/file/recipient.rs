@@ -13,12 +13,14 @@ use std::cell::RefCell;
 use std::collections::HashSet;
 
 use age::secrecy::ExposeSecret as _;
-use age::{DecryptError, Decryptor, EncryptError};
+use age::{DecryptError, EncryptError};
 use age_core::format::{FILE_KEY_BYTES, FileKey, Stanza};
 use age_core::primitives::{aead_decrypt, aead_encrypt};
 use keswick_base::name::is_valid_key_name;
 use keswick_base::secret::Key256;
 use keswick_base::text::base64;
+
+use super::header;
 
 /// First word of the recipient's entry (stanza) in the header of a file.
 const TAG: &str = "keswick";
@@ -45,7 +47,7 @@ impl EncryptedDataKey {
         let finder = StanzaFinder::default();
         // age shows its stanzas only to an identity, so start a decryption that is expected to
         // fail.
-        let attempt = Decryptor::new_buffered(start)?.decrypt(std::iter::once(&finder as _));
+        let attempt = header::read(start)?.decrypt(std::iter::once(&finder as _));
         let found = finder.0.into_inner();
         found.ok_or_else(|| attempt.err().unwrap_or(DecryptError::InvalidHeader))
     }
@@ -106,5 +108,29 @@ impl age::Identity for FileDataKey {
                 bytes.copy_from_slice(key.expose_secret());
             }))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_test_services::wait::WAIT_TIMEOUT;
+
+    use super::*;
+
+    /// In quadratic time, this header would take far longer than the timeout.
+    #[test]
+    fn a_header_with_many_lines_is_read_in_linear_time() {
+        let file = format!(
+            "age-encryption.org/v1\n{}-> keswick my-key YWJj\n\n--- {}\n{}",
+            "-> a\n\n".repeat(100_000),
+            "A".repeat(43),
+            "x".repeat(32)
+        );
+
+        let (sender, result) = std::sync::mpsc::channel();
+        std::thread::spawn(move || drop(sender.send(EncryptedDataKey::read(file.as_bytes()))));
+
+        let key = result.recv_timeout(WAIT_TIMEOUT).expect("a result in time");
+        assert_eq!(key.expect("a valid header").key_name, "my-key");
     }
 }
