@@ -114,10 +114,11 @@ const ENVIRONMENT: &[&str] = &[
     "providers/aws/chain.rs",
 ];
 
-/// The only files with `unsafe` code. They replace functions of the C library, and the second is not part of `kes`.
+/// The only files with `unsafe` code. They define C functions. Only the first is part of `kes`.
 const UNSAFE: &[&str] = &[
     "src/storage/db/engine_sync.rs",
     "cluster-tests/simulation/world/c_library.rs",
+    "cluster-tests/fuzz/guided.rs",
 ];
 
 /// The only places below `src/` that may depend on the operating system, apart from tests.
@@ -150,6 +151,7 @@ const RIGS: &str = "cluster-tests/rigs/";
 const BLACK_BOX: &str = "cluster-tests/";
 const WHITE_BOX: &[&str] = &[
     RIGS,
+    "cluster-tests/fuzz/",
     "cluster-tests/simulation/",
     "cluster-tests/security/access_matrix.rs",
     "cluster-tests/references/openapi.rs",

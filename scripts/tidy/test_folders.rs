@@ -1,7 +1,7 @@
 //! Checks that a folder of `cluster-tests` imports only from `harness` and from itself.
 
 /// Folders that hold separate programs, each with its own crate root.
-const OTHER_PROGRAMS: [&str; 2] = ["rigs", "simulation"];
+const OTHER_PROGRAMS: [&str; 3] = ["fuzz", "rigs", "simulation"];
 
 /// Returns the other test folder that the path `segments` in `file` refers to, or `None` if the path is allowed.
 ///
