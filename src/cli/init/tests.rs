@@ -18,6 +18,7 @@ fn init_with(
     root_key: Option<PathBuf>,
 ) -> Result<String, String> {
     let args = InitArgs {
+        snapshot: None,
         audit: false,
         root_key,
         nodes: None,
@@ -107,6 +108,7 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
             vec![path(name).display().to_string()],
         );
         let args = InitArgs {
+            snapshot: None,
             nodes: None,
             hosts,
             port: None,
@@ -147,10 +149,15 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
     let cluster = config.cluster.expect("a cluster");
     assert!(config.keys.is_empty() && cluster.id.is_none() && cluster.join_secrets.is_some());
     assert_eq!(cluster.members, [("node1".to_owned(), "d:7374".to_owned())]);
-    let [trusted, chain] = ["old/servers.crt", "new/node1/server.crt"]
-        .map(|file| certificates::read_certificates(&path(file)).expect("certificates"));
+    let [trusted, chain] = ["old/servers.crt", "new/node1/server.crt"].map(|file| {
+        crate::directory::certificates::read_certificates(&path(file)).expect("certificates")
+    });
     assert_eq!(
-        ["a", "d", "e"].map(|host| certificates::verifies(&trusted, &chain, Some(host))),
+        ["a", "d", "e"].map(|host| crate::directory::certificates::verifies(
+            &trusted,
+            &chain,
+            Some(host)
+        )),
         [true, true, false]
     );
 
