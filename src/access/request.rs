@@ -175,6 +175,11 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// Returns whether the server has an audit log.
+    pub fn is_audited(&self) -> bool {
+        self.trail.is_some()
+    }
+
     /// Adds the field `name` to the audit record, or replaces it. Call this before the request's
     /// change begins.
     pub fn add_detail(&self, name: &'static str, detail: Detail) {

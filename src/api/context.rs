@@ -16,6 +16,7 @@ use keswick_telemetry::error_log::ErrorLog;
 use keswick_telemetry::metrics::Metrics;
 use keswick_telemetry::process::Uptime;
 use keswick_telemetry::traces::TracingState;
+use keswick_wire::audit_search::MemberHistory;
 use keswick_wire::diagnosis::RestartHistory;
 
 use crate::client_certificates::ClientCertificates;
@@ -83,6 +84,8 @@ pub struct Context {
     pub reloader: Reloader,
     /// Earlier runs of this node. Empty on a standalone server.
     pub restarts: RestartHistory,
+    /// The members that this node has seen. `None` while the startup is blocked.
+    pub member_history: Option<Published<MemberHistory>>,
 }
 
 impl Api {

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use keswick_access::audit::AuditLog;
 use keswick_base::clock::Timestamp;
 use keswick_base::os::system;
 use keswick_base::phase::Phase;
@@ -14,7 +13,7 @@ use keswick_base::text::printable::truncate;
 use keswick_base::version::VERSION;
 use keswick_cluster::ClusterAdmin;
 use keswick_telemetry::metrics::Format;
-use keswick_wire::diagnosis::{BundleFiles, NodeReport, ReportScope, Survey, Usage};
+use keswick_wire::diagnosis::{AuditFacts, BundleFiles, NodeReport, ReportScope, Survey, Usage};
 use keswick_wire::go_json::to_go_json;
 use rustix::process::{Resource, getrlimit};
 
@@ -103,6 +102,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
     let ResourceFacts {
         certificates,
         folders,
+        oldest_audit_record,
     } = resource_facts(api);
 
     NodeReport {
@@ -126,7 +126,10 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         paused_seconds,
         keystore: has_external_keystore(api).then(|| keystore_status(&api.gateway.view())),
         cache: cache_status(&api.cache),
-        audit: api.audit.audit_log().map(AuditLog::facts),
+        audit: api.audit.audit_log().map(|log| AuditFacts {
+            oldest_record: oldest_audit_record,
+            ..log.facts()
+        }),
         settings: config.shared.clone(),
         config: config_facts(api),
         login_problems: login_problems(api),

@@ -37,6 +37,8 @@ pub struct Folder {
 pub struct ResourceFacts {
     pub(crate) certificates: Vec<CertificateFacts>,
     pub(crate) folders: Vec<FolderFacts>,
+    /// Time of the audit log's oldest record, if it is known.
+    pub oldest_audit_record: Option<String>,
 }
 
 impl Folder {
@@ -80,6 +82,7 @@ impl Resources {
         ResourceFacts {
             certificates: certificates.collect(),
             folders: self.folders.iter().filter_map(Folder::facts).collect(),
+            oldest_audit_record: None,
         }
     }
 

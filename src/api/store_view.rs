@@ -85,6 +85,7 @@ pub(crate) fn metric_values(api: &Api) -> NodeStats {
     let ResourceFacts {
         certificates,
         folders,
+        ..
     } = resource_facts(api);
     let mut resources = ResourceStats::default();
     for certificate in certificates {

@@ -97,6 +97,7 @@ impl TestApi {
             client_certificates: Arc::default(),
             reloader: crate::Reloader::WithoutFile,
             restarts: Default::default(),
+            member_history: None,
         });
         Self {
             api,

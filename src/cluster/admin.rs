@@ -22,6 +22,7 @@ use keswick_telemetry::metrics::{ClusterStats, SnapshotStats};
 use keswick_telemetry::request::with_current_request;
 use keswick_wire::cluster::SiteLag;
 use keswick_wire::diagnosis::{FormerData, ScheduledSnapshots};
+use keswick_wire::status::DIRECTORY_LOST;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -254,6 +255,14 @@ impl ClusterAdmin {
         own.chain(self.kept.required_by_services()).collect()
     }
 
+    /// Returns what to do about a lost data directory, or `None` if this node has its directory.
+    pub fn directory_problem(&self) -> Option<String> {
+        self.raft
+            .local()
+            .is_directory_lost()
+            .then(|| DIRECTORY_LOST.to_owned())
+    }
+
     /// Returns an error message if key creation is blocked until an operator intervenes. This
     /// happens when a second cluster with the same ID is detected, and after a takeover.
     pub fn problem(&self) -> Option<String> {
@@ -307,7 +316,7 @@ impl ClusterAdmin {
         let is_restoring = state.restore_in_progress().is_some();
 
         let root_problem = self.kept.problem();
-        let problem = self.problem();
+        let problem = self.directory_problem().or_else(|| self.problem());
         let problem = problem.or_else(|| self.kept.join_secret_problem());
 
         let old_records = match state.current_root() {

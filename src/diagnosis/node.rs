@@ -55,7 +55,18 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
             .iter()
             .filter_map(|(name, report)| Some(rule(report)?.on([*name])))
     });
-    findings.collect()
+    findings.chain(audit_reach(observed)).collect()
+}
+
+fn audit_reach(observed: &Observations<'_>) -> Option<Finding> {
+    let starts = Vec::from_iter(observed.nodes.iter().filter_map(|(name, report)| {
+        let time = report.audit.as_ref()?.oldest_record.as_ref()?;
+        Some(format!("{time} on {name}"))
+    }));
+
+    let message = format!("the audit log reaches back to {}", starts.join(", "));
+    let action = "see 'How long records are kept' in operate/audit.md";
+    (!starts.is_empty()).then(|| Finding::new(Note, "audit_reach", message, action))
 }
 
 fn lost_directory(report: &NodeReport) -> Option<Finding> {

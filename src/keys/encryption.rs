@@ -348,8 +348,16 @@ impl Keys {
 
         let hour = u32::try_from(Timestamp::now().seconds / 3600).unwrap_or_default();
         let operations = use_bit(operation);
-        if cached.record_use(number, hour, operations) && self.gateway().has_versions() {
-            self.cache.uses().record_use(name, number, hour, operations);
+        let record = |number| {
+            if cached.record_use(number, hour, operations) && self.gateway().has_versions() {
+                self.cache.uses().record_use(name, number, hour, operations);
+            }
+        };
+        record(number);
+
+        // A rewrap decrypts with one version, and encrypts with another.
+        if let (Operation::Rewrap, AnyKey::Encryption(key)) = (operation, cached.key()) {
+            record(key.active_version());
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use keswick_access::audit::Detail;
 use keswick_base::name::KeyName;
 use keswick_crypto::any_key::AnyKey;
 use keswick_crypto::hash::HashAlgorithm;
@@ -43,19 +44,25 @@ impl Keys {
         Sign(request): Sign,
     ) -> Result<SignResponse, KeyError> {
         let options = signature_options(&request)?;
-        if let Some(central) = self.gateway().central() {
-            let call = Box::pin(central.sign(permission.target.as_str(), &request));
-            return self
-                .use_on_central(Sign::OPERATION, permission.target, call)
-                .await;
-        }
+        let client = permission.request;
 
-        let sign: Work<_> =
-            |key, request, options| key.sign(request.version, &request.message, options);
-        let (version, signature) = self
-            .use_signing_key(permission, request, options, sign)
-            .await?;
-        Ok(SignResponse { signature, version })
+        let signed = if let Some(central) = self.gateway().central() {
+            let call = Box::pin(central.sign(permission.target.as_str(), &request));
+            self.use_on_central(Sign::OPERATION, permission.target, call)
+                .await?
+        } else {
+            let sign: Work<_> =
+                |key, request, options| key.sign(request.version, &request.message, options);
+            let (version, signature) = self
+                .use_signing_key(permission, request, options, sign)
+                .await?;
+            SignResponse { signature, version }
+        };
+
+        if client.is_audited() {
+            client.add_detail("key_version", Detail::Text(signed.version.to_string()));
+        }
+        Ok(signed)
     }
 
     /// Returns whether a signature is valid for the key named in `permission`.

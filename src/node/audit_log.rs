@@ -17,6 +17,7 @@ use keswick_config::Config;
 use keswick_telemetry::console::Console;
 use keswick_telemetry::metrics::Metrics;
 
+use super::audited_run::AuditedRun;
 use super::error::NodeError;
 use super::startup::writable::check_directory;
 
@@ -46,6 +47,7 @@ pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
         file,
         syslog: audit.syslog,
         node,
+        previous_chain: None,
     })
 }
 
@@ -101,7 +103,8 @@ pub(crate) fn check(
 }
 
 /// Starts auditing requests. Audit events go to `console`, and also to the audit log if `trail` is
-/// set. `watch` creates the guards that stop the node if a component dies.
+/// set. `watch` creates the guards that stop the node if a component dies. `data` is the data
+/// directory of a cluster node.
 ///
 /// # Errors
 ///
@@ -109,6 +112,7 @@ pub(crate) fn check(
 pub(crate) fn start(
     (console, shown): (Console, AuditConsoleSettings),
     trail: Option<AuditLogSettings>,
+    data: Option<&Path>,
     metrics: &Arc<Metrics>,
     watch: impl Fn(&'static str) -> ActorExitGuard,
 ) -> Result<AuditSink, NodeError> {
@@ -120,6 +124,10 @@ pub(crate) fn start(
             if let Some(conflict) = location.conflict() {
                 tracing::warn!("this server {conflict}; give each its own 'audit.file.path'");
             }
+
+            let run = AuditedRun::locate(data, Some(&location.path));
+            settings.previous_chain = run.and_then(|run| run.previous_chain());
+
             let figures = metrics.enable_audit_metrics();
             Some(writer::start(settings, figures, watch("audit log"))?.at(location))
         }
@@ -129,8 +137,20 @@ pub(crate) fn start(
     Ok(sink.with_audit_log(trail))
 }
 
+/// Returns the path of the audit log's current file, or `None` without an audit log.
+pub(crate) fn path(audit: &AuditSink) -> Option<&Path> {
+    Some(&audit.audit_log()?.location()?.path)
+}
+
+/// Records that the node is about to serve keys, whether or not it has an audit log.
+pub(crate) async fn begin_run(audit: &AuditSink, data: Option<&Path>) {
+    if let Some(run) = AuditedRun::locate(data, path(audit)) {
+        run.begin().await;
+    }
+}
+
 /// Waits a limited time for changes in flight to finish and be recorded, then closes the audit log.
-pub(crate) async fn close(audit: &AuditSink) {
+pub(crate) async fn close(audit: &AuditSink, data: Option<&Path>) {
     let trail = audit.audit_log();
     let limit = trail.map_or(SHUTDOWN_GRACE, |_| SHUTDOWN_CHANGES_TIMEOUT);
     let drained = tokio::time::timeout(limit, audit.wait_until_drained()).await;
@@ -145,4 +165,9 @@ pub(crate) async fn close(audit: &AuditSink) {
     }
 
     trail.close(SHUTDOWN_GRACE).await;
+    if let Some(chain) = trail.closed_chain()
+        && let Some(run) = AuditedRun::locate(data, path(audit))
+    {
+        run.end(chain).await;
+    }
 }

@@ -6,6 +6,7 @@
 
 mod actor_reply;
 mod audit_log;
+mod audited_run;
 mod cluster;
 mod config_summary;
 mod dev;
@@ -15,6 +16,7 @@ pub mod keystore;
 mod listen;
 mod logins;
 mod logs;
+mod member_history;
 mod offline;
 mod policies;
 mod pulse;

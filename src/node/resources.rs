@@ -1,10 +1,11 @@
 //! Lists and watches the certificate files and folders of a configuration, with the free space that
 //! each folder should have.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_access::audit::search::oldest_record;
 use keswick_api::resources::{Folder, ResourceFacts, Resources};
 use keswick_api::{ConfigSummary, PeriodicCheck};
 use keswick_base::clock::Timestamp;
@@ -65,6 +66,7 @@ pub(crate) fn of(config: &Config) -> Resources {
 /// there are more.
 pub(crate) async fn monitor(
     config: Published<ConfigSummary>,
+    audit_log: Option<PathBuf>,
     results: Arc<PeriodicCheck<ResourceFacts>>,
 ) {
     let mut logged_day = 0;
@@ -72,8 +74,15 @@ pub(crate) async fn monitor(
     loop {
         let config = config.load_full();
         let now = Timestamp::now().seconds;
+        let audit_log = audit_log.clone();
+        let check = move || {
+            let mut facts = config.resources.facts(now);
+            facts.oldest_audit_record = audit_log.as_deref().and_then(oldest_record);
+            facts
+        };
+
         // This fails when the runtime shuts down.
-        let Ok(facts) = task::spawn_blocking(move || config.resources.facts(now)).await else {
+        let Ok(facts) = task::spawn_blocking(check).await else {
             return;
         };
 

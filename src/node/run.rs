@@ -374,7 +374,8 @@ impl Node {
             let _ = tokio::time::timeout(limit, drained).await;
         }
 
-        audit_log::close(&self.audit).await;
+        let data = self.cluster.as_ref().map(RunningCluster::data_directory);
+        audit_log::close(&self.audit, data).await;
         self.migration.stop().await;
         let closed = gateway::actor::close(&self.gateway_actor, &self.gateway);
         let _ = tokio::time::timeout(SHUTDOWN_GRACE, closed).await;

@@ -63,6 +63,11 @@ impl LocalNode {
         failed.map(|reason| reason.to_string())
     }
 
+    /// Returns whether this node's data directory was deleted or moved.
+    pub fn is_directory_lost(&self) -> bool {
+        self.storage.is_directory_lost()
+    }
+
     /// Returns whether this node's disk is too full to accept changes.
     pub fn is_disk_full(&self) -> bool {
         self.storage.is_nearly_full()

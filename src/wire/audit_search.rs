@@ -27,12 +27,25 @@ pub fn admin_of_policy(policy: &str) -> Option<&str> {
 pub struct AuditQuery {
     /// Name of the key or of the other key. A final `*` matches any rest.
     pub key: Option<String>,
-    /// Name of the client's policy, or at least eight leading characters of its identity.
+    /// Name of the client's policy, its identity, at least eight leading digits of that, or
+    /// `login:MOUNT:ROLE`. After a final `:`, any rest of a login identity matches.
     pub client: Option<String>,
     /// Operation on a key, such as `decrypt`, or the leading segments of another path below `/v1/`.
     pub operation: Option<String>,
     /// `allowed`, `denied` or `failed`.
     pub outcome: Option<String>,
+    /// Alternatives to `key`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub or_keys: Vec<String>,
+    /// Alternatives to `client`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub or_clients: Vec<String>,
+    /// Alternatives to `operation`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub or_operations: Vec<String>,
+    /// Alternatives to `outcome`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub or_outcomes: Vec<String>,
     /// First second of the period, in Unix time.
     pub since: Option<i64>,
     /// Last second of the period, in Unix time.
@@ -50,7 +63,7 @@ pub struct SearchPart {
     pub server: Option<SearchedServer>,
     /// Matching lines of the log.
     pub records: Vec<String>,
-    /// Numbers of matching records. The same activity can occur several times.
+    /// Numbers of matching uses. The same activity can occur several times.
     pub counts: Vec<ActivityCount>,
     /// Reasons why matching requests may be missing from the result.
     pub gaps: Vec<String>,
@@ -75,6 +88,9 @@ pub struct SearchedServer {
     pub node_id: String,
     /// Names of the members by their IDs.
     pub members: BTreeMap<String, String>,
+    /// The members that the node has ever had. Empty for a single server, and absent while a node
+    /// starts and in older releases.
+    pub history: Option<MemberHistory>,
     /// Random ID of the open log, which shows whether two addresses lead to one server. Empty
     /// without a log.
     pub log_id: String,
@@ -82,6 +98,28 @@ pub struct SearchedServer {
     pub file: String,
     /// Other logs of the period that servers with the same `audit.file.path` have written.
     pub other_files: Vec<String>,
+}
+
+/// The current and former members that one node has seen.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct MemberHistory {
+    /// Unix time at which the node began this history.
+    pub since: i64,
+    /// Whether an earlier history was unreadable, so that members before `since` are unknown.
+    pub was_lost: bool,
+    /// The members by their IDs.
+    pub members: BTreeMap<String, SeenMember>,
+}
+
+/// A current or former member.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct SeenMember {
+    /// Name of the member.
+    pub name: String,
+    /// Unix time by which the member had left and stopped serving. Absent while it may serve.
+    pub until: Option<i64>,
 }
 
 /// What a client has requested, and with which outcome.
@@ -109,7 +147,7 @@ pub struct Activity {
 pub struct ActivityCount {
     /// What has occurred.
     pub activity: Activity,
-    /// Number of records.
+    /// Number of uses. Each item of a batch is one use.
     pub count: u64,
     /// Period of these records.
     pub period: RecordPeriod,

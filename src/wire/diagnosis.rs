@@ -166,6 +166,8 @@ pub struct AuditFacts {
     /// Where the server writes its audit log instead, if another server has used the configured
     /// file.
     pub path_conflict: Option<String>,
+    /// Time of the oldest record that is kept, in the format of RFC 3339, if it is known.
+    pub oldest_record: Option<String>,
 }
 
 /// Earlier runs of a cluster node.

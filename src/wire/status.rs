@@ -212,6 +212,11 @@ reader!(parse_version -> VersionResponse, "/version");
 reader!(parse_status -> StatusResponse, "/v1/status");
 reader!(parse_api_routes -> Vec<ApiRoute>, "/v1/api");
 
+/// Value of `problem` at a node that has lost its data directory. Its phase is `disk full`, which
+/// older clients understand.
+pub const DIRECTORY_LOST: &str = "the data directory was deleted or moved; do not restart this \
+                                  node, and see 'A deleted data directory' in repair/recovery.md";
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -49,6 +49,8 @@ pub(super) struct AuditLogState {
     pub(super) mode: Mode,
     pub(super) intake: RecordBuffers,
     location: OnceLock<LogLocation>,
+    /// ID of the chain, once the audit log was closed and accounts for every request.
+    pub(super) closed_chain: OnceLock<String>,
     is_writable: AtomicBool,
     /// Reason of the latest failure to write the audit log.
     pub(super) last_error: Published<String>,
@@ -77,6 +79,7 @@ impl AuditLogState {
             mode,
             intake: RecordBuffers::new(node),
             location: OnceLock::new(),
+            closed_chain: OnceLock::new(),
             is_writable: AtomicBool::new(true),
             last_error: Published::new(String::new()),
             foreign_changes: RecentEvents::default(),
@@ -115,6 +118,7 @@ impl AuditLogState {
 
         AuditFacts {
             error,
+            oldest_record: None,
             path_conflict: self.location.get().and_then(LogLocation::conflict),
             foreign_changes: self.foreign_changes.within(DAY).len(),
         }
@@ -358,6 +362,12 @@ impl AuditLog {
     /// Returns the state of the audit log, for a diagnosis.
     pub fn facts(&self) -> AuditFacts {
         self.shared().facts()
+    }
+
+    /// Returns the ID of the chain, or `None` unless the audit log was closed and accounts for
+    /// every request.
+    pub fn closed_chain(&self) -> Option<&str> {
+        self.shared().closed_chain.get().map(String::as_str)
     }
 
     /// Closes the audit log, waiting at most `timeout`. Records submitted later are lost.

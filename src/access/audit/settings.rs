@@ -50,6 +50,9 @@ pub struct AuditLogSettings {
     pub syslog: Option<SyslogSettings>,
     /// Node name to include in audit records.
     pub node: String,
+    /// ID of the chain that has all records of the server's previous run. Empty if no chain has
+    /// them, and `None` if no previous run is known.
+    pub previous_chain: Option<String>,
 }
 
 /// Location, rotation and sync settings for the audit log files.

@@ -22,6 +22,7 @@ use super::writer;
 /// aren't rotated or deleted.
 pub(super) fn audit_log_settings(dir: &Path, mode: Mode) -> AuditLogSettings {
     AuditLogSettings {
+        previous_chain: None,
         mode,
         key: dir.join("key"),
         file: FileSettings {

@@ -87,6 +87,7 @@ impl TestLog {
 
     pub(super) fn audit_log_settings(&self, mode: Mode) -> AuditLogSettings {
         AuditLogSettings {
+            previous_chain: None,
             file: self.settings.clone(),
             ..audit_log_settings(self.dir.path(), mode)
         }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::file::head::{Head, head_path};
 use super::format::envelope::{ChainedLine, hash};
-use super::format::line::{Hash, LineType, from_hex, hex};
+use super::format::line::{Hash, LineType, UNRECORDED_RUN, from_hex, hex};
 use source::{Line, Source};
 
 /// Options for verifying an audit log.
@@ -461,6 +461,15 @@ impl Verifier {
                 Problem::CutOff,
                 detail,
             ));
+        }
+
+        if fields
+            .get("cause")
+            .is_some_and(|cause| cause == UNRECORDED_RUN)
+        {
+            let note = format!("{place}: the node had run without writing this log");
+            self.report.notes.push(note);
+            return Ok(());
         }
 
         self.report.notes.push(format!(

@@ -108,6 +108,9 @@ fn open(
     let archive = RotatedFileArchiver::new(&settings.file);
     let mut log = LogFile::open(settings.file.clone(), key, &settings.node, archive)?;
     log.swap_syslog(syslog);
+    if let Some(chain) = &settings.previous_chain {
+        log.check_previous_run(chain);
+    }
 
     // Write the header and any `recovered` line before the first record.
     let opened = log.write(|_, _| {}).and_then(|()| log.sync());
@@ -470,13 +473,20 @@ impl Writer {
         let missing = self.shared.unrecorded_counts();
         let since = self.lost_since;
         if missing != UnrecordedRequestCounts::default() {
-            // Ignore the error: there may still be space for the `close` line.
-            let _ = self
+            let written = self
                 .log
                 .write(|chain, out| append_lost_line(chain, out, missing, since));
+            // Leave the audit log unclosed if it would hide a loss. The next start reports a gap.
+            if missing.lost > 0 {
+                written?;
+            }
         }
 
         self.log.close()?;
+        if !self.log.has_unwritten_finding() {
+            self.shared.closed_chain.get_or_init(|| self.log.chain_id());
+        }
+
         match dropped {
             0 => Ok(()),
             _ => Err(io::Error::other(format!(

@@ -48,6 +48,10 @@ pub(crate) async fn search_log(
 
     let mut server = SearchedServer {
         node: api.config.load().node.clone(),
+        history: api
+            .member_history
+            .as_ref()
+            .map(|history| (**history.load()).clone()),
         ..SearchedServer::default()
     };
     if let Some(cluster) = &api.cluster {

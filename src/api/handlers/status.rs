@@ -155,7 +155,8 @@ fn cluster_status(cluster: &ClusterAdmin) -> NodeStatus {
         term: view.term,
         applied: view.applied_index,
         problem: cluster
-            .problem()
+            .directory_problem()
+            .or_else(|| cluster.problem())
             .or_else(|| cluster.read_deadline_warning())
             .unwrap_or_default(),
     }

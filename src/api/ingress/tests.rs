@@ -74,6 +74,7 @@ impl RunningServer {
             client_certificates: Arc::default(),
             reloader: crate::Reloader::WithoutFile,
             restarts: Default::default(),
+            member_history: None,
             authorizer,
             cache: KeyCache::new(gateway.clone()),
             gateway,

@@ -38,6 +38,13 @@ pub(super) async fn respond(
     let items = take_items(&mut body)?;
     let partial_status = partial_failure_status(&body)?;
 
+    let record_count = |name, count: usize| {
+        request
+            .common
+            .add_detail(name, Detail::Text(count.to_string()));
+    };
+    record_count("items", items.len());
+
     let mut results = Vec::with_capacity(items.len());
     let mut failures = 0;
     let mut bytes = 0;
@@ -66,11 +73,7 @@ pub(super) async fn respond(
         }
     }
 
-    for (name, count) in [("items", results.len()), ("failed_items", failures)] {
-        request
-            .common
-            .add_detail(name, Detail::Text(count.to_string()));
-    }
+    record_count("failed_items", failures);
 
     let status = match failures {
         0 => 200,

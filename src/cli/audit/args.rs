@@ -23,7 +23,8 @@ pub(crate) enum AuditCommand {
     override_usage = "kes audit search [options] [DIRECTORY...]",
     after_help = "Without a directory, asks all servers of KES_SERVER, as the admin. The exit \
                   status is 1 if the logs of\n\
-                  the period are incomplete. Signatures are not verified.\n\n\
+                  the period are incomplete. Signatures are not verified. A repeated filter \
+                  means 'or'.\n\n\
                   Examples:\n    $ kes audit search --key my-key --since 1d\n    \
                   $ kes audit search --outcome denied --json kes-cluster/node1"
 )]
@@ -31,17 +32,18 @@ pub(crate) struct AuditSearchArgs {
     /// Only this key (not an alias), also as the second key of a request; a final '*' matches any
     /// rest
     #[arg(long, value_name = "NAME", value_parser = parse_key)]
-    pub(crate) key: Option<String>,
-    /// Only this application or policy, 'admin', or identity (8 digits are enough)
+    pub(crate) key: Vec<String>,
+    /// Only this application or policy, 'admin', login:MOUNT:ROLE, or 8 digits of an identity
     #[arg(long, value_name = "NAME", value_parser = parse_client)]
-    pub(crate) client: Option<String>,
+    pub(crate) client: Vec<String>,
     /// Only this operation, such as decrypt, generate or policy/write
     #[arg(long, value_name = "NAME", value_parser = parse_operation)]
-    pub(crate) operation: Option<String>,
+    pub(crate) operation: Vec<String>,
     /// Only requests that were allowed, denied or failed
     #[arg(long, value_name = "OUTCOME", value_parser = parse_outcome)]
-    pub(crate) outcome: Option<String>,
-    /// Start of the period: an age such as 1d, a day in UTC, or a time such as 2026-12-31T08:00:00Z
+    pub(crate) outcome: Vec<String>,
+    /// Start of the period: an age in m (minutes), h, d, w or y, or a day or time in UTC such as
+    /// '2026-12-31 08:00:00'
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
     pub(crate) since: Option<i64>,
     /// End of the period, in the same forms

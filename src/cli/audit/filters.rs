@@ -2,6 +2,7 @@
 //! empty result would mislead.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use keswick_access::audit::search::{has_operation, operation_of};
 use keswick_api::kes_routes;
@@ -9,6 +10,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::text::duration::GoDuration;
 use keswick_base::text::redaction::has_key_prefix;
+use keswick_wire::audit_search::admin_of_policy;
 
 pub(super) fn parse_key(text: &str) -> Result<String, &'static str> {
     let is_name = text
@@ -22,13 +24,31 @@ pub(super) fn parse_key(text: &str) -> Result<String, &'static str> {
 }
 
 pub(super) fn parse_client(text: &str) -> Result<String, &'static str> {
-    match text.is_empty()
-        || has_key_prefix(text)
-        || !text.contains(':') && text.contains(['*', ',', '/', ' '])
-    {
-        true => Err("give the name of one policy, or an identity as 'kes identity of' prints it"),
-        false => Ok(Identity::from_user_input(text).to_string()),
+    // After a colon, any rest matches anyway.
+    let text = text
+        .strip_suffix('*')
+        .filter(|start| start.ends_with(':'))
+        .unwrap_or(text);
+    let can_match = match text.contains(':') {
+        true => text.starts_with("login:") || admin_of_policy(text).is_some(),
+        false => !text.is_empty() && !text.contains([',', '/', ' ']),
+    };
+
+    match can_match && !text.contains('*') && !has_key_prefix(text) {
+        true => Ok(Identity::from_user_input(text).to_string()),
+        false => Err(
+            "give the name of one policy, login:MOUNT:ROLE, or an identity as 'kes identity of' \
+             prints it",
+        ),
     }
+}
+
+/// Returns whether the records of `operation` never name a key.
+pub(super) fn is_without_key(operation: &str) -> bool {
+    let groups = "api auth diagnose hash log metrics policy random ready status";
+    groups
+        .split(' ')
+        .any(|group| has_operation(operation, group))
 }
 
 pub(super) fn parse_operation(text: &str) -> Result<String, String> {
@@ -37,7 +57,9 @@ pub(super) fn parse_operation(text: &str) -> Result<String, String> {
     let known = BTreeSet::from_iter(
         kes_routes()
             .iter()
-            .map(|route| operation_of(route.path))
+            .map(|route| operation_of(route.policy_path))
+            // Requests to these routes are not recorded.
+            .filter(|operation| !["/version", "live"].contains(operation))
             .chain(["auth", "hash", "random"]),
     );
 
@@ -80,8 +102,10 @@ pub(super) fn parse_until(text: &str) -> Result<i64, &'static str> {
 
 /// Returns a Unix time. A day stands for its `time_of_day`.
 fn parse_time(text: &str, time_of_day: &str) -> Result<i64, &'static str> {
-    let age = GoDuration::parse(text).and_then(GoDuration::to_std);
+    let age = parse_age(text);
+    let in_utc = text.trim_end_matches(" UTC").replace(' ', "T") + "Z";
     let time = Timestamp::parse_rfc3339(text)
+        .or_else(|| Timestamp::parse_rfc3339(&in_utc))
         .or_else(|| Timestamp::parse_rfc3339(&format!("{text}T{time_of_day}Z")));
     age.map(|age| {
         Timestamp::now()
@@ -90,7 +114,55 @@ fn parse_time(text: &str, time_of_day: &str) -> Result<i64, &'static str> {
     })
     .or(time.map(|time| time.seconds))
     .ok_or(
-        "use an age such as 1d or 30m, a day such as 2026-12-31, or a time such as \
-         2026-12-31T08:00:00Z",
+        "use an age such as 30m (minutes), 1d, 1w or 1y, a day such as 2026-12-31, or a time \
+         such as 2026-12-31T08:00:00Z",
     )
+}
+
+/// Parses a duration, which may also be in weeks or in years of 365 days.
+fn parse_age(text: &str) -> Option<Duration> {
+    let in_days = |unit, days| {
+        GoDuration::parse(&format!(
+            "{}d",
+            text.strip_suffix(unit)?
+                .parse::<u32>()
+                .ok()?
+                .checked_mul(days)?
+        ))
+    };
+    in_days('w', 7)
+        .or_else(|| in_days('y', 365))
+        .or_else(|| GoDuration::parse(text))?
+        .to_std()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_can_be_given_as_it_is_shown() {
+        for text in [
+            "1970-01-01 00:01:00 UTC",
+            "1970-01-01 00:01:00",
+            "1970-01-01T09:01:00+09:00",
+        ] {
+            assert_eq!(parse_since(text), Ok(60), "{text}");
+        }
+        for (text, days) in [("2w", 14), ("1y", 365)] {
+            assert_eq!(parse_age(text), Some(Duration::from_secs(days * 86_400)));
+        }
+    }
+
+    #[test]
+    fn a_filter_that_cannot_match_is_rejected() {
+        assert!(parse_operation("create-signing").is_err());
+        for client in ["app*", "jwt:rgw", "login:*:rgw", "login:jwt:r*"] {
+            assert!(parse_client(client).is_err(), "{client}");
+        }
+        assert_eq!(
+            parse_client("login:jwt:rgw:*").as_deref(),
+            Ok("login:jwt:rgw:")
+        );
+    }
 }

@@ -1,6 +1,7 @@
 //! `kes audit`, which searches and verifies audit logs.
 
 pub(crate) mod args;
+mod coverage;
 mod filters;
 mod search;
 mod searched_log;

@@ -3,19 +3,40 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, stream};
-use keswick_access::audit::search::time_order;
+use keswick_access::audit::search::{activity_of, names_client, time_order};
+use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::text::printable::escape_for_display;
 use keswick_wire::audit_search::{Activity, AuditQuery, RecordPeriod};
 
 use super::args::AuditSearchArgs;
-use super::searched_log::{SearchedLog, at_servers, compare, in_files};
+use super::coverage;
+use super::filters::is_without_key;
+use super::searched_log::{SearchedLog, at_servers, in_files};
 use crate::connect;
 use crate::failure::Failure;
-use crate::terminal::output::{Output, print_stderr, table};
+use crate::terminal::output::{Output, print_note, print_stderr, quote, table};
 
 /// Maximum number of rows in the summary.
 const ROWS_MAX: usize = 20_000;
+
+/// What the matches have shown so far.
+struct Matches<'a> {
+    is_empty: bool,
+    /// The values of `--client` that no match has named.
+    unseen_clients: Vec<&'a String>,
+}
+
+impl Matches<'_> {
+    fn add(&mut self, activity: impl FnOnce() -> Activity) {
+        self.is_empty = false;
+        if !self.unseen_clients.is_empty() {
+            let activity = activity();
+            self.unseen_clients
+                .retain(|client| !names_client(&activity, client));
+        }
+    }
+}
 
 pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
     let usage = |message| Err(Failure::usage("kes audit search", message));
@@ -23,11 +44,20 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
         return usage("'--until' is before '--since'");
     }
 
+    if !args.key.is_empty() && args.operation.iter().any(|name| is_without_key(name)) {
+        return usage("'--key' cannot match an operation that has no key");
+    }
+
+    let others = |values: &[String]| values.iter().skip(1).cloned().collect();
     let query = AuditQuery {
-        key: args.key.clone(),
-        client: args.client.clone(),
-        operation: args.operation.clone(),
-        outcome: args.outcome.clone(),
+        key: args.key.first().cloned(),
+        or_keys: others(&args.key),
+        client: args.client.first().cloned(),
+        or_clients: others(&args.client),
+        operation: args.operation.first().cloned(),
+        or_operations: others(&args.operation),
+        outcome: args.outcome.first().cloned(),
+        or_outcomes: others(&args.outcome),
         since: args.since,
         until: args.until,
         records: args.json,
@@ -42,19 +72,47 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
         (_, Some(_)) => return usage("give either directories or '--server'"),
     };
 
+    let mut matches = Matches {
+        is_empty: true,
+        unseen_clients: args.client.iter().collect(),
+    };
     match args.json {
-        true => print_records(&mut logs).await?,
-        false => print_summary(&mut logs).await?,
+        true => print_records(&mut logs, &mut matches).await?,
+        false => print_summary(&mut logs, &mut matches).await?,
     }
 
-    compare(&mut logs);
+    print_period(&query);
+    for client in matches.unseen_clients {
+        print_note(&format!(
+            "no matching record names the client {}; give a name from 'kes access ls', at least 8 \
+             digits of an identity, or login:MOUNT:ROLE",
+            quote(client)
+        ));
+    }
+    if !args.paths.is_empty() {
+        print_note("only these logs were searched; other servers may have served too");
+    }
+
+    coverage::check(&mut logs, &query, !matches.is_empty);
+    report_logs(&logs)
+}
+
+fn print_period(query: &AuditQuery) {
+    let text = |seconds| Timestamp::from_seconds(seconds).to_string();
+    let since = query.since.map_or("the oldest record".to_owned(), text);
+    let until = text(query.until.unwrap_or_else(|| Timestamp::now().seconds));
+    print_stderr(&format!("Period: {since} to {until}\n"));
+}
+
+/// Prints what each log covers and lacks. Fails if there is a gap.
+fn report_logs(logs: &[SearchedLog]) -> Result<(), Failure> {
     for SearchedLog {
         name,
         covered: RecordPeriod { first, last },
         notes,
         gaps,
         ..
-    } in &logs
+    } in logs
     {
         let period =
             (!first.is_empty()).then(|| format!("Log:  {name}: covers {first}Z to {last}Z"));
@@ -77,7 +135,7 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
 }
 
 /// Prints the records of all `logs`, merged by time.
-async fn print_records(logs: &mut [SearchedLog]) -> Result<(), Failure> {
+async fn print_records(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> Result<(), Failure> {
     let output = Output::detect();
     let mut text = String::new();
     loop {
@@ -96,12 +154,13 @@ async fn print_records(logs: &mut [SearchedLog]) -> Result<(), Failure> {
             return output.print(&text);
         };
 
+        matches.add(|| activity_of(&serde_json::from_str(&record).unwrap_or_default()));
         text.push_str(&escape_for_display(&record));
         text.push('\n');
     }
 }
 
-async fn print_summary(logs: &mut [SearchedLog]) -> Result<(), Failure> {
+async fn print_summary(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> Result<(), Failure> {
     let mut totals = BTreeMap::<Activity, (u64, RecordPeriod)>::new();
     let parts = logs.iter_mut().map(|log| {
         Box::pin(stream::unfold(log, async |log| {
@@ -112,6 +171,7 @@ async fn print_summary(logs: &mut [SearchedLog]) -> Result<(), Failure> {
 
     while let Some(counts) = parts.next().await {
         for found in counts {
+            matches.add(|| found.activity.clone());
             let (count, period) = totals.entry(found.activity).or_default();
             *count += found.count;
             period.include(&found.period.first);

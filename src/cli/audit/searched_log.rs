@@ -24,9 +24,9 @@ pub(super) struct SearchedLog {
     pub(super) name: String,
     /// The remaining parts, or `None` after the last one.
     parts: Option<LocalBoxStream<'static, Result<SearchPart, String>>>,
-    server: SearchedServer,
-    chain: String,
-    removed_members: Vec<String>,
+    pub(super) server: SearchedServer,
+    pub(super) chain: String,
+    pub(super) removed_members: Vec<String>,
     pub(super) records: VecDeque<String>,
     pub(super) gaps: Vec<String>,
     pub(super) notes: Vec<String>,
@@ -34,7 +34,7 @@ pub(super) struct SearchedLog {
 }
 
 impl SearchedLog {
-    fn missing(name: &str, gap: &str) -> Self {
+    pub(super) fn missing(name: &str, gap: &str) -> Self {
         Self {
             name: name.to_owned(),
             gaps: vec![gap.to_owned()],
@@ -68,29 +68,6 @@ impl SearchedLog {
             None => self.parts = Some(parts),
         }
         Some(part.counts)
-    }
-}
-
-/// Adds the gaps that show only when all `logs` have been searched.
-pub(super) fn compare(logs: &mut Vec<SearchedLog>) {
-    let mut names = BTreeMap::new();
-    for log in logs.iter_mut().filter(|log| !log.chain.is_empty()) {
-        if let Some(other) = names.insert(log.chain.clone(), log.name.clone()) {
-            log.gaps.push(format!(
-                "is the same log as {other}, so requests are counted twice; search only the newer \
-                 copy"
-            ));
-        }
-    }
-
-    let of_nodes = logs.iter().filter(|log| !log.server.node.is_empty());
-    for name in BTreeSet::from_iter(of_nodes.flat_map(|log| log.removed_members.clone())) {
-        if logs.iter().all(|log| log.server.node != name) {
-            logs.push(SearchedLog::missing(
-                &name,
-                "was removed from the cluster after the period began; search its directory",
-            ));
-        }
     }
 }
 
@@ -217,6 +194,9 @@ async fn respond<T>(response: impl Future<Output = Result<T, ClientError>>) -> R
     response.map_err(|error| match error {
         ClientError::Api { status: 404, .. } => {
             "runs a release without a search; search its directory".to_owned()
+        }
+        ClientError::Api { status: 400, .. } => {
+            "runs a release without repeated filters; search for one value at a time".to_owned()
         }
         ClientError::Api { status: 403, .. } => {
             "only the admin may search; load 'admin.env'".to_owned()

@@ -172,8 +172,12 @@ pub async fn ensure_keys(
     }
 
     let description = store.describe();
-    // Skip the warning for an in-memory keystore, which is always new.
-    if was_empty && is_first && !description.location.is_empty() {
+    // Skip the message for an in-memory keystore, which is always new.
+    let is_new = was_empty && is_first && !description.location.is_empty();
+    if is_new && names.is_empty() && description.kind == "Cluster" {
+        // Every cluster begins like this, and `cluster.id` guards it against a missing volume.
+        tracing::info!("the keystore is new: there are no keys in {description} yet");
+    } else if is_new {
         tracing::warn!(
             "the keystore is new: there were no keys in {description}. If the keystore should \
              contain keys, stop the server before it is used, and check that the volume is mounted \

@@ -48,7 +48,7 @@ use crate::startup::prepare::{AppliedSettings, PreparedConfig};
 use crate::startup::restart_check;
 use crate::startup::restarts::RestartRecord;
 use crate::startup::server::{BlockedStartup, StartupServer};
-use crate::{audit_log, pulse};
+use crate::{audit_log, member_history, pulse};
 
 /// Maximum number of HTTP workers of a sidecar. A MinIO process usually has one connection.
 const SIDECAR_WORKERS: usize = 2;
@@ -112,6 +112,7 @@ impl CommonParts {
             client_certificates: Arc::default(),
             reloader: Reloader::Starting,
             restarts: RestartHistory::default(),
+            member_history: None,
         }
     }
 }
@@ -209,6 +210,7 @@ impl Node {
         let on_wait = |error: &NodeError| wait.record(error);
 
         let keystore = prepared.keystore;
+        let data = keystore.store.data_directory();
         let holders = wait.key_holders.clone();
         let starting = keystore.start(&migration, names, creator, holders, watch.clone(), on_wait);
         let mut starting = Box::pin(starting);
@@ -219,7 +221,13 @@ impl Node {
         let metrics = create_metrics(&telemetry, prepared.metric_keys);
         let console = (telemetry.audit_console.clone(), audit_settings.clone());
         let common = CommonParts {
-            audit: audit_log::start(console, prepared.audit.clone(), &metrics, &watch)?,
+            audit: audit_log::start(
+                console,
+                prepared.audit.clone(),
+                data.as_deref(),
+                &metrics,
+                &watch,
+            )?,
             telemetry,
             metrics,
             routes: Published::new(prepared.routes),
@@ -245,6 +253,7 @@ impl Node {
             }
         };
         drop(starting);
+        audit_log::begin_run(&common.audit, data.as_deref()).await;
 
         let (authz, authorizer) = AuthzActor::start_with(prepared.policies, watch("authorization"));
         let (restarts, policies) =
@@ -267,13 +276,14 @@ impl Node {
         let config_health = prepared
             .path
             .map(|path| monitor_config(path, cluster.as_ref()));
-        let resources = monitor_resources(&common.summary);
+        let resources = monitor_resources(&common);
         drop(task::spawn(monitor_issuers(common.routes.clone())));
 
         let api = Api::new(keswick_api::Context {
             config_health: config_health.clone(),
             resources,
             reloader,
+            member_history: Some(member_history::follow(cluster.as_ref()).await),
             cluster: cluster.as_ref().map(RunningCluster::admin),
             key_holders: cluster.is_some().then_some(wait.key_holders),
             policies,
@@ -376,9 +386,11 @@ fn monitor_config(path: PathBuf, cluster: Option<&RunningCluster>) -> Arc<Config
 }
 
 /// Spawns the periodic check of the node's resources, and returns a handle to its results.
-fn monitor_resources(summary: &Published<ConfigSummary>) -> Arc<PeriodicCheck<ResourceFacts>> {
+fn monitor_resources(common: &CommonParts) -> Arc<PeriodicCheck<ResourceFacts>> {
     let results = Arc::default();
-    let monitor = crate::resources::monitor(summary.clone(), Arc::clone(&results));
+    let audit_log = audit_log::path(&common.audit).map(PathBuf::from);
+    let monitor =
+        crate::resources::monitor(common.summary.clone(), audit_log, Arc::clone(&results));
     drop(task::spawn(monitor));
     results
 }

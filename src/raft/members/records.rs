@@ -26,7 +26,7 @@ use crate::requests::propose::{Writes, new_proposals};
 
 impl LocalNode {
     /// Returns the records of the removed and excluded members that may still serve keys.
-    pub(crate) fn serving_former_members(&self) -> Vec<MemberRecord> {
+    pub fn serving_former_members(&self) -> Vec<MemberRecord> {
         let applied = self.storage.applied().load();
         let view = self.view();
         let is_former = |node| view.members.iter().all(|member| member.id != node);

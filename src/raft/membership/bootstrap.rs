@@ -56,7 +56,8 @@ pub(crate) enum BootstrapWaitReason {
     /// This node is not configured as an initial member.
     #[error(
         "this node waits to be added to a cluster, because it is not listed in `cluster.members`; \
-         add it with `kes cluster join {name} {address}` (at a second site, with `--learner`)"
+         unless `kes cluster add` is doing that, add it with \
+         `kes cluster join {name} {address}` (at a second site, with `--learner`)"
     )]
     NotAFounder {
         /// This node's name.
@@ -141,6 +142,17 @@ pub(crate) enum BootstrapWaitReason {
 }
 
 impl BootstrapWaitReason {
+    /// Returns whether the wait is a normal step of setting up a cluster or a new node.
+    pub(super) fn is_expected(&self) -> bool {
+        match self {
+            Self::NotAFounder { .. } | Self::ForFounder(_) => true,
+            Self::ForFounders(founders) => {
+                founders.iter().all(|one| one.closed_address().is_some())
+            }
+            _ => false,
+        }
+    }
+
     /// Returns the number of consecutive rounds after which this reason is reported.
     /// `is_first_reason` is whether the node has had no other reason to wait since its start.
     fn rounds_until_report(&self, is_first_reason: bool) -> u32 {
@@ -213,8 +225,23 @@ impl PartialEq for UnreachableFounder {
 
 impl Eq for UnreachableFounder {}
 
+impl UnreachableFounder {
+    /// Returns the member's address if nothing listens there, and `None` after any other failure.
+    fn closed_address(&self) -> Option<&str> {
+        let failure = self
+            .reason
+            .as_ref()?
+            .strip_prefix("failed to connect to ")?;
+        Some(failure.split_once(": Connection refused")?.0)
+    }
+}
+
 impl fmt::Display for UnreachableFounder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(address) = self.closed_address() {
+            return write!(f, "{} (not yet running at {address})", self.name);
+        }
+
         match &self.reason {
             Some(reason) => write!(f, "{} ({reason})", self.name),
             None => f.write_str(&self.name),

@@ -27,7 +27,10 @@ pub(crate) async fn join_or_bootstrap_cluster(
     let own = bootstrapper.local.settings.member();
     let own = NodeRef::new(bootstrapper.local.storage.node_id(), &own);
     let tell = |waiting: &BootstrapWaitReason| {
-        tracing::warn!("{waiting}");
+        match waiting.is_expected() {
+            true => tracing::info!("{waiting}"),
+            false => tracing::warn!("{waiting}"),
+        }
         bootstrapper
             .bootstrap_wait
             .publish(Some(waiting.to_string()));
@@ -55,8 +58,8 @@ pub(crate) async fn join_or_bootstrap_cluster(
                 bootstrapper.levels.tracker.record_bootstrap();
                 tracing::info!(
                     "the id of the new cluster is {id}; set `cluster.id` to it on all nodes with \
-                     'kes cluster save-id', so that they never found another cluster if their \
-                     volumes are not mounted"
+                     'kes cluster save-id', so that they do not form a new, empty cluster if \
+                     their volumes are not mounted"
                 );
             }
 

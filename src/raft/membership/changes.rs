@@ -422,7 +422,7 @@ impl Membership {
             .change(turn, added, FormerVoters::BecomeLearners)
             .await?;
         if is_news {
-            warn_if_two_voters(&voters);
+            log_if_two_voters(&voters);
         }
         Ok(log_id)
     }
@@ -502,7 +502,7 @@ impl Membership {
         let removed = ChangeMembers::RemoveVoters(ids);
         let log_id = self.change(turn, removed, FormerVoters::Leave).await?;
         self.dismiss(&member).await;
-        warn_if_two_voters(&voters);
+        log_if_two_voters(&voters);
         Ok(log_id)
     }
 
@@ -631,14 +631,15 @@ fn unreachable_at(address: &str, error: ClusterError) -> MembershipError {
     }
 }
 
-/// Warns if there are exactly two voters. Such a cluster is less available than a single node,
-/// because both voters must be running.
-fn warn_if_two_voters(voters: &BTreeSet<NodeId>) {
+/// Logs if there are exactly two voters. Such a cluster is less available than a single node,
+/// because both voters must be running. This is no warning, because every cluster that grows from
+/// one node passes this state.
+fn log_if_two_voters(voters: &BTreeSet<NodeId>) {
     if voters.len() == 2 {
-        tracing::warn!(
+        tracing::info!(
             "the cluster has two voters now: while one of them is unreachable, nothing can be \
-             changed, and one that is lost cannot be removed; add a third with `kes cluster join`, \
-             or remove one with `kes cluster remove` while both are running"
+             changed, and one that is lost cannot be removed; add a third with `kes cluster add` \
+             or `join`, or remove one with `kes cluster remove` while both are running"
         );
     }
 }

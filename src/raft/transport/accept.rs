@@ -181,6 +181,8 @@ impl Acceptor {
         }
 
         if let Some(untold) = self.rejections.record(address.ip(), Instant::now()) {
+            // Omit the number of rejections that were not logged if it is zero.
+            let untold = (untold > 0).then_some(untold);
             tracing::warn!(%address, untold, "rejected a connection on the cluster port: \
                                               {refused}");
         }

@@ -31,6 +31,7 @@ const TORN_START_BYTES: u64 = 4096;
 pub(in crate::audit) struct LogFile {
     settings: FileSettings,
     chain: Chain,
+    chain_id: [u8; 16],
     open: Option<OpenFile>,
     /// Reason for starting the next log file, which is recorded in that file's header.
     reason: &'static str,
@@ -80,6 +81,8 @@ struct RecoveryFinding {
     cut_bytes: u64,
     missing: Option<(u64, u64)>,
     head: HeadFileState,
+    /// Whether the audit log is intact, but lacks a whole run of the server.
+    lacks_run: bool,
 }
 
 impl LogFile {
@@ -98,6 +101,7 @@ impl LogFile {
 
         let mut log = Self {
             chain: Chain::new(id, found.place, key, node),
+            chain_id: id,
             settings,
             open: None,
             reason: match found.chain {
@@ -129,6 +133,28 @@ impl LogFile {
         Ok(log)
     }
 
+    /// Returns the ID of the chain in hexadecimal.
+    pub(in crate::audit) fn chain_id(&self) -> String {
+        hex::encode(self.chain_id)
+    }
+
+    /// Reports a gap in the next batch, unless the server's previous run has closed this chain.
+    pub(in crate::audit) fn check_previous_run(&mut self, closed_chain: &str) {
+        if closed_chain != self.chain_id() {
+            self.finding.get_or_insert(RecoveryFinding {
+                lacks_run: true,
+                cut_bytes: 0,
+                missing: None,
+                head: HeadFileState::Agrees,
+            });
+        }
+    }
+
+    /// Returns whether a gap that was found at the start is not in the file yet.
+    pub(in crate::audit) fn has_unwritten_finding(&self) -> bool {
+        self.finding.is_some()
+    }
+
     /// Exchanges the connection to the syslog server, which gets a copy of each line.
     pub(in crate::audit) fn swap_syslog(&mut self, other: &mut Option<Syslog>) {
         std::mem::swap(&mut self.syslog, other);
@@ -138,6 +164,7 @@ impl LogFile {
         let Some(file) = found.file else {
             if found.head != HeadFileState::Missing && found.head != HeadFileState::Agrees {
                 self.finding = Some(RecoveryFinding {
+                    lacks_run: false,
                     cut_bytes: 0,
                     missing: found.missing,
                     head: found.head,
@@ -163,6 +190,7 @@ impl LogFile {
             _ => 0,
         };
         self.finding = Some(RecoveryFinding {
+            lacks_run: false,
             cut_bytes,
             missing: found.missing,
             head: if is_new {
@@ -503,6 +531,9 @@ impl LogFile {
                     HeadFileState::Contradicts => "contradicts",
                 };
                 line::text_field(out, "head", head);
+                if finding.lacks_run {
+                    line::text_field(out, "cause", line::UNRECORDED_RUN);
+                }
             });
     }
 

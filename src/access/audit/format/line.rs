@@ -18,6 +18,9 @@ pub(in crate::audit) type Hash = [u8; 32];
 /// Text that precedes the signature in a signed line.
 pub(in crate::audit) const SIGNATURE_FIELD: &str = ",\"sig\":\"";
 
+/// Value of `cause` in a `recovered` line that follows a run without this audit log.
+pub(in crate::audit) const UNRECORDED_RUN: &str = "unrecorded run";
+
 /// Maximum path length in a record. A longer path is truncated, and the record includes its full
 /// length.
 const PATH_BYTES: usize = 512;

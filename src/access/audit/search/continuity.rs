@@ -8,6 +8,10 @@ use memchr::memmem::Finder;
 use serde_json::Value;
 
 use super::{LineStart, time_text};
+use crate::audit::format::line::UNRECORDED_RUN;
+
+/// End of the gap before the oldest file. Clients recognize this text, also from older servers.
+pub const DELETED_FILES: &str = "older files were deleted or moved; '--since' limits the period";
 
 /// Maximum number of gaps, and of notes, that are reported for one log.
 const REMARKS_MAX: usize = 100;
@@ -74,7 +78,7 @@ impl Continuity {
                 time,
                 match (seq, &*self.previous) {
                     (0, _) => "a new log was begun, and the end of the former one may be missing",
-                    (_, "") => "older files were deleted or moved; '--since' limits the period",
+                    (_, "") => DELETED_FILES,
                     _ => "records are missing, because a file was deleted, moved or changed",
                 },
             );
@@ -100,6 +104,13 @@ impl Continuity {
                 if let Some(name) = name.filter(|_| record["outcome"] == "allowed") {
                     push(&mut self.removed_members, name.to_owned());
                 }
+            }
+            b"recovered" if record()["cause"] == UNRECORDED_RUN => {
+                // Nothing shows when the run before a new chain began.
+                if seq == 1 {
+                    self.previous.clear();
+                }
+                self.gap_until(time, "the server ran without writing this log");
             }
             b"recovered" => self.gap_until(
                 time,

@@ -37,13 +37,13 @@ pub fn has_operation(operation: &str, wanted: &str) -> bool {
 /// The matches that have not been sent yet.
 pub(super) struct Matcher<'a> {
     query: &'a AuditQuery,
-    /// Finds text that each record about the wanted key has.
-    key: Option<Finder<'static>>,
+    /// Find text that each record about one of the wanted keys has.
+    keys: Vec<Finder<'static>>,
     /// Find the start and the end of the members that describe an activity.
     bounds: [Finder<'static>; 2],
-    /// The count for each text of these members, or `None` if it doesn't match. Most records repeat
-    /// such a text, which is then not parsed again.
-    known: HashMap<Vec<u8>, Option<ActivityCount>>,
+    /// The matches for each text of these members, with the number of uses in one record. Most
+    /// records repeat such a text, which is then not parsed again.
+    known: HashMap<Vec<u8>, Vec<(u64, ActivityCount)>>,
     records: Vec<String>,
     bytes: usize,
     /// Whether a record of an older release, which names no policy, might be one of the wanted
@@ -53,14 +53,18 @@ pub(super) struct Matcher<'a> {
 
 impl<'a> Matcher<'a> {
     pub(super) fn new(query: &'a AuditQuery) -> Self {
-        let key = query.key.as_ref().map(|key| match key.strip_suffix('*') {
-            Some(start) => format!(r#"key":"{start}"#),
-            None => format!(r#"key":"{key}""#),
-        });
+        let keys = query
+            .key
+            .iter()
+            .chain(&query.or_keys)
+            .map(|key| match key.strip_suffix('*') {
+                Some(start) => format!(r#"key":"{start}"#),
+                None => format!(r#"key":"{key}""#),
+            });
 
         Self {
             query,
-            key: key.map(|text| Finder::new(&text).into_owned()),
+            keys: keys.map(|text| Finder::new(&text).into_owned()).collect(),
             bounds: [r#""identity":"#, r#","status":"#].map(Finder::new),
             known: HashMap::new(),
             records: Vec::new(),
@@ -71,11 +75,7 @@ impl<'a> Matcher<'a> {
 
     /// Collects the record of a request if it matches. Returns `None` if it is damaged.
     pub(super) fn add(&mut self, start: &LineStart<'_>, line: &[u8]) -> Option<()> {
-        if self
-            .key
-            .as_ref()
-            .is_some_and(|key| key.find(start.rest).is_none())
-        {
+        if !self.keys.is_empty() && self.keys.iter().all(|key| key.find(start.rest).is_none()) {
             return Some(());
         }
 
@@ -86,42 +86,38 @@ impl<'a> Matcher<'a> {
         let known = match self.known.get_mut(members) {
             Some(known) => known,
             None => {
-                let activity = Some(activity(&serde_json::from_slice(line).ok()?))
-                    .filter(|activity| self.matches(activity));
-                let count = activity.map(|activity| ActivityCount {
-                    activity,
-                    count: 0,
-                    period: RecordPeriod::default(),
-                });
+                let found = uses(&serde_json::from_slice(line).ok()?)
+                    .into_iter()
+                    .filter(|(uses, activity)| *uses > 0 && self.matches(activity));
+                let counts = Vec::from_iter(found.map(|(uses, activity)| {
+                    let count = ActivityCount {
+                        activity,
+                        count: 0,
+                        period: RecordPeriod::default(),
+                    };
+                    (uses, count)
+                }));
+
                 self.bytes += members.len();
-                self.known.entry(members.to_owned()).or_insert(count)
+                self.known.entry(members.to_owned()).or_insert(counts)
             }
         };
 
-        match known {
-            None => {}
-            Some(_) if self.query.records => {
-                self.bytes += line.len();
-                self.records.push(str::from_utf8(line).ok()?.to_owned());
+        if !self.query.records {
+            for (uses, total) in known {
+                total.count = total.count.saturating_add(*uses);
+                total.period.include(start.time);
             }
-            Some(known) => {
-                known.count += 1;
-                known.period.include(start.time);
-            }
+        } else if !known.is_empty() {
+            self.bytes += line.len();
+            self.records.push(str::from_utf8(line).ok()?.to_owned());
         }
 
         Some(())
     }
 
     fn matches(&mut self, activity: &Activity) -> bool {
-        let AuditQuery {
-            key,
-            client,
-            operation,
-            outcome,
-            ..
-        } = self.query;
-
+        let query = self.query;
         let has_key = |wanted: &str| {
             let mut names = [&activity.key, &activity.other_key].into_iter();
             names.any(|name| {
@@ -131,32 +127,26 @@ impl<'a> Matcher<'a> {
             })
         };
 
-        key.as_deref().is_none_or(has_key)
-            && operation
-                .as_ref()
-                .is_none_or(|wanted| performs(activity, wanted))
-            && outcome
-                .as_ref()
-                .is_none_or(|wanted| activity.outcome == *wanted)
-            && client
-                .as_ref()
-                .is_none_or(|wanted| self.has_client(activity, wanted))
+        accepts(&query.key, &query.or_keys, has_key)
+            && accepts(&query.operation, &query.or_operations, |wanted| {
+                performs(activity, wanted)
+            })
+            && accepts(&query.outcome, &query.or_outcomes, |wanted| {
+                activity.outcome == wanted
+            })
+            && accepts(&query.client, &query.or_clients, |wanted| {
+                self.has_client(activity, wanted)
+            })
     }
 
     fn has_client(&mut self, activity: &Activity, wanted: &str) -> bool {
-        let is_long = wanted.len() >= IDENTITY_PREFIX_MIN;
-        let is_identity = is_long
-            && (wanted.contains(':') || wanted.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        let is_identity = wanted.contains(':') || is_start_of_hash(wanted);
         self.has_unnamed_clients |= !is_identity
             && activity.policy.is_empty()
             && !activity.key.is_empty()
             && activity.outcome == "allowed";
 
-        activity.policy == wanted
-            || (&*activity.policy, wanted) == (ADMIN_POLICY, "admin")
-            || admin_of_policy(&activity.policy)
-                .is_some_and(|name| [name, "admin"].contains(&wanted))
-            || is_long && activity.identity.starts_with(wanted)
+        names_client(activity, wanted)
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -168,7 +158,8 @@ impl<'a> Matcher<'a> {
         let counts = self
             .known
             .drain()
-            .filter_map(|(_, known)| known)
+            .flat_map(|(_, known)| known)
+            .map(|(_, total)| total)
             .filter(|known| known.count > 0);
         SearchPart {
             counts: counts.collect(),
@@ -195,7 +186,50 @@ fn performs(activity: &Activity, wanted: &str) -> bool {
     }
 }
 
-fn activity(record: &Value) -> Activity {
+/// Returns whether a filter has no values, or one of them `matches`.
+fn accepts(first: &Option<String>, others: &[String], matches: impl FnMut(&str) -> bool) -> bool {
+    let mut values = first.iter().chain(others).map(String::as_str).peekable();
+    values.peek().is_none() || values.any(matches)
+}
+
+fn is_start_of_hash(text: &str) -> bool {
+    text.len() >= IDENTITY_PREFIX_MIN && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns whether `wanted`, a value of [`AuditQuery::client`], is the client of `activity`.
+pub fn names_client(activity: &Activity, wanted: &str) -> bool {
+    let has_identity = activity.identity.strip_prefix(wanted).is_some_and(|rest| {
+        let is_mount_or_role =
+            matches!(wanted.matches(':').count(), 1 | 2) && rest.starts_with(':');
+        rest.is_empty() || is_mount_or_role || wanted.ends_with(':') || is_start_of_hash(wanted)
+    });
+
+    has_identity
+        || activity.policy == wanted
+        || (&*activity.policy, wanted) == (ADMIN_POLICY, "admin")
+        || admin_of_policy(&activity.policy).is_some_and(|name| [name, "admin"].contains(&wanted))
+}
+
+/// Returns the number of uses that have the outcome of `record`, and that of the failed items of
+/// its batch.
+fn uses(record: &Value) -> [(u64, Activity); 2] {
+    let number = |name: &str| record[name].as_str()?.parse::<u64>().ok();
+    let items = number("items").unwrap_or(1);
+    let failures = number("failed_items").unwrap_or(0);
+
+    let activity = activity_of(record);
+    let failed = Activity {
+        outcome: "failed".to_owned(),
+        ..activity.clone()
+    };
+    [
+        (items.saturating_sub(failures), activity),
+        (failures, failed),
+    ]
+}
+
+/// Returns what the `record` of a request describes.
+pub fn activity_of(record: &Value) -> Activity {
     let text = |name: &str| record[name].as_str().unwrap_or_default();
     Activity {
         policy: if text("method") == "SERVER" {

@@ -20,8 +20,9 @@ use keswick_base::os::os_error;
 use keswick_wire::audit_search::{AuditQuery, SearchPart};
 
 use self::continuity::Continuity;
+pub use self::continuity::DELETED_FILES;
 use self::matching::Matcher;
-pub use self::matching::{has_operation, operation_of};
+pub use self::matching::{activity_of, has_operation, names_client, operation_of};
 use super::file::archive::rotated_paths;
 use super::verify::source::Source;
 
@@ -123,6 +124,13 @@ fn first_time(file: &Path) -> Option<String> {
             .time
             .to_owned(),
     )
+}
+
+/// Returns the time of the oldest record of the log whose current file is `log`, in the format of
+/// RFC 3339. Returns `None` if that record can't be read. Blocks.
+pub fn oldest_record(log: &Path) -> Option<String> {
+    let rotated = rotated_paths(log).ok()?;
+    Some(first_time(rotated.first().map_or(log, PathBuf::as_path))? + "Z")
 }
 
 /// Searches the log whose current file is `log`, and passes the result to `send` in parts until

@@ -85,6 +85,10 @@ fn each_filter_selects_its_records() {
         (json!({"key": "k*", "operation": "decrypt"}), 1),
         (json!({"operation": "policy"}), 1),
         (json!({"outcome": "denied"}), 0),
+        (json!({"key": "idle", "or_keys": ["k2"]}), 1),
+        (json!({"key": "k", "or_keys": ["k2"]}), 2),
+        (json!({"or_operations": ["policy", "decrypt"]}), 2),
+        (json!({"outcome": "denied", "or_outcomes": ["allowed"]}), 3),
         (json!({"client": "01234567"}), 3),
         (json!({"client": "app", "since": 2 * 3600}), 1),
         (json!({"client": "admin", "since": 2 * 3600}), 1),
@@ -150,4 +154,31 @@ fn a_rate_limit_a_file_with_two_names_and_an_unfinished_line_are_no_gaps() {
     let (count, gaps, notes) = log.search(json!({}));
     assert_eq!((count, &*gaps), (2, ""));
     assert!(notes.starts_with("5 requests"), "{notes}");
+}
+
+#[test]
+fn each_item_of_a_batch_counts_with_its_own_outcome() {
+    let log = Log::new();
+    for failed in [0, 3, 500] {
+        let members = format!(r#""key":"b","items":"500","failed_items":"{failed}""#);
+        log.write("a", request(6, &members));
+
+        let count = |outcome| log.search(json!({"key": "b", "outcome": outcome})).0;
+        assert_eq!([count("allowed"), count("failed")], [500 - failed, failed]);
+    }
+}
+
+#[test]
+fn a_login_does_not_match_a_longer_one() {
+    let activity = activity_of(&json!({"identity": "login:jwt:rgw:ns:web2"}));
+    for wanted in [
+        "login:jwt:rgw",
+        "login:jwt:rgw:ns:",
+        "login:jwt:rgw:ns:web2",
+    ] {
+        assert!(names_client(&activity, wanted), "{wanted}");
+    }
+    for wanted in ["login:jwt:rg", "login:jwt:rgw:ns", "login:jwt:rgw:ns:web"] {
+        assert!(!names_client(&activity, wanted), "{wanted}");
+    }
 }

@@ -1,0 +1,132 @@
+//! Decides which gaps a search has, once all logs have been searched.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keswick_access::audit::search::DELETED_FILES;
+use keswick_base::clock::Timestamp;
+use keswick_wire::audit_search::{AuditQuery, SeenMember};
+
+use super::searched_log::SearchedLog;
+
+/// Completes the gaps and notes of `logs`, and adds an entry for each former member of the period.
+pub(super) fn check(logs: &mut Vec<SearchedLog>, query: &AuditQuery, has_matches: bool) {
+    let since = match query.since {
+        None if has_matches => accept_retention(logs, query.until),
+        since => since,
+    };
+
+    report_copies(logs);
+    for log in &mut *logs {
+        report_short_history(log, since);
+    }
+
+    let former = former_members(logs, since);
+    logs.extend(former);
+}
+
+/// Turns the gap before the oldest file of each log into a note, because the search has asked for
+/// what is kept. Returns the earliest start of such a log, or `None` if no files were deleted.
+fn accept_retention(logs: &mut [SearchedLog], until: Option<i64>) -> Option<i64> {
+    let starts = logs.iter_mut().filter_map(|log| {
+        let start = start_of(log).filter(|start| until.is_none_or(|until| *start <= until))?;
+        log.gaps
+            .extract_if(.., |gap| gap.ends_with(DELETED_FILES))
+            .next()?;
+
+        log.notes.push(format!(
+            "its records before {}Z were deleted or moved",
+            log.covered.first
+        ));
+        Some(start)
+    });
+
+    starts.min()
+}
+
+/// Returns the Unix time of the oldest record, or `None` without records.
+fn start_of(log: &SearchedLog) -> Option<i64> {
+    Some(Timestamp::parse_rfc3339(&format!("{}Z", log.covered.first))?.seconds)
+}
+
+fn report_copies(logs: &mut [SearchedLog]) {
+    let mut names = BTreeMap::new();
+    for log in logs.iter_mut().filter(|log| !log.chain.is_empty()) {
+        if let Some(other) = names.insert(log.chain.clone(), log.name.clone()) {
+            log.gaps.push(format!(
+                "is the same log as {other}, so requests are counted twice; search only the newer \
+                 copy"
+            ));
+        }
+    }
+}
+
+/// Reports if a server can't know all members of the period.
+fn report_short_history(log: &mut SearchedLog, since: Option<i64>) {
+    /// Seconds that a start may take from the first record to the beginning of the history.
+    const START_SECONDS: i64 = 60;
+
+    let Some(history) = &log.server.history else {
+        if !log.server.log_id.is_empty() {
+            let note = "is starting, or runs an older release, which counts a batch as one use \
+                        and notices fewer gaps";
+            log.notes.push(note.to_owned());
+        }
+        return;
+    };
+    if since > Some(history.since) {
+        return;
+    }
+
+    let text = format!(
+        "knows the former members only from {}",
+        Timestamp::from_seconds(history.since)
+    );
+    if history.was_lost {
+        log.gaps.push(text);
+    } else if start_of(log).is_some_and(|start| start + START_SECONDS < history.since) {
+        log.notes.push(text);
+    }
+}
+
+/// Returns an entry for each node that may have served from `since` on, and is neither a member nor
+/// among the searched servers.
+fn former_members(logs: &[SearchedLog], since: Option<i64>) -> Vec<SearchedLog> {
+    // A node that was stopped notices a departure late, so the earliest time counts.
+    let mut seen = BTreeMap::<&String, SeenMember>::new();
+    let histories = logs.iter().filter_map(|log| log.server.history.as_ref());
+    for (id, member) in histories.flat_map(|history| &history.members) {
+        let known = seen.entry(id).or_insert_with(|| member.clone());
+        known.until = known.until.into_iter().chain(member.until).min();
+    }
+
+    // Before the history began, only the record of the command shows a removal.
+    let of_nodes = logs.iter().filter(|log| !log.server.node.is_empty());
+    let mut recorded = BTreeSet::from_iter(of_nodes.flat_map(|log| &log.removed_members));
+    recorded.retain(|name| {
+        logs.iter().all(|log| log.server.node != **name)
+            && seen.values().all(|member| member.name != **name)
+    });
+
+    seen.retain(|id, member| {
+        let is_listed =
+            |log: &SearchedLog| log.server.node_id == **id || log.server.members.contains_key(*id);
+        !logs.iter().any(is_listed) && (member.until.is_none() || member.until >= since)
+    });
+
+    let missing = |name: &str, end: &str| {
+        SearchedLog::missing(
+            name,
+            &format!("was removed or replaced, and {end}; search its directory"),
+        )
+    };
+    let seen = seen
+        .values()
+        .map(|member| match member.until.map(Timestamp::from_seconds) {
+            Some(time) => missing(&member.name, &format!("may have served until {time}")),
+            None => missing(&member.name, "may still serve"),
+        });
+    let recorded = recorded
+        .iter()
+        .map(|name| missing(name, "was a member during the period"));
+    seen.chain(recorded).collect()
+}

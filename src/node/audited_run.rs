@@ -1,0 +1,70 @@
+//! Remembers outside of the audit log whether that log covers the server's last run.
+//!
+//! A file is emptied before the server serves keys, which works on a full disk too. It gets the ID
+//! of the log's chain when the log has been closed. A start that finds anything else there writes a
+//! gap into the log.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use keswick_base::limits::SHUTDOWN_GRACE;
+use keswick_base::os::atomic_file::{parent_of, sync_directory};
+use keswick_base::tasks::task;
+
+/// The file that names the chain of the last run.
+pub(crate) struct AuditedRun(PathBuf);
+
+impl AuditedRun {
+    /// Chooses a file in the `data` directory, or else beside the `log`. Returns `None` if the
+    /// server has neither.
+    pub(crate) fn locate(data: Option<&Path>, log: Option<&Path>) -> Option<Self> {
+        Some(Self(match data {
+            Some(data) => data.join("audited-run"),
+            None => log?.with_file_name(format!(".{}.run", log?.file_name()?.display())),
+        }))
+    }
+
+    /// Returns the chain that covers the previous run, which is empty if no chain is known to do
+    /// so. Returns `None` if no run has left the file. Blocks.
+    pub(crate) fn previous_chain(&self) -> Option<String> {
+        match std::fs::read_to_string(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            content => Some(content.unwrap_or_default()),
+        }
+    }
+
+    /// Records that the server is about to serve keys.
+    pub(crate) async fn begin(&self) {
+        if let Err(error) = self.write(String::new()).await {
+            let file = self.0.display();
+            tracing::warn!(%file, %error, "failed to record this start for audit searches");
+        }
+    }
+
+    /// Records that `chain` covers this run.
+    pub(crate) async fn end(&self, chain: &str) {
+        // Ignore the error of a full or failing disk: the next start then reports a gap.
+        let _ = self.write(chain.to_owned()).await;
+    }
+
+    async fn write(&self, content: String) -> io::Result<()> {
+        let path = self.0.clone();
+        let write = task::spawn_blocking(move || {
+            let mut file = File::options()
+                .write(true)
+                .create(content.is_empty())
+                .truncate(true)
+                .mode(0o600)
+                .open(&path)?;
+            file.write_all(content.as_bytes())?;
+            file.sync_all()?;
+            sync_directory(parent_of(&path))
+        });
+
+        tokio::time::timeout(SHUTDOWN_GRACE, write)
+            .await?
+            .map_err(io::Error::other)?
+    }
+}

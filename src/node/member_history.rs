@@ -1,0 +1,130 @@
+//! Keeps the members that this node has seen in its data directory, so that an audit search knows
+//! whose logs it needs.
+//!
+//! The history follows the membership instead of the commands, and so covers every way to leave. It
+//! is not replicated: if all witnesses of a departure have left too, their own departures are later
+//! gaps.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
+use keswick_raft::RaftHandle;
+use keswick_storage::replace_file;
+use keswick_wire::audit_search::{MemberHistory, SeenMember};
+
+use crate::cluster::RunningCluster;
+
+/// Name of the file in the data directory.
+const FILE: &str = "member-history";
+
+/// Maximum number of members in a history. Those that left first are dropped.
+const MEMBERS_MAX: usize = 256;
+
+/// Pause after each update, because the view of the cluster changes with every log entry.
+const UPDATE_PAUSE: Duration = Duration::from_millis(20);
+
+/// Loads the history, and keeps it up to date. Without a `cluster`, the history stays empty.
+pub(crate) async fn follow(cluster: Option<&RunningCluster>) -> Published<MemberHistory> {
+    let Some(cluster) = cluster else {
+        return Published::new(MemberHistory::default());
+    };
+
+    let path = cluster.data_directory().join(FILE);
+    let mut history = load(&path).await;
+    let published = Published::new(history.clone());
+
+    let latest = published.clone();
+    let raft = cluster.raft();
+    drop(task::spawn(async move {
+        let mut views = raft.local().watch_view();
+        let mut stored = history.clone();
+        loop {
+            if let Some(serving) = serving_nodes(&raft) {
+                update(&mut history, serving, Timestamp::now().seconds);
+                latest.publish(history.clone());
+            }
+
+            // The storage reports a full or failing disk, and the next round retries the write.
+            if history != stored && store(&path, &history).await.is_some() {
+                stored.clone_from(&history);
+            }
+
+            tokio::time::sleep(UPDATE_PAUSE).await;
+            if views.changed().await.is_err() {
+                return;
+            }
+        }
+    }));
+
+    published
+}
+
+async fn load(path: &Path) -> MemberHistory {
+    let new = |was_lost| MemberHistory {
+        since: Timestamp::now().seconds,
+        was_lost,
+        members: BTreeMap::new(),
+    };
+
+    match tokio::fs::read(path).await {
+        Ok(content) => serde_json::from_slice(&content).unwrap_or_else(|_| new(true)),
+        Err(error) => new(error.kind() != io::ErrorKind::NotFound),
+    }
+}
+
+/// Returns `None` if the file can't be written.
+async fn store(path: &Path, history: &MemberHistory) -> Option<()> {
+    let path = path.to_owned();
+    let content = serde_json::to_vec(history).ok()?;
+    task::spawn_blocking(move || replace_file(&path, &content).ok())
+        .await
+        .ok()?
+}
+
+/// Returns the names of the nodes that may serve keys, by their IDs. Returns `None` if this node is
+/// not a member, and so can't know.
+fn serving_nodes(raft: &RaftHandle) -> Option<BTreeMap<String, String>> {
+    let view = raft.local().view();
+
+    // A former member has stopped if its replacement listens at its address.
+    let mut former = raft.local().serving_former_members();
+    former.retain(|record| {
+        view.members
+            .iter()
+            .all(|one| one.member.cluster_address != record.address)
+    });
+
+    let former = former.into_iter().map(|record| (record.node, record.name));
+    let current = view
+        .members
+        .iter()
+        .map(|one| (one.id, one.member.name.clone()));
+    let nodes = current
+        .chain(former)
+        .map(|(id, name)| (format!("{id:016x}"), name));
+    view.is_member().then(|| nodes.collect())
+}
+
+fn update(history: &mut MemberHistory, serving: BTreeMap<String, String>, now: i64) {
+    let members = &mut history.members;
+    for member in members.values_mut() {
+        member.until.get_or_insert(now);
+    }
+    for (id, name) in serving {
+        members.insert(id, SeenMember { name, until: None });
+    }
+
+    let departures = members
+        .iter()
+        .filter_map(|(id, member)| Some((member.until?, id.clone())));
+    if members.len() > MEMBERS_MAX
+        && let Some((_, earliest)) = departures.min()
+    {
+        members.remove(&earliest);
+    }
+}
