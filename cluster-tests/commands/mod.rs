@@ -1,6 +1,7 @@
 //! Tests of the command line.
 
 mod access;
+mod audit_gaps;
 mod audit_search;
 mod certificates;
 mod changed_access;
@@ -9,6 +10,7 @@ mod encrypted_files;
 mod everyday_jobs;
 mod first_steps;
 mod growth;
+mod habits;
 mod hosts;
 mod http_proxy;
 mod input_and_output;

@@ -265,18 +265,19 @@ pub(crate) fn rewrite_all(contents: &[(&Path, &str)]) -> Result<(), FileError> {
     publish_all(files.into_iter())
 }
 
-/// Creates a new world-readable file.
+/// Writes a world-readable file.
 ///
 /// # Errors
 ///
-/// [`FileError`] if the file exists or cannot be written. No partial file is left behind.
-pub(crate) fn write_public(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    publish_all(std::iter::once(prepare(
-        path,
-        content,
-        PUBLIC,
-        IfExists::Fail,
-    )?))
+/// [`FileError`] if the file cannot be written, or exists and `replace` is not set.
+/// No partial file is left behind.
+pub(crate) fn write_public(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
+    let if_exists = if replace {
+        IfExists::Replace
+    } else {
+        IfExists::Fail
+    };
+    publish_all(std::iter::once(prepare(path, content, PUBLIC, if_exists)?))
 }
 
 /// Writes `content` under a temporary name.

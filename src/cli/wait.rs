@@ -91,13 +91,29 @@ async fn report_changes(activity: &str, state: &RefCell<String>) -> Infallible {
     let mut reported = String::new();
     loop {
         sleep(REPORT_INTERVAL).await;
-        if reported != *state.borrow() {
-            reported.clone_from(&state.borrow());
+        let progress = progress_text(&state.borrow()).to_owned();
+        if reported != progress {
+            reported = progress;
             print_stderr(&format!(
                 "{erase}{activity}: {}\n",
                 escape_for_display(&reported)
             ));
         }
+    }
+}
+
+/// Describes the pending `state` during a wait. The normal steps of a start must not read like
+/// errors until the wait has timed out.
+fn progress_text(state: &str) -> &str {
+    if state.starts_with("kes: connection error") && state.contains("connection refused") {
+        return "the server is not running yet";
+    }
+
+    match state.strip_prefix("the cluster's health is 'not a member'") {
+        Some(rest) => rest
+            .strip_prefix(": ")
+            .unwrap_or("the node has not joined it yet"),
+        None => state,
     }
 }
 

@@ -12,6 +12,7 @@ use crate::args::flags::ConnectionFlags;
 #[derive(Subcommand)]
 pub(crate) enum AccessCommand {
     Grant(GrantArgs),
+    #[command(alias = "list")]
     Ls(AccessListArgs),
     Revoke(RevokeArgs),
 }

@@ -72,6 +72,10 @@ impl FromStr for When {
 /// Arguments shared by commands that take key names, policy names or identities.
 #[derive(Args)]
 pub(crate) struct NamesArgs {
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+
     #[command(flatten)]
     pub(crate) connection: ConnectionFlags,
     #[command(flatten)]

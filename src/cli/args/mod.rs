@@ -6,6 +6,8 @@
 pub(crate) mod duration;
 pub(crate) mod flags;
 mod guesses;
+#[cfg(test)]
+mod habit_tests;
 mod headings;
 pub(crate) mod positional;
 pub(crate) mod usage;
@@ -88,6 +90,7 @@ pub(crate) enum Command {
     Init(InitArgs),
     Server(ServerArgs),
     Sidecar(SidecarArgs),
+    #[command(alias = "list")]
     Ls(LsArgs),
     /// Create, inspect, use and remove keys
     #[command(

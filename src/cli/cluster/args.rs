@@ -45,6 +45,7 @@ pub(crate) enum ClusterCommand {
     )]
     Replace(ServerCommandArgs),
     DeployStep(DeployStepArgs),
+    #[command(aliases = ["rm", "delete"])]
     Remove(RemoveArgs),
     Leave(LeaveArgs),
     Reset(ResetArgs),
@@ -134,6 +135,7 @@ pub(crate) enum EssentialKeyCommand {
                       Examples:\n    $ kes cluster essential-key add minio-default"
     )]
     Add(ServerCommandArgs),
+    #[command(aliases = ["delete", "remove"])]
     Rm(EssentialKeyRemoveArgs),
 }
 
@@ -204,6 +206,7 @@ pub(crate) struct CutOverArgs {
 #[derive(Subcommand)]
 pub(crate) enum SnapshotCommand {
     Save(SnapshotSaveArgs),
+    #[command(alias = "list")]
     Ls(super::snapshot_ls::SnapshotListArgs),
     Show(SnapshotShowArgs),
     Restore(RestoreArgs),
@@ -223,6 +226,10 @@ pub(crate) enum RootKeyCommand {
 /// Server flags and positional arguments, shared by the commands that contact a server.
 #[derive(Args)]
 pub(crate) struct ServerCommandArgs {
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+
     #[command(flatten)]
     pub(crate) connection: ConnectionFlags,
     #[command(flatten)]
@@ -259,9 +266,6 @@ pub(crate) struct StatusArgs {
     pub(crate) watch: WatchFlag,
     #[command(flatten)]
     pub(crate) wait: WaitFlag,
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) color: ColorFlag,
     #[command(flatten)]
@@ -401,9 +405,6 @@ pub(crate) struct ResetArgs {
                   Examples:\n    $ kes cluster upgrade"
 )]
 pub(crate) struct UpgradeArgs {
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) call: ServerCommandArgs,
 }
@@ -494,9 +495,6 @@ pub(crate) struct SnapshotSaveArgs {
     pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) store: ObjectStoreFlag,
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) call: ServerCommandArgs,
 }
@@ -515,9 +513,6 @@ pub(crate) struct SnapshotSaveArgs {
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) store: ObjectStoreFlag,
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) call: ServerCommandArgs,
 }
@@ -541,9 +536,6 @@ pub(crate) struct SnapshotMergeArgs {
     /// Show what would be added, without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) call: ServerCommandArgs,
 }
@@ -559,7 +551,7 @@ pub(crate) struct SnapshotMergeArgs {
 )]
 pub(crate) struct RootKeyNewArgs {
     /// Write the root key to this file, which must not exist yet
-    #[arg(long, value_name = "FILE")]
+    #[arg(short, long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
     /// Output the root key only in wrapped form, using the 'cluster.root_key.unseal' services in
     /// this configuration
@@ -586,7 +578,7 @@ pub(crate) struct RootKeyNewArgs {
 )]
 pub(crate) struct JoinSecretNewArgs {
     /// Write the join secret to this file, which must not exist yet
-    #[arg(long, value_name = "FILE")]
+    #[arg(short, long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
     /// Print JSON
     #[arg(long, conflicts_with = "out")]
@@ -620,7 +612,7 @@ pub(crate) struct RootKeyWrapArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) service: Vec<String>,
     /// Write the wrapped root keys to this file, which must not exist yet
-    #[arg(long, value_name = "FILE")]
+    #[arg(short, long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
     /// Print JSON
     #[arg(long, conflicts_with = "out")]
@@ -650,7 +642,7 @@ pub(crate) struct RootKeySplitArgs {
     #[arg(long, value_name = "N")]
     pub(crate) threshold: u8,
     /// Write the root key file for the nodes to this path, which must not exist yet
-    #[arg(long, value_name = "FILE")]
+    #[arg(short, long, value_name = "FILE")]
     pub(crate) out: PathBuf,
     /// Split the root key in this file instead of generating a new one
     #[arg(long, value_name = "FILE")]
@@ -680,7 +672,7 @@ pub(crate) struct RootKeySplitArgs {
 )]
 pub(crate) struct RootKeyCombineArgs {
     /// Write the root key to this file, which must not exist yet
-    #[arg(long, value_name = "FILE")]
+    #[arg(short, long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
     /// Print JSON
     #[arg(long, conflicts_with = "out")]
@@ -702,9 +694,6 @@ pub(crate) struct RootKeyCombineArgs {
                   node1.example.org:7373,node2.example.org:7373,node3.example.org:7373"
 )]
 pub(crate) struct UnsealArgs {
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) call: ServerCommandArgs,
 }
@@ -727,9 +716,6 @@ pub(crate) struct RootKeyRotateArgs {
     /// Allow rotating back to a previously used root key
     #[arg(long)]
     pub(crate) allow_former_key: bool,
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) directory: DirectoryFlag,
     #[command(flatten)]

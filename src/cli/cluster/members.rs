@@ -5,20 +5,26 @@ use std::path::{Path, PathBuf};
 use keswick_client::{Client, ClientError};
 use keswick_diagnosis::risk_of_voter_sites;
 use keswick_wire::cluster::{ClusterStatus, MemberStatus};
+use serde_json::json;
 
 use super::site;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::RunningCluster;
 use crate::directory::{self, ADMIN_ENVIRONMENT, members};
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{print_labeled_error, print_note, quote};
+use crate::terminal::output::{self, print_labeled_error, print_note, quote, report_change};
 use crate::terminal::progress::with_progress;
+
+/// The next step for a cluster that grows from one node to three.
+pub(super) const THIRD_VOTER: &str =
+    "add a third node next, because a cluster with two voters needs both of them";
 
 /// Arguments of `kes cluster remove`.
 pub(super) struct MemberRemovalArgs<'a> {
     pub(super) names: Vec<&'a str>,
     pub(super) force: bool,
     pub(super) if_exists: bool,
+    pub(super) json: bool,
     pub(super) directory: Option<&'a Path>,
 }
 
@@ -80,7 +86,7 @@ impl OwnDirectory {
 }
 
 /// Runs `kes cluster replace`, and returns the text to print.
-pub(super) async fn replace(client: &Client, name: &str) -> Result<String, Failure> {
+pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<String, Failure> {
     let context = format!("failed to replace member {}: ", quote(name));
     // The empty node is usually among the servers, and its error would hide that of the members.
     let (member, before) = client.find_member().await.or_failure(&context)?;
@@ -111,6 +117,11 @@ pub(super) async fn replace(client: &Client, name: &str) -> Result<String, Failu
     };
 
     warn_about_voters(&member).await;
+    if json {
+        let result = json!({ "name": name, "role": role, "replaced": before != after });
+        return Ok(output::json(&result, false)? + "\n");
+    }
+
     Ok(match before == after {
         true => format!(
             "{} is a {role} with its data, so nothing was changed\n",
@@ -135,10 +146,12 @@ pub(super) async fn remove(
     names.sort_by_key(|name| *name == status.node);
 
     for name in names {
-        match client.remove_member(name, removal.force).await {
-            Err(ClientError::Api { status: 404, .. }) if removal.if_exists => {}
-            removed => removed.or_failure(&format!("failed to remove member {}: ", quote(name)))?,
-        }
+        let is_removed = match client.remove_member(name, removal.force).await {
+            Err(ClientError::Api { status: 404, .. }) if removal.if_exists => false,
+            removed => removed
+                .map(|()| true)
+                .or_failure(&format!("failed to remove member {}: ", quote(name)))?,
+        };
 
         if let Some(directory) = &mut directory {
             directory.record_removal(name);
@@ -146,6 +159,16 @@ pub(super) async fn remove(
         if let Some(member) = status.member(name) {
             warn_if_still_serving(member);
         }
+
+        let line = match is_removed {
+            true => format!("Removed member {}", quote(name)),
+            false => format!("{} is not a member", quote(name)),
+        };
+        report_change(
+            removal.json,
+            &line,
+            &json!({ "name": name, "removed": is_removed }),
+        )?;
     }
 
     Ok(())
@@ -176,6 +199,21 @@ fn warn_if_still_serving(member: &MemberStatus) {
 /// Warns on standard error if the cluster now has two voters, or voters at two sites. Returns an
 /// empty string for standard output.
 pub(super) async fn warn_about_voters(client: &Client) -> String {
+    let warn = || {
+        print_labeled_error(
+            "WARNING:",
+            "the cluster has two voters now: while one of them is unreachable, nothing can be \
+             changed, and one that is lost cannot be removed; add a third with 'kes cluster add' \
+             or 'join', or remove one with 'kes cluster remove' while both are running",
+        );
+    };
+
+    report_voters(client, warn).await;
+    String::new()
+}
+
+/// Warns if the cluster has voters at two sites, and calls `on_two_voters` if it has two voters.
+pub(super) async fn report_voters(client: &Client, on_two_voters: impl FnOnce()) {
     let members = site::members_with_sites(client).await;
     let voters = members.iter().filter(|member| member.voter);
     if let Some(risk) = risk_of_voter_sites(voters.clone().map(|member| member.site.as_str())) {
@@ -186,13 +224,6 @@ pub(super) async fn warn_about_voters(client: &Client) -> String {
     }
 
     if voters.count() == 2 {
-        print_labeled_error(
-            "WARNING:",
-            "the cluster has two voters now: while one of them is unreachable, nothing can be \
-             changed, and one that is lost cannot be removed; add a third with 'kes cluster add' \
-             or 'join', or remove one with 'kes cluster remove' while both are running",
-        );
+        on_two_voters();
     }
-
-    String::new()
 }

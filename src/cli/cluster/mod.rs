@@ -22,15 +22,16 @@ use std::path::Path;
 
 use keswick_client::Client;
 use keswick_wire::cluster::JoinRequest;
+use serde_json::json;
 
 use self::members::{MemberRemovalArgs, OwnDirectory, remove, warn_about_voters};
+use super::args::DiagnoseArgs;
 use super::args::positional::Arguments;
-use super::args::{ConnectionFlags, DiagnoseArgs};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::init::args::{AddArgs, SaveIdArgs};
 use super::init::{add_node, save_id};
-use super::terminal::output::{Output, print_confirmation, quote};
+use super::terminal::output::{Output, print_note, quote, report_change};
 use super::terminal::progress::with_progress;
 use super::terminal::watch::watch;
 use super::{block_on, deploy, diagnose};
@@ -58,15 +59,17 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         Plan::Add(args) => block_on(async {
             let client = add_node::run(args).await?;
             if let Some(client) = client {
-                warn_about_voters(&client).await;
+                members::report_voters(&client, || print_note(members::THIRD_VOTER)).await;
             }
             Ok(())
         }),
         Plan::DeployStep(args) => block_on(deploy::run(args)),
         Plan::SaveId(args) => block_on(save_id::run(args)),
-        Plan::Ask(flags, request) => {
-            let output = Output::detect().with_json(has_json_flag(command));
-            let command = server_request(flags, &request, output);
+        Plan::Ask(call, request) => {
+            // These two commands indent their JSON at a terminal.
+            let indents = matches!(request, Request::Status(_) | Request::Save(..));
+            let output = Output::detect().with_json(call.json && !indents);
+            let command = server_request(call, &request, output);
             match request {
                 Request::Save(path, _) if snapshot_bucket::is_url(path) => {
                     super::block_on_without_ctrl_c_handler(command)
@@ -74,24 +77,6 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
                 _ => block_on(command),
             }
         }
-    }
-}
-
-/// Returns whether `--json` was given to a command that prints JSON in a pipe and text on a
-/// terminal.
-fn has_json_flag(command: &ClusterCommand) -> bool {
-    match command {
-        ClusterCommand::Upgrade(args) => args.json,
-        ClusterCommand::Snapshot {
-            command: SnapshotCommand::Restore(args),
-        } => args.json,
-        ClusterCommand::Snapshot {
-            command: SnapshotCommand::Merge(args),
-        } => args.json,
-        ClusterCommand::RootKey {
-            command: RootKeyCommand::Rotate(args),
-        } => args.json,
-        _ => false,
     }
 }
 
@@ -104,11 +89,11 @@ fn required_config<'a>(command: &str, config: Option<&'a Path>) -> Result<&'a Pa
 }
 
 async fn server_request(
-    flags: &ConnectionFlags,
+    call: &ServerCommandArgs,
     request: &Request<'_>,
     output: Output,
 ) -> Result<(), Failure> {
-    let client = connect::connect(flags)?.client;
+    let client = connect::connect(&call.connection)?.client;
     if let Request::Status(args) = request
         && let Some(interval) = args.watch.interval()
     {
@@ -121,7 +106,10 @@ async fn server_request(
     }
 
     let text = request.perform(&client, &output).await?;
-    output.print(&text)
+    match request.confirmation() {
+        Some((line, result)) => report_change(call.json, &line, &result),
+        None => output.print(&text),
+    }
 }
 
 /// A `kes cluster` command whose arguments have been checked.
@@ -155,7 +143,7 @@ enum Plan<'a> {
     /// Makes a decision for a playbook.
     DeployStep(&'a deploy::args::DeployStepArgs),
     /// Sends a request to a server.
-    Ask(&'a ConnectionFlags, Request<'a>),
+    Ask(&'a ServerCommandArgs, Request<'a>),
 }
 
 /// A request that `kes cluster` sends to a server.
@@ -163,7 +151,7 @@ enum Request<'a> {
     Status(&'a StatusArgs),
     Bootstrap,
     Join(JoinRequest, Option<&'a Path>),
-    Replace(&'a str),
+    Replace(&'a str, bool),
     Promote(&'a str, bool),
     Demote(&'a str),
     TransferLeadership(&'a str),
@@ -171,7 +159,7 @@ enum Request<'a> {
     RemoveEssentialKey(&'a str, bool),
     Remove(MemberRemovalArgs<'a>),
     Leave(bool, Option<&'a Path>),
-    Reset(&'a Path, bool),
+    Reset(&'a Path, &'a args::ResetArgs),
     Save(&'a Path, &'a SnapshotSaveArgs),
     Restore(&'a Path, &'a RestoreArgs),
     Merge(&'a Path, &'a SnapshotMergeArgs),
@@ -196,9 +184,9 @@ impl<'a> Plan<'a> {
                 Ok(Request::Promote(name(rest)?, args.force))
             }),
             ClusterCommand::DeployStep(args) => Ok(Self::DeployStep(args)),
-            ClusterCommand::Replace(call) => {
-                Self::server_request("replace", call, |rest| Ok(Request::Replace(name(rest)?)))
-            }
+            ClusterCommand::Replace(call) => Self::server_request("replace", call, |rest| {
+                Ok(Request::Replace(name(rest)?, call.json))
+            }),
             ClusterCommand::Demote(call) => {
                 Self::server_request("demote", call, |rest| Ok(Request::Demote(name(rest)?)))
             }
@@ -228,6 +216,7 @@ impl<'a> Plan<'a> {
                     names,
                     force: args.force,
                     if_exists: args.if_exists,
+                    json: args.call.json,
                     directory: args.directory.path.as_deref(),
                 }))
             }),
@@ -236,7 +225,7 @@ impl<'a> Plan<'a> {
             }),
             ClusterCommand::Reset(args) => Self::server_request("reset", &args.call, |rest| {
                 let directory = rest.required("directory")?;
-                Ok(Request::Reset(Path::new(directory), args.if_removed))
+                Ok(Request::Reset(Path::new(directory), args))
             }),
             ClusterCommand::Upgrade(args) => {
                 Self::server_request("upgrade", &args.call, |_| Ok(Request::Upgrade))
@@ -295,7 +284,7 @@ impl<'a> Plan<'a> {
             SnapshotCommand::Save(args) => {
                 Self::server_request("snapshot save", &args.call, |rest| {
                     let path = file(rest)?;
-                    if args.json && snapshot::is_standard_output(path) {
+                    if args.call.json && snapshot::is_standard_output(path) {
                         return Err(rest
                             .usage("'--json' needs standard output; save the snapshot to a file"));
                     }
@@ -327,7 +316,7 @@ impl<'a> Plan<'a> {
         let mut arguments = Arguments::new(&format!("kes cluster {command}"), &call.rest);
         let request = request(&mut arguments)?;
         arguments.finish()?;
-        Ok(Self::Ask(&call.connection, request))
+        Ok(Self::Ask(call, request))
     }
 }
 
@@ -357,11 +346,71 @@ fn file<'a>(rest: &mut Arguments<'a>) -> Result<&'a Path, Failure> {
 }
 
 impl Request<'_> {
-    /// Sends the request and returns the text to print. Most successful changes print nothing.
+    /// Returns the line and the JSON that confirm the change, or `None` if [`Self::perform`]
+    /// reports the result.
+    fn confirmation(&self) -> Option<(String, serde_json::Value)> {
+        let role = |name: &str, role: &str| {
+            (
+                format!("Member {} is a {role} now", quote(name)),
+                json!({ "name": name, "role": role }),
+            )
+        };
+
+        Some(match self {
+            Self::Join(request, _) => (
+                format!("Added member {}", quote(&request.name)),
+                json!({ "name": request.name, "address": request.address }),
+            ),
+            Self::Promote(name, _) => role(name, "voter"),
+            Self::Demote(name) => role(name, "learner"),
+            Self::TransferLeadership(name) => (
+                format!("Member {} is the leader now", quote(name)),
+                json!({ "leader": name }),
+            ),
+            Self::AddEssentialKey(name) => (
+                format!("Key {} is essential", quote(name)),
+                json!({ "name": name, "essential": true }),
+            ),
+            Self::RemoveEssentialKey(name, _) => (
+                format!("Key {} is not essential", quote(name)),
+                json!({ "name": name, "essential": false }),
+            ),
+            Self::Bootstrap => (
+                "Created an empty cluster".to_owned(),
+                json!({ "bootstrapped": true }),
+            ),
+            Self::Leave(..) => (
+                "The server has left its cluster".to_owned(),
+                json!({ "removed": true }),
+            ),
+            Self::Migrate(step) => {
+                let state = match *step {
+                    "into-cluster" | "to-keystore" => "started",
+                    "roll-back" => "rolled back",
+                    _ => "completed",
+                };
+                (
+                    format!("The migration was {state}"),
+                    json!({ "migration": state }),
+                )
+            }
+            Self::Status(_)
+            | Self::Replace(..)
+            | Self::Remove(_)
+            | Self::Reset(..)
+            | Self::Save(..)
+            | Self::Restore(..)
+            | Self::Merge(..)
+            | Self::RotateRootKey(_)
+            | Self::Upgrade => return None,
+        })
+    }
+
+    /// Sends the request and returns the text to print. It is empty for most changes.
     async fn perform(&self, client: &Client, output: &Output) -> Result<String, Failure> {
         match self {
             Self::Status(args) => status::fetch(client, output, args).await,
-            Self::Replace(name) => members::replace(client, name).await,
+            Self::Replace(name, json) => members::replace(client, name, *json).await,
             Self::Join(request, directory) => {
                 let directory = OwnDirectory::find(*directory, client).await?;
                 let context = format!("failed to add member {}: ", quote(&request.name));
@@ -369,7 +418,6 @@ impl Request<'_> {
                     .await
                     .or_failure(&context)?;
 
-                print_confirmation(&format!("Added member {}", quote(&request.name)));
                 if let Some(directory) = directory {
                     directory.record_join(&request.name, &request.address);
                 }
@@ -393,7 +441,6 @@ impl Request<'_> {
             Self::AddEssentialKey(name) => {
                 let context = format!("failed to make key {} essential: ", quote(name));
                 client.add_essential_key(name).await.or_failure(&context)?;
-                print_confirmation(&format!("Key {} is essential", quote(name)));
                 Ok(String::new())
             }
             Self::RemoveEssentialKey(name, force) => {
@@ -402,7 +449,6 @@ impl Request<'_> {
                     .remove_essential_key(name, *force)
                     .await
                     .or_failure(&context)?;
-                print_confirmation(&format!("Key {} is not essential", quote(name)));
                 Ok(String::new())
             }
             Self::Remove(removal) => {
@@ -421,15 +467,20 @@ impl Request<'_> {
                 }
                 Ok(text)
             }
-            Self::Reset(directory, if_removed) => {
-                without_output(reset::run(client, directory, *if_removed).await)
+            Self::Reset(directory, args) => {
+                let kept = reset::run(client, directory, args.if_removed).await?;
+                let result = json!({ "moved_to": kept.as_deref().map(Path::to_string_lossy) });
+                match args.call.json {
+                    true => json_text(output, &result),
+                    false => Ok(String::new()),
+                }
             }
             Self::Save(path, _) if snapshot::is_standard_output(path) => {
                 without_output(snapshot::print(client).await)
             }
             Self::Save(path, args) => {
                 let config = args.store.config.as_deref();
-                snapshot::save(client, output, path, config, args.force, args.json).await
+                snapshot::save(client, output, path, config, args.force, args.call.json).await
             }
             Self::Restore(path, args) => snapshot::restore(client, output, path, args).await,
             Self::Merge(path, args) => snapshot::merge(client, output, path, args).await,

@@ -25,12 +25,17 @@ use crate::terminal::output::print_stderr;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Moves the data directory aside once a server has confirmed that the node was removed. Without
-/// confirmation, returns an error, or only prints a note if `if_removed` is set.
-pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Result<(), Failure> {
+/// confirmation, returns an error, or only prints a note if `if_removed` is set. Returns the new
+/// path, or `None` if nothing was moved.
+pub(super) async fn run(
+    client: &Client,
+    path: &Path,
+    if_removed: bool,
+) -> Result<Option<PathBuf>, Failure> {
     // Check first, because `DataDir::open` would initialize a new data directory.
     match path.join("node.json").try_exists() {
         Ok(true) => {}
-        Ok(false) => return Ok(()),
+        Ok(false) => return Ok(None),
         Err(error) => return Err(Failure::Refused(os_error::describe("read", path, &error))),
     }
 
@@ -50,8 +55,9 @@ pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Resul
     match removed {
         Err(reason) if if_removed => {
             print_stderr(&format!("kept '{}': {reason}\n", path.display()));
+            Ok(None)
         }
-        Err(reason) => return Err(Failure::Refused(reason)),
+        Err(reason) => Err(Failure::Refused(reason)),
         Ok(()) => {
             let kept = move_aside(path).map_err(|error| {
                 let path = path.display();
@@ -62,14 +68,13 @@ pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Resul
             })?;
 
             let path = path.display();
-            let kept = kept.display();
+            let shown = kept.display();
             print_stderr(&format!(
-                "moved '{path}', the data of a removed member, to '{kept}'\n"
+                "moved '{path}', the data of a removed member, to '{shown}'\n"
             ));
+            Ok(Some(kept))
         }
     }
-
-    Ok(())
 }
 
 /// Returns whether a server is running with the data directory at `path`.

@@ -139,7 +139,7 @@ pub(super) fn print_wrapped(
     let lines = keys.iter().map(|key| key.to_text() + "\n");
     let lines: String = lines.collect();
     if let Some(path) = out {
-        files::write_public(path, lines.as_bytes())?;
+        files::write_public(path, lines.as_bytes(), false)?;
     }
 
     for key in keys {

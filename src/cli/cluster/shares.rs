@@ -265,7 +265,7 @@ struct Row<'a> {
 pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
     let flags = &args.call.connection;
     Arguments::new("kes cluster unseal", &args.call.rest).finish()?;
-    let output = Output::detect().with_json(args.json);
+    let output = Output::detect().with_json(args.call.json);
 
     let mut source = ShareReader::open();
     let first = source.next(PROMPT)?;

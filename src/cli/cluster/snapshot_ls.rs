@@ -39,9 +39,6 @@ use crate::terminal::units::size;
                   $ kes cluster snapshot ls --config /etc/kes/config.yml s3://backups/kes"
 )]
 pub(crate) struct SnapshotListArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     store: ObjectStoreFlag,
     #[command(flatten)]
@@ -129,7 +126,7 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
 
     if let Some(url) = url {
         let folder = BucketPath::folder(url, args.store.config.as_deref())?;
-        return list_folder(folder, args.json).await;
+        return list_folder(folder, args.call.json).await;
     }
 
     let connection = connect::connect(&args.call.connection)?;
@@ -184,7 +181,7 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
     };
 
     let output = Output::detect();
-    if args.json {
+    if args.call.json {
         output.print_json(&listing, output.terminal)?;
     } else {
         let lines = listing.nodes.iter().flat_map(NodeFiles::lines);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keswick_client::Client;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus, RootKeyStatus};
+use keswick_wire::status::DIRECTORY_LOST;
 
 use super::args::StatusArgs;
 use super::{json_text, rows};
@@ -36,7 +37,7 @@ pub(super) async fn fetch(
     let output = output.with_color(args.color.color);
     // With `--watch`, each JSON document is one line.
     let is_watched = args.watch.interval().is_some();
-    match args.json {
+    match args.call.json {
         true if is_watched => Ok(json(&status, false)? + "\n"),
         true => json_text(&output, &status),
         false => Ok(status_text(&output, &status)),
@@ -47,7 +48,13 @@ pub(super) async fn fetch(
 async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
     let status = client.cluster_status().await?;
     if status.health == ClusterHealth::Healthy && !status.cluster_id.is_empty() {
-        return Ok(status);
+        // A new cluster sets its first feature level a moment after it has formed.
+        let next = &status.next_level;
+        let is_due = !next.is_none() && next.members.is_empty() && !next.held && next.seconds == 0;
+        return match status.level == Some(0) && is_due {
+            true => Err(NotYet::Pending("it is enabling its features".to_owned())),
+            false => Ok(status),
+        };
     }
 
     let health = status.health.as_str();
@@ -60,7 +67,7 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
 /// Formats the error that `--watch` shows when the status can't be fetched.
 pub(super) fn failure_text(args: &StatusArgs, failure: &Failure) -> String {
     let text = failure.to_string().replace('\n', " ");
-    match args.json {
+    match args.call.json {
         true => format!("{}\n", serde_json::json!({ "error": text })),
         false => format!("● unknown: {text}\n"),
     }
@@ -83,15 +90,16 @@ fn status_text(output: &Output, status: &ClusterStatus) -> String {
         false => "",
     };
 
-    let mut text = format!(
-        "{} {}{extent}\n",
-        output.paint(style, "●"),
-        status.health.as_str()
-    );
+    let health = match status.health {
+        ClusterHealth::DiskFull if status.problem == DIRECTORY_LOST => "directory lost",
+        _ => status.health.as_str(),
+    };
+
+    let mut text = format!("{} {}{extent}\n", output.paint(style, "●"), health);
     text.push_str(&rows(output, &summary(status)));
     if !status.members.is_empty() {
         text.push('\n');
-        text.push_str(&member_table(output, &status.members));
+        text.push_str(&member_table(output, status));
     }
     text
 }
@@ -286,12 +294,16 @@ fn root_key_text(root_key: &RootKeyStatus) -> String {
 }
 
 /// Formats the members as a table with a header row.
-fn member_table(output: &Output, members: &[MemberStatus]) -> String {
+fn member_table(output: &Output, status: &ClusterStatus) -> String {
     const HEADER: [&str; 8] = [
         "Member", "Role", "Voter", "Address", "Version", "Applied", "Lag", "Health",
     ];
 
-    let mut lines: Vec<[String; 8]> = members.iter().map(cells).collect();
+    let mut lines: Vec<[String; 8]> = status
+        .members
+        .iter()
+        .map(|member| cells(status, member))
+        .collect();
     // Sort by name, because servers list members by ID.
     lines.sort();
 
@@ -324,7 +336,7 @@ fn number_or_unknown(number: Option<u64>) -> String {
     number.map_or_else(|| "unknown".to_owned(), |number| number.to_string())
 }
 
-fn cells(member: &MemberStatus) -> [String; 8] {
+fn cells(status: &ClusterStatus, member: &MemberStatus) -> [String; 8] {
     let voter = match member.voter {
         true => "yes",
         false => "no",
@@ -332,6 +344,7 @@ fn cells(member: &MemberStatus) -> [String; 8] {
     let health = match (member.reachable, member.disk_full, member.phase.as_str()) {
         (false, _, _) => "unreachable",
         _ if member.rejects_leader => "rejects the leader",
+        _ if member.name == status.node && status.problem == DIRECTORY_LOST => "directory lost",
         (true, true, _) => "disk full",
         // Members that run an older release don't report their readiness, so the phase is empty.
         (true, false, "" | "ready") => OK,

@@ -139,7 +139,13 @@ fn arguments_are_checked_before_anything_else() {
 #[test]
 fn flags_are_accepted_at_any_position() {
     let command = command("kes cluster join n4 -k --learner h:7374 -s a:1,b:2");
-    let Ok(Plan::Ask(flags, Request::Join(request, _))) = Plan::from_command(&command) else {
+    let Ok(Plan::Ask(
+        ServerCommandArgs {
+            connection: flags, ..
+        },
+        Request::Join(request, _),
+    )) = Plan::from_command(&command)
+    else {
         panic!("not join");
     };
     assert_eq!(flags.server.as_deref(), Some("a:1,b:2"));

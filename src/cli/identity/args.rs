@@ -89,7 +89,7 @@ pub(crate) enum IdentityCommand {
 )]
 pub(crate) struct IdentityNewArgs {
     /// Write the API key to this new file instead of printing it; only the identity is printed
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "cert", "force"])]
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["key", "cert", "force"])]
     pub(crate) out: Option<PathBuf>,
     /// File to write the private key to
     #[arg(long, value_name = "FILE")]

@@ -30,7 +30,7 @@ use crate::directory::running_cluster::{RunningCluster, Verification};
 use crate::directory::{CONFIG_FILE, SERVICE_HOME, members, refused};
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, print_labeled_error, quote, shell_word};
+use crate::terminal::output::{Output, print_labeled_error, print_stderr, quote, shell_word};
 use crate::wait::{NotYet, check_not_blocked, wait_until};
 use crate::{connect, files};
 
@@ -106,10 +106,13 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     let needs_trust = announce(args, &config, &node, status)?;
     root_key_report::print(&[config]);
 
-    let output = Output::detect();
     let directory = shell_word(args.directory.to_string_lossy().trim_end_matches('/'));
-    output.print(&start_instructions(&node, &directory, args.files_only))?;
+    print_steps(
+        args,
+        &start_instructions(&node, &directory, args.files_only),
+    )?;
     let Some(client) = client else {
+        print_result(args, &request)?;
         return Ok(None);
     };
 
@@ -119,8 +122,28 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
             deployed.node(&request.name).is_new = false
         })?;
     }
-    output.print(&next_steps(&node, &directory, needs_trust))?;
+    print_steps(args, &next_steps(&node, &directory, needs_trust))?;
+    print_result(args, &request)?;
     Ok(Some(client))
+}
+
+/// Prints instructions. With `--json`, standard output is kept for the result.
+fn print_steps(args: &AddArgs, text: &str) -> Result<(), Failure> {
+    if !args.json {
+        return Output::detect().print(text);
+    }
+
+    print_stderr(text);
+    Ok(())
+}
+
+fn print_result(args: &AddArgs, request: &JoinRequest) -> Result<(), Failure> {
+    let JoinRequest { name, address, .. } = request;
+    let result = serde_json::json!({ "name": name, "address": address, "added": !args.files_only });
+    match args.json {
+        true => Output::detect().print_json(&result, false),
+        false => Ok(()),
+    }
 }
 
 /// Compares the directory with its cluster, which must respond if there is a `client`.

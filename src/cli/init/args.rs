@@ -79,6 +79,10 @@ pub(crate) struct AddArgs {
     /// Only write the files, for example for the playbook deploy.yml
     #[arg(long)]
     pub(crate) files_only: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+
     #[command(flatten)]
     pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
@@ -101,6 +105,9 @@ pub(crate) struct SaveIdArgs {
     /// Write this ID, as 'kes cluster status' shows it, without contacting a server
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     pub(crate) id: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
     /// Replace a different ID
     #[arg(short, long)]
     pub(crate) force: bool,

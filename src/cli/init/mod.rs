@@ -223,7 +223,7 @@ fn save_id_step(nodes: &[PlannedNode], directory: &str) -> String {
              sudo kes cluster save-id --id ID /etc/kes/config.yml"
         }
     };
-    format!("Prevent the nodes from ever founding another cluster{command}\n")
+    format!("Save the cluster's ID, so that a node without its data cannot start empty{command}\n")
 }
 
 /// Returns what was written, and the next commands. `directory` is quoted for a shell.

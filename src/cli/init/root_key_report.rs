@@ -38,7 +38,10 @@ fn lines(node: &NodeConfig) -> Vec<Line> {
         edit::keys(node.text.expose(), &["cluster", "root_key", "unseal"]).unwrap_or_default();
     let mut lines = Vec::new();
     for key in &keys {
-        lines.push(Line::Note(key.to_string()));
+        // The usual single key in a plain file requires nothing of the operator.
+        if keys.len() > 1 || key.wrapped().is_some() || key.shares().is_some() {
+            lines.push(Line::Note(key.to_string()));
+        }
 
         let missing = key.unconfigured_services(&services);
         if key.shares().is_some() && missing.len() == key.services().count() {

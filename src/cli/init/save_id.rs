@@ -69,7 +69,12 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
         if old.expose() != new.expose() {
             files::rewrite(path, new.expose())?;
         }
-        Output::detect().print(&format!("{} has cluster.id {id}\n", path.display()))?;
+
+        let file = path.to_string_lossy();
+        match args.json {
+            true => Output::detect().print_fields(&[("file", &file), ("cluster_id", &id)])?,
+            false => Output::detect().print(&format!("{file} has cluster.id {id}\n"))?,
+        }
     }
 
     for directory in given.iter().filter(|path| path.is_dir()) {

@@ -202,6 +202,7 @@ pub(crate) enum KeyVersionCommand {
     Enable(NamesArgs),
     /// Remove a disabled key version, making all data encrypted with it unreadable
     #[command(
+        aliases = ["delete", "remove"],
         override_usage = "kes key version rm [options] <name> <version>",
         after_help = "Examples:\n    $ kes key version rm my-key 1"
     )]
@@ -231,7 +232,7 @@ pub(crate) struct KeyCreateArgs {
     #[arg(long = "type", value_name = "TYPE", value_parser = parse_key_type)]
     pub(crate) signing_type: Option<SigningKeyType>,
     #[command(flatten)]
-    pub(crate) call: KeyUseArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 /// Arguments of `kes key decrypt`.
@@ -241,18 +242,11 @@ pub(crate) struct KeyDecryptArgs {
     /// output
     #[arg(short, long, value_name = "FILE", conflicts_with = "json")]
     pub(crate) out: Option<PathBuf>,
+    /// With --out, replace an existing file
+    #[arg(short, long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) cipher: KeyCipherArgs,
-}
-
-/// Arguments of all commands that create or use a key.
-#[derive(Args)]
-pub(crate) struct KeyUseArgs {
-    #[command(flatten)]
-    pub(crate) keys: NamesArgs,
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
 }
 
 /// The `--in` flag, which replaces an argument that may be secret or long.
@@ -270,7 +264,7 @@ pub(crate) struct KeyDekArgs {
     #[arg(long, value_name = "BASE64")]
     pub(crate) context: Option<String>,
     #[command(flatten)]
-    pub(crate) call: KeyUseArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 /// Arguments of `kes key encrypt`, `decrypt` and `rewrap`.
@@ -282,7 +276,7 @@ pub(crate) struct KeyCipherArgs {
     #[arg(long, value_name = "BASE64")]
     pub(crate) context: Option<String>,
     #[command(flatten)]
-    pub(crate) call: KeyUseArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 /// Arguments of `kes key hmac`.
@@ -291,7 +285,7 @@ pub(crate) struct KeyHmacArgs {
     #[command(flatten)]
     pub(crate) input: InputFlag,
     #[command(flatten)]
-    pub(crate) call: KeyUseArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 /// Arguments of `kes key rotate`.
@@ -301,9 +295,7 @@ pub(crate) struct KeyRotateArgs {
     /// never
     #[arg(long, value_name = "TIME", value_parser = parse_hours)]
     pub(crate) every: Option<u32>,
-    /// Print one JSON object per key
-    #[arg(long)]
-    pub(crate) json: bool,
+
     #[command(flatten)]
     pub(crate) keys: NamesArgs,
 }
@@ -355,9 +347,8 @@ pub(crate) struct KeyRestoreArgs {
 /// Arguments of `kes key purge`.
 #[derive(Args)]
 pub(crate) struct KeyPurgeArgs {
-    /// Skip the confirmation prompt
-    #[arg(short, long)]
-    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) question: YesFlag,
     /// Select the removed key by ID if several have the same name; see 'kes key ls --deleted'
     #[arg(long, value_name = "ID")]
     pub(crate) id: Option<String>,
@@ -370,9 +361,8 @@ pub(crate) struct KeyPurgeArgs {
 /// Arguments of `kes key version disable` and `kes key version rm`.
 #[derive(Args)]
 pub(crate) struct KeyVersionChangeArgs {
-    /// Skip the confirmation prompt
-    #[arg(short, long)]
-    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) question: YesFlag,
     #[command(flatten)]
     pub(crate) keys: NamesArgs,
 }
@@ -390,9 +380,8 @@ pub(crate) struct KeyVersionRestoreArgs {
 /// Arguments of `kes key version purge`.
 #[derive(Args)]
 pub(crate) struct KeyVersionPurgeArgs {
-    /// Skip the confirmation prompt
-    #[arg(short, long)]
-    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) question: YesFlag,
     /// Select the version of a removed key that is part of this key; see 'kes key ls --deleted'
     #[arg(long, value_name = "ID")]
     pub(crate) id: Option<String>,
@@ -400,6 +389,14 @@ pub(crate) struct KeyVersionPurgeArgs {
     pub(crate) members: MemberCheckFlag,
     #[command(flatten)]
     pub(crate) keys: NamesArgs,
+}
+
+/// The `--yes` flag of the commands that may ask before they remove or disable something.
+#[derive(Args)]
+pub(crate) struct YesFlag {
+    /// Do not ask for confirmation
+    #[arg(short, long, visible_alias = "force", visible_short_alias = 'f')]
+    pub(crate) yes: bool,
 }
 
 /// The `--skip-member-check` flag, shared by the purge commands.
@@ -414,9 +411,8 @@ pub(crate) struct MemberCheckFlag {
 /// Arguments of `kes key rm`.
 #[derive(Args)]
 pub(crate) struct KeyRemoveArgs {
-    /// Skip the confirmation prompt for keys that may be in use or cannot be restored
-    #[arg(short, long)]
-    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) question: YesFlag,
     #[command(flatten)]
     pub(crate) keys: NamesArgs,
 }
@@ -455,6 +451,10 @@ pub(crate) struct KeyImportArgs {
     /// Accept a name with dots, such as my.key, which MinIO KES cannot use
     #[arg(long)]
     pub(crate) allow_dots: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+
     #[command(flatten)]
     pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
@@ -467,7 +467,7 @@ pub(crate) struct KeyListArgs {
     #[command(flatten)]
     pub(crate) list: ListArgs,
     /// List removed keys that can be restored
-    #[arg(long, conflicts_with = "quiet")]
+    #[arg(long)]
     pub(crate) deleted: bool,
     /// Show when each key was last used
     #[arg(short, long, conflicts_with_all = ["deleted", "quiet"])]

@@ -2,12 +2,13 @@
 
 use keswick_base::text::printable::escape_for_display;
 use keswick_wire::key::{KeyDescription, KeyEditRequest};
+use serde_json::json;
 
 use crate::args::KeyEditArgs;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::quote;
+use crate::terminal::output::{quote, report_change};
 
 /// Runs `kes key edit`.
 pub(crate) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {
@@ -27,7 +28,10 @@ pub(crate) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.keys.connection)?.client;
     let context = format!("failed to edit key {}: ", quote(name));
-    client.edit_key(name, &edit).await.or_failure(&context)
+    client.edit_key(name, &edit).await.or_failure(&context)?;
+
+    let line = format!("Changed key {}", quote(name));
+    report_change(args.keys.json, &line, &json!({ "name": name }))
 }
 
 /// Formats the attributes of a key, each on a line that begins with a line break.

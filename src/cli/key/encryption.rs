@@ -6,48 +6,53 @@ use keswick_base::secret::SecretBytes;
 use keswick_base::text::{base64, decoding};
 use keswick_wire::response::parse_ciphertext;
 
-use super::args::{InputFlag, KeyCipherArgs, KeyDecryptArgs, KeyDekArgs, KeyHmacArgs, KeyUseArgs};
+use super::args::{InputFlag, KeyCipherArgs, KeyDecryptArgs, KeyDekArgs, KeyHmacArgs};
+use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, json_object, print_labeled_error, quote};
 use crate::{connect, files};
 
 pub(super) async fn encrypt(args: &KeyCipherArgs) -> Result<(), Failure> {
-    let mut arguments = Arguments::new("kes key encrypt", &args.call.keys.rest);
+    let mut arguments = Arguments::new("kes key encrypt", &args.keys.rest);
     let name = arguments.required("key name")?;
     let message = message(&mut arguments, &args.input)?;
     let context = arguments.base64("context", args.context.as_deref().unwrap_or_default())?;
 
-    let client = connect::connect(&args.call.keys.connection)?.client;
+    let client = connect::connect(&args.keys.connection)?.client;
     let ciphertext = client.encrypt(name, message.expose(), &context).await;
     let ciphertext = ciphertext.or_failure(&use_context("encrypt message", name))?;
-    print_values(&args.call, &[("ciphertext", &base64::encode(&ciphertext))])
+    print_values(&args.keys, &[("ciphertext", &base64::encode(&ciphertext))])
 }
 
 pub(super) async fn hmac(args: &KeyHmacArgs) -> Result<(), Failure> {
-    let mut arguments = Arguments::new("kes key hmac", &args.call.keys.rest);
+    let mut arguments = Arguments::new("kes key hmac", &args.keys.rest);
     let name = arguments.required("key name")?;
     let message = message(&mut arguments, &args.input)?;
 
-    let client = connect::connect(&args.call.keys.connection)?.client;
+    let client = connect::connect(&args.keys.connection)?.client;
     let hmac = client.hmac(name, message.expose()).await;
     let hmac = hmac.or_failure(&use_context("compute HMAC", name))?;
-    print_values(&args.call, &[("hmac", &base64::encode(&hmac))])
+    print_values(&args.keys, &[("hmac", &base64::encode(&hmac))])
 }
 
 pub(super) async fn decrypt(
-    KeyDecryptArgs { out, cipher: args }: &KeyDecryptArgs,
+    KeyDecryptArgs {
+        out,
+        force,
+        cipher: args,
+    }: &KeyDecryptArgs,
 ) -> Result<(), Failure> {
     let (name, ciphertext, context) = ciphertext_arguments("kes key decrypt", args)?;
-    let client = connect::connect(&args.call.keys.connection)?.client;
+    let client = connect::connect(&args.keys.connection)?.client;
     let plaintext = client.decrypt(name, &ciphertext, &context).await;
     let plaintext = plaintext.or_failure(&use_context("decrypt ciphertext", name))?;
 
     match out {
         Some(path) if path.as_os_str() == "-" => Output::detect().print_bytes(plaintext.expose()),
-        Some(path) => Ok(files::write_private(path, plaintext.expose(), false)?),
+        Some(path) => Ok(files::write_private(path, plaintext.expose(), *force)?),
         None => print_values(
-            &args.call,
+            &args.keys,
             &[("plaintext", &base64::encode(plaintext.expose()))],
         ),
     }
@@ -55,25 +60,25 @@ pub(super) async fn decrypt(
 
 pub(super) async fn rewrap(args: &KeyCipherArgs) -> Result<(), Failure> {
     let (name, ciphertext, context) = ciphertext_arguments("kes key rewrap", args)?;
-    let client = connect::connect(&args.call.keys.connection)?.client;
+    let client = connect::connect(&args.keys.connection)?.client;
     let ciphertext = client.rewrap(name, &ciphertext, &context).await;
     let ciphertext = ciphertext.or_failure(&use_context("rewrap ciphertext", name))?;
-    print_values(&args.call, &[("ciphertext", &base64::encode(&ciphertext))])
+    print_values(&args.keys, &[("ciphertext", &base64::encode(&ciphertext))])
 }
 
 pub(super) async fn dek(args: &KeyDekArgs) -> Result<(), Failure> {
-    let mut arguments = Arguments::new("kes key dek", &args.call.keys.rest);
+    let mut arguments = Arguments::new("kes key dek", &args.keys.rest);
     let name = arguments.required("key name")?;
     let context = args.context.as_deref().or_else(|| arguments.optional());
     arguments.finish()?;
     let context = arguments.base64("context", context.unwrap_or_default())?;
 
-    let client = connect::connect(&args.call.keys.connection)?.client;
+    let client = connect::connect(&args.keys.connection)?.client;
     let key = client.generate_key(name, &context).await;
     let key = key.or_failure(&use_context("derive key", name))?;
 
     print_values(
-        &args.call,
+        &args.keys,
         &[
             ("plaintext", &base64::encode(key.plaintext.expose())),
             ("ciphertext", &base64::encode(&key.ciphertext)),
@@ -108,7 +113,7 @@ fn ciphertext_arguments<'a>(
     command: &str,
     args: &'a KeyCipherArgs,
 ) -> Result<(&'a str, Vec<u8>, Vec<u8>), Failure> {
-    let mut arguments = Arguments::new(command, &args.call.keys.rest);
+    let mut arguments = Arguments::new(command, &args.keys.rest);
     let name = arguments.required("key name")?;
 
     let mut context = args.context.as_deref();
@@ -155,7 +160,7 @@ fn use_context(action: &str, name: &str) -> String {
     }
 }
 
-fn print_values(args: &KeyUseArgs, values: &[(&str, &str)]) -> Result<(), Failure> {
+fn print_values(args: &NamesArgs, values: &[(&str, &str)]) -> Result<(), Failure> {
     let output = Output::detect_captured();
     match args.json {
         true => output.print_fields(values),

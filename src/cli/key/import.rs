@@ -8,7 +8,7 @@ use keswick_base::text::{base64, decoding, user_input};
 use super::args::KeyImportArgs;
 use crate::args::positional::Arguments;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::quote;
+use crate::terminal::output::{Output, quote};
 use crate::{connect, files};
 
 /// Runs `kes key import`.
@@ -45,7 +45,12 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
     let imported = client.import_key(name, key.expose(), "AES256", args.allow_dots);
     imported
         .await
-        .or_failure(&format!("failed to import {}: ", quote(name)))
+        .or_failure(&format!("failed to import {}: ", quote(name)))?;
+
+    match args.json {
+        true => Output::detect().print_fields(&[("name", name)]),
+        false => Ok(()),
+    }
 }
 
 /// Parses a key in base64, which may follow `name` and a colon. Error messages contain nothing of

@@ -3,7 +3,7 @@
 
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
-use keswick_client::Client;
+use keswick_client::{Client, ClientError};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
 use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, RestoreOrPurgeRequest};
@@ -16,15 +16,15 @@ use crate::args::{
     KeyPurgeArgs, KeyRemoveArgs, KeyRestoreArgs, KeyRotateArgs, KeyVersionCommand, ListArgs,
     NamesArgs,
 };
-use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{
-    Output, is_interactive_session, print_confirmation, print_labeled_error, print_note,
-    print_stderr, quote,
+    Output, is_interactive_session, print_labeled_error, print_note, print_stderr, quote,
+    report_change,
 };
 use crate::terminal::progress::with_progress;
 use crate::terminal::question::prompt_yes_no;
 use crate::terminal::time;
+use crate::{connect, ls};
 
 /// Number of days for which a key counts as recently used. Removing such a key interactively
 /// requires confirmation.
@@ -49,7 +49,7 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
                 .await
                 .or_failure(&context)?;
             note_rotation(&client, name).await;
-            match args.json {
+            match args.keys.json {
                 true => output.print_json(&json!({ "name": name, "version": version }), false)?,
                 false => {
                     output.print(&format!("Key {} has version {version} now\n", quote(name)))?;
@@ -64,7 +64,7 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
             note_rotation(&client, name).await;
         }
 
-        if args.json {
+        if args.keys.json {
             output.print_json(&json!({ "name": name, "every_hours": every }), false)?;
             continue;
         }
@@ -92,11 +92,18 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
             false => client.disable_key(name, None).await,
         };
         changed.or_failure(&format!("failed to {verb} key {}: ", quote(name)))?;
+
+        let line = match is_enabled {
+            true => format!("Enabled key {}. {RESTART_ADVICE}", quote(name)),
+            false => format!("Disabled key {}", quote(name)),
+        };
+        report_change(
+            args.json,
+            &line,
+            &json!({ "name": name, "state": format!("{verb}d") }),
+        )?;
     }
 
-    if is_enabled {
-        print_confirmation(RESTART_ADVICE);
-    }
     Ok(())
 }
 
@@ -145,7 +152,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
 
     let changed = match command {
         KeyVersionCommand::Disable(args) => {
-            let asks = is_default_key && !args.force && is_interactive_session();
+            let asks = is_default_key && !args.question.yes && is_interactive_session();
             if asks && !confirm_or_keep(&format!("Disable {what}?"), &what).await? {
                 return Ok(());
             }
@@ -153,7 +160,8 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         }
         KeyVersionCommand::Enable(_) => client.enable_key(name, Some(number)).await,
         KeyVersionCommand::Rm(args) => {
-            if !args.force && !confirm_version_removal(&client, name, &what, is_default_key).await?
+            if !args.question.yes
+                && !confirm_version_removal(&client, name, &what, is_default_key).await?
             {
                 return Ok(());
             }
@@ -161,7 +169,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         }
         KeyVersionCommand::Restore(_) => client.restore_key(name, &version).await,
         KeyVersionCommand::Purge(args) => {
-            if !args.force && !confirm_purge(&what).await? {
+            if !args.question.yes && !confirm_purge(&what).await? {
                 return Ok(());
             }
             let purge = RestoreOrPurgeRequest {
@@ -169,14 +177,16 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
                 ..version
             };
             let pending = client.purge_key(name, &purge).await;
-            report_pending_nodes(&pending.or_failure(&context)?);
-            return Ok(());
+            let result = json!({ "name": name, "version": number });
+            return report_purge(
+                args.keys.json,
+                &what,
+                result,
+                &pending.or_failure(&context)?,
+            );
         }
     };
 
-    if verb == "enable" && changed.is_ok() {
-        print_confirmation(RESTART_ADVICE);
-    }
     if verb == "disable"
         && number == FIRST_VERSION
         && changed.is_ok()
@@ -192,7 +202,30 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         Err(error) if error.is_api(404, KEY_NOT_FOUND) => Err(Failure::Refused(format!(
             "{context}there is no such key, or it has no such version"
         ))),
-        changed => changed.or_failure(&context),
+        changed => {
+            changed.or_failure(&context)?;
+            let (state, line) = version_outcome(command, &what);
+            report_change(
+                args.json,
+                &line,
+                &json!({ "name": name, "version": number, "state": state }),
+            )
+        }
+    }
+}
+
+/// Returns the state of the version `what` after `command`, and the line that confirms the change.
+fn version_outcome(command: &KeyVersionCommand, what: &str) -> (&'static str, String) {
+    match command {
+        KeyVersionCommand::Disable(_) => ("disabled", format!("Disabled {what}")),
+        KeyVersionCommand::Enable(_) => ("enabled", format!("Enabled {what}. {RESTART_ADVICE}")),
+        KeyVersionCommand::Restore(_) => (
+            "disabled",
+            format!("Restored {what}, which is still disabled"),
+        ),
+        KeyVersionCommand::Rm(_) | KeyVersionCommand::Purge(_) => {
+            ("removed", format!("Removed {what}"))
+        }
     }
 }
 
@@ -208,7 +241,10 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     for name in names {
         let context = format!("failed to remove key {}: ", quote(name));
         let is_default_key = default_keys.warn_if_needed(name);
-        if is_by_hand && !args.force && !confirm_removal(&client, name, is_default_key).await? {
+        if is_by_hand
+            && !args.question.yes
+            && !confirm_removal(&client, name, is_default_key).await?
+        {
             print_stderr(&format!("Kept key {}\n", quote(name)));
             continue;
         }
@@ -221,7 +257,9 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
         if !warning.is_empty() {
             print_labeled_error("WARNING:", &warning);
         }
-        if let Some(before) = before {
+        if args.keys.json {
+            Output::detect().print_fields(&[("name", name), ("state", "removed")])?;
+        } else if let Some(before) = before {
             print_restore_hint(&client, name, &before).await;
         }
     }
@@ -237,6 +275,8 @@ async fn confirm_removal(
     is_default_key: bool,
 ) -> Result<bool, Failure> {
     let last_use = match client.describe_key_with_versions(name).await {
+        // The server will reject the removal, so a question would be pointless.
+        Ok(key) if key.deletion_protected => return Ok(true),
         Ok(key) => key.last_use.filter(|last| is_recent(&last.at)),
         // The user may lack only the permission to describe the key.
         Err(error) if error.status() == Some(403) => None,
@@ -329,17 +369,28 @@ async fn deleted_keys(client: &Client, name: &str) -> Option<Vec<DeletedKeyDescr
 }
 
 /// Describes when the key `name` was removed and how to restore it. Returns `None` if it is not
-/// known to be restorable.
-pub(crate) async fn removal_text(client: &Client, name: &str) -> Option<String> {
-    let page = client.deleted_keys_page(name).await.ok()?;
+/// restorable.
+pub(crate) async fn removal_text(
+    client: &Client,
+    name: &str,
+) -> Result<Option<String>, ClientError> {
+    let page = match client.deleted_keys_page(name).await {
+        // The keystore or this server version doesn't keep removed keys.
+        Err(error) if matches!(error.status(), Some(404 | 501)) => return Ok(None),
+        page => page?,
+    };
+
     let mut removed = page.keys.iter().filter(|key| key.name == name);
-    let (at, hours) = removed.find_map(|key| Some((&key.deleted_at, key.purge_in_hours?)))?;
+    let Some((at, hours)) = removed.find_map(|key| Some((&key.deleted_at, key.purge_in_hours?)))
+    else {
+        return Ok(None);
+    };
 
     let at = time::format_in_server_zone(at);
     let left = format_hours(hours);
-    Some(format!(
+    Ok(Some(format!(
         "It was removed at {at}, and can be restored for {left}: kes key restore {name}"
-    ))
+    )))
 }
 
 /// Tells the user whether and how a just-removed key can be restored. `before` lists previously
@@ -408,12 +459,18 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
         }
         restored => {
             restored.or_failure(&context)?;
-            let restored = quote(args.to.as_deref().unwrap_or(name));
-            print_confirmation(&match args.add {
+            let new_name = args.to.as_deref().unwrap_or(name);
+            let restored = quote(new_name);
+            let line = match args.add {
                 true => format!("Key {restored} now also decrypts the data of the removed key"),
                 false => format!("Restored key {restored}"),
-            });
-            print_confirmation(RESTART_ADVICE);
+            };
+            let result = json!({ "name": new_name, "id": request.id, "added": args.add });
+            report_change(
+                args.keys.json,
+                &format!("{line}. {RESTART_ADVICE}"),
+                &result,
+            )?;
 
             if args.add
                 && client
@@ -442,7 +499,7 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), false, &context).await?;
 
     DefaultKeys::find(&client).await.warn_if_needed(name);
-    if !args.force && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
+    if !args.question.yes && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
         return Ok(());
     }
 
@@ -452,7 +509,28 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
         ..RestoreOrPurgeRequest::default()
     };
     let pending = client.purge_key(name, &request).await;
-    report_pending_nodes(&pending.or_failure(&context)?);
+    let what = format!("key {}", quote(name));
+    let result = json!({ "name": name, "id": request.id });
+    report_purge(
+        args.keys.json,
+        &what,
+        result,
+        &pending.or_failure(&context)?,
+    )
+}
+
+/// Confirms the purge of `what`, which the disks of the `pending` nodes may still have.
+fn report_purge(
+    json: bool,
+    what: &str,
+    mut result: serde_json::Value,
+    pending: &[String],
+) -> Result<(), Failure> {
+    result["state"] = "purged".into();
+    result["pending"] = pending.into();
+    report_change(json, &format!("Purged {what}"), &result)?;
+
+    report_pending_nodes(pending);
     Ok(())
 }
 
@@ -556,6 +634,13 @@ pub(crate) async fn list_deleted(
         return output.print_json(&deleted, false);
     }
 
+    if args.quiet {
+        let mut names = Vec::from_iter(deleted.into_iter().map(|key| key.name));
+        names.dedup();
+        return ls::print("", names, args);
+    }
+
+    let time_width = time::column_width();
     let all: Vec<&DeletedKeyDescription> = deleted.iter().collect();
     let width = all
         .iter()
@@ -564,7 +649,7 @@ pub(crate) async fn list_deleted(
         .unwrap_or(0)
         .max(4);
     let mut text = format!(
-        "{:<width$}  {:<9} {:<19} Restorable for\n",
+        "{:<width$}  {:<9} {:<time_width$} Restorable for\n",
         "Key", "ID", "Removed"
     );
 
@@ -643,7 +728,8 @@ pub(crate) fn last_use_text(last: Option<&KeyLastUse>) -> String {
     };
 
     format!(
-        "{at}-{hour}:59 ({}){doubt}",
+        "{at}-{hour}:59{} ({}){doubt}",
+        time::zone_suffix(),
         escape_for_display(&operations)
     )
 }

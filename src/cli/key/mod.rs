@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 pub(crate) mod attributes;
+mod create;
 mod encryption;
 mod import;
 mod import_vault;
@@ -12,8 +13,7 @@ mod uses;
 use std::io::{self, IsTerminal as _};
 
 use keswick_base::text::printable::escape_for_display;
-use keswick_crypto::signing::SigningKeyType;
-use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
+use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::KeyVersionDescription;
 
 use self::attributes::attributes_text;
@@ -23,13 +23,13 @@ use super::args::{DescribeArgs, KeyCommand, KeyListArgs};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::ls;
-use super::terminal::output::{Output, quote};
+use super::terminal::output::Output;
 use super::terminal::time;
 
 /// Runs `kes key`.
 pub(crate) async fn run(command: &KeyCommand) -> Result<(), Failure> {
     match command {
-        KeyCommand::Create(args) => create(args).await,
+        KeyCommand::Create(args) => create::run(args).await,
         KeyCommand::Import(args) => import::run(args).await,
         KeyCommand::ImportVault(args) => import_vault::run(args).await,
         KeyCommand::Info(args) => info(args).await,
@@ -53,62 +53,6 @@ pub(crate) async fn run(command: &KeyCommand) -> Result<(), Failure> {
     }
 }
 
-async fn create(
-    args::KeyCreateArgs {
-        if_missing,
-        signing_type,
-        call: args,
-    }: &args::KeyCreateArgs,
-) -> Result<(), Failure> {
-    Arguments::new("kes key create", &args.keys.rest).required("key name")?;
-    let client = connect::connect(&args.keys.connection)?.client;
-
-    for name in &args.keys.rest {
-        let context = format!("failed to create key {}: ", quote(name));
-        // A new key would hide an accidental removal until it is too late to undo it.
-        if *if_missing
-            && client
-                .describe_key_with_versions(name)
-                .await
-                .is_err_and(|error| error.is_api(404, KEY_NOT_FOUND))
-            && let Some(removal) = lifecycle::removal_text(&client, name).await
-        {
-            return Err(Failure::Refused(format!(
-                "{context}for another key of this name, leave out '--if-missing'\n{removal}"
-            )));
-        }
-
-        let created = match signing_type {
-            Some(key_type) => client.create_signing_key(name, key_type.as_str()).await,
-            None => client.create_key(name).await,
-        };
-        match created {
-            Err(error) if *if_missing && error.is_api(400, KEY_EXISTS) => {
-                match client.describe_key_with_versions(name).await {
-                    Ok(key) if SigningKeyType::parse(&key.algorithm) != *signing_type => {
-                        let found = escape_for_display(&key.algorithm);
-                        return Err(Failure::Refused(format!(
-                            "{context}it exists with the type {found}"
-                        )));
-                    }
-                    // Creating an encryption key needs no right to describe it.
-                    Err(_) if signing_type.is_none() => {}
-                    key => drop(
-                        key.or_failure(&format!("{context}it exists, and its type is unknown: "))?,
-                    ),
-                }
-            }
-            created => created.or_failure(&context)?,
-        }
-
-        if args.json {
-            Output::detect().print_fields(&[("name", name)])?;
-        }
-    }
-
-    Ok(())
-}
-
 async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key info", &args.rest);
     let name = arguments.required("key name")?;
@@ -120,7 +64,7 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     if key
         .as_ref()
         .is_err_and(|error| error.is_api(404, KEY_NOT_FOUND))
-        && let Some(removal) = lifecycle::removal_text(&client, name).await
+        && let Ok(Some(removal)) = lifecycle::removal_text(&client, name).await
     {
         return Err(Failure::Refused(format!(
             "{context}{KEY_NOT_FOUND}\n{removal}"
@@ -171,8 +115,9 @@ fn versions_text(versions: &[KeyVersionDescription]) -> String {
 
     let version = "Version";
     let date = "Date";
+    let width = time::column_width();
     let state = "State";
-    format!("\n\n{version:<11} {date:<19} {state:<9} Last use{lines}")
+    format!("\n\n{version:<11} {date:<width$} {state:<9} Last use{lines}")
 }
 
 async fn list(args: &KeyListArgs) -> Result<(), Failure> {

@@ -3,6 +3,8 @@
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::Client;
+use keswick_crypto::aws_secret_record::Salts;
+use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::KeyDescription;
 
@@ -34,6 +36,10 @@ pub(super) async fn list(
 
     let mut unknown = Vec::new();
     if let Some(hours) = args.unused {
+        // The server needs its reserved keys whether or not a client uses them.
+        keys.retain(|key| {
+            key.created_by != CLIENTS_KEY_CREATOR && Salts::parse(&key.created_by).is_none()
+        });
         unknown.extend(keys.extract_if(.., |key| is_unused(key, hours).is_none()));
         keys.retain(|key| is_unused(key, hours) == Some(true));
     }

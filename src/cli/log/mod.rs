@@ -131,8 +131,9 @@ impl EventPrinter<'_> {
     async fn follow_audit(&self, client: &Client, server: &str) -> Result<(), Failure> {
         let mut events = client.audit_log().await.or_failure(CONTEXT)?;
         if !self.args.json && !self.has_header.replace(true) {
+            let width = 8 + time::zone_suffix().len();
             let header = format!(
-                "{:<8}    {:<6}    {:<20}    {:<15}    {:<30}    Latency",
+                "{:<width$}    {:<6}    {:<20}    {:<15}    {:<30}    Latency",
                 "Time", "Status", "Identity", "IP", "API"
             );
             self.output

@@ -17,14 +17,14 @@ use keswick_wire::policy::Patterns;
 use keswick_wire::policy_request::{WritePolicyRequest, parse_policy_request};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::files::{self, FileError};
-use crate::terminal::output::{print_labeled_error, quote};
+use crate::terminal::output::{print_labeled_error, quote, report_change};
 
 /// JSON fields allowed in a policy file: the rules, plus the metadata that `kes policy show` and
 /// older clients write.
@@ -84,7 +84,9 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     for rule in ineffective_rules(&Policy::new(policy.allow.0, policy.deny.0)) {
         print_labeled_error("WARNING:", &rule.to_string());
     }
-    Ok(())
+
+    let line = format!("Stored policy {}", quote(name));
+    report_change(args.json, &line, &json!({ "name": name }))
 }
 
 /// Runs `kes policy assign`.
@@ -106,6 +108,13 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
             .assign_policy(policy, identity)
             .await
             .or_failure(&context)?;
+
+        let line = format!("Assigned policy {} to {}", quote(policy), quote(identity));
+        report_change(
+            args.json,
+            &line,
+            &json!({ "identity": identity, "policy": policy }),
+        )?;
 
         if !Identity::from_user_input(identity).is_key_hash() {
             let warning = format!(
@@ -141,6 +150,9 @@ pub(crate) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Fa
             }
             removed => removed.or_failure(&context)?,
         }
+
+        let line = format!("Removed policy {}", quote(name));
+        report_change(args.json, &line, &json!({ "name": name }))?;
     }
     Ok(())
 }
@@ -157,6 +169,9 @@ pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
             .delete_identity(identity)
             .await
             .or_failure(&context)?;
+
+        let line = format!("Removed identity {}", quote(identity));
+        report_change(args.json, &line, &json!({ "identity": identity }))?;
     }
     Ok(())
 }

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use keswick_base::phase::Phase;
 use keswick_base::text::duration::display_seconds;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
-use keswick_wire::status::StatusResponse;
+use keswick_wire::status::{DIRECTORY_LOST, StatusResponse};
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -27,7 +28,7 @@ pub(crate) struct Row {
     endpoint: String,
     /// Whether the server is ready to serve keys.
     ok: bool,
-    /// `up`, or `down` if the status request failed.
+    /// `up`, or `down` if the server has not responded.
     state: &'static str,
     #[serde(skip_serializing_if = "String::is_empty")]
     error: String,
@@ -133,7 +134,11 @@ impl Row {
             Err(error) => Self {
                 endpoint,
                 ok: false,
-                state: "down",
+                state: if error.status().is_some() {
+                    "up"
+                } else {
+                    "down"
+                },
                 error: error.to_string().replace('\n', " "),
                 latency_ms: None,
                 lag: None,
@@ -176,7 +181,14 @@ impl Row {
 pub(crate) fn all_phases(status: &StatusResponse) -> String {
     let others = status.other_phases.iter().map(String::as_str);
     let phases = Vec::from_iter(std::iter::once(phase(status)).chain(others));
-    escape_for_display(&phases.join(", ")).into_owned()
+    let text = escape_for_display(&phases.join(", ")).into_owned();
+
+    match &status.cluster {
+        Some(node) if node.problem == DIRECTORY_LOST => {
+            text.replace(Phase::DiskFull.as_str(), "directory lost")
+        }
+        _ => text,
+    }
 }
 
 /// Returns a server's phase (its readiness state). Falls back to the keystore status if the server
@@ -220,14 +232,14 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_down_does_not_affect_other_rows() {
-        let gone = ClientError::Api {
+    fn a_server_that_rejects_the_client_is_up_and_does_not_affect_other_rows() {
+        let denied = ClientError::Api {
             status: 403,
             message: "not authorized".to_owned(),
         };
         let table = table(vec![
             Ok(status("leader", "ready", 42)),
-            Err(gone),
+            Err(denied),
             Ok(status("follower", "no quorum", 40)),
         ]);
         assert!(!table.is_ok());
@@ -239,7 +251,7 @@ mod tests {
                         Keystore  Uptime\n\
                         ● a:7373  up     ready      v1       3ms      leader    7     0    \
                         ok        0s\n\
-                        ● b:7373  down   -          -        -        -         -     -    \
+                        ● b:7373  up     -          -        -        -         -     -    \
                         -         -\n    \
                         not authorized\n\
                         ● c:7373  up     no quorum  v1       3ms      follower  7     2    \
@@ -248,7 +260,7 @@ mod tests {
         let line = table.to_json(false).expect("JSON");
         assert_eq!(line.lines().count(), 1, "{line}");
         assert!(
-            line.contains("\"endpoint\":\"b:7373\",\"ok\":false,\"state\":\"down\""),
+            line.contains("\"endpoint\":\"b:7373\",\"ok\":false,\"state\":\"up\""),
             "{line}"
         );
     }

@@ -2,7 +2,7 @@
 //! because scripts match them.
 
 use keswick_client::ClientError;
-use keswick_wire::error::{NOT_ALLOWED, parse_invalid_name};
+use keswick_wire::error::{DECRYPT_FAILED, NOT_ALLOWED, parse_invalid_name};
 
 use crate::connect::{ConnectError, used_identity};
 use crate::failure::Failure;
@@ -54,6 +54,10 @@ fn hint_for_request(error: &ClientError) -> Option<&'static str> {
             "check that the server runs, and that KES_SERVER has its address"
         }
         ClientError::Api { status: 503, .. } => "'kes diagnose' shows the cause",
+        _ if error.is_api(400, DECRYPT_FAILED) => {
+            "check the key and the context. A disabled or removed version also causes this error; \
+             'kes key info' shows the versions"
+        }
         ClientError::Api { message, .. } => match parse_invalid_name(message)? {
             ("identity", _) => {
                 "'kes identity of FILE' prints the identity of an API key or a certificate"

@@ -306,6 +306,25 @@ pub(crate) fn print_confirmation(line: &str) {
     }
 }
 
+/// Reports a successful change: as one line with `result` if `json` is set, and otherwise like
+/// [`print_confirmation`].
+///
+/// # Errors
+///
+/// Fails if standard output cannot be written.
+pub(crate) fn report_change(
+    json: bool,
+    line: &str,
+    result: &serde_json::Value,
+) -> Result<(), Failure> {
+    if json {
+        return Output::detect().print_json(result, false);
+    }
+
+    print_confirmation(line);
+    Ok(())
+}
+
 /// Serializes `value` like Go's JSON encoder: with `<`, `>` and `&` escaped, and without a trailing
 /// newline. Also escapes characters that could mislead a reader on a terminal.
 ///

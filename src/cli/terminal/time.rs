@@ -1,7 +1,9 @@
-//! Formats timestamps for command output: `2026-11-22 01:02:15`, without a time zone.
+//! Formats timestamps for command output: `2026-11-22 01:02:15 UTC` at a terminal.
 //!
-//! Servers send RFC 3339. For compatibility, some commands show the time in the server's zone and
-//! others in the local zone.
+//! Servers send RFC 3339. For compatibility, a pipe gets no zone, with the server's time from some
+//! commands and the local time from others.
+
+use std::io::{self, IsTerminal as _};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -16,20 +18,46 @@ pub(crate) fn is_known(rfc3339: &str) -> bool {
     rfc3339 != UNKNOWN && !rfc3339.is_empty()
 }
 
-/// Formats the date and time in the server's time zone.
+/// Returns the text that follows each time, which is empty for a pipe.
+pub(crate) fn zone_suffix() -> &'static str {
+    // Unit tests must not depend on where their output goes.
+    if io::stdout().is_terminal() && !cfg!(test) {
+        " UTC"
+    } else {
+        ""
+    }
+}
+
+/// Returns the width of a column with dates and times.
+pub(crate) fn column_width() -> usize {
+    "2026-11-22 01:02:15".len() + zone_suffix().len()
+}
+
+/// Formats the date and time. A pipe gets the server's time zone.
 pub(crate) fn format_in_server_zone(rfc3339: &str) -> String {
-    let date = rfc3339.get(..10).unwrap_or_default();
-    escape_for_display(&format!("{date} {}", time_of_day_in_server_zone(rfc3339))).into_owned()
+    for_terminal(rfc3339).unwrap_or_else(|| as_sent(rfc3339))
 }
 
-/// Returns the time of day in the server's time zone.
-pub(crate) fn time_of_day_in_server_zone(rfc3339: &str) -> &str {
-    rfc3339.get(11..19).unwrap_or_default()
+/// Formats the time of day. A pipe gets the server's time zone.
+pub(crate) fn time_of_day_in_server_zone(rfc3339: &str) -> String {
+    format_in_server_zone(rfc3339).chars().skip(11).collect()
 }
 
-/// Formats date and time in the local time zone.
+/// Formats the date and time. A pipe gets the local time zone.
 pub(crate) fn format_in_local_zone(rfc3339: &str) -> String {
-    format_in_zone(rfc3339, TimeZone::system())
+    for_terminal(rfc3339).unwrap_or_else(|| format_in_zone(rfc3339, TimeZone::system()))
+}
+
+/// Returns `None` for a pipe.
+fn for_terminal(rfc3339: &str) -> Option<String> {
+    let suffix = zone_suffix();
+    (!suffix.is_empty()).then(|| format_in_zone(rfc3339, TimeZone::UTC) + suffix)
+}
+
+fn as_sent(rfc3339: &str) -> String {
+    let date = rfc3339.get(..10).unwrap_or_default();
+    let time = rfc3339.get(11..19).unwrap_or_default();
+    escape_for_display(&format!("{date} {time}")).into_owned()
 }
 
 fn format_in_zone(rfc3339: &str, zone: TimeZone) -> String {
@@ -38,7 +66,7 @@ fn format_in_zone(rfc3339: &str, zone: TimeZone) -> String {
             .to_zoned(zone)
             .strftime("%Y-%m-%d %H:%M:%S")
             .to_string(),
-        Err(_) => format_in_server_zone(rfc3339),
+        Err(_) => as_sent(rfc3339),
     }
 }
 

@@ -24,6 +24,9 @@ pub(crate) struct PlanFlags {
     /// Carry out the plan without asking; required without a terminal
     #[arg(short, long)]
     pub(super) yes: bool,
+    /// Print JSON at the end, and the plan and the progress on standard error
+    #[arg(long)]
+    pub(super) json: bool,
     #[arg(hide = true, num_args = 0..)]
     pub(super) rest: Vec<String>,
 }

@@ -9,20 +9,50 @@ mod rejoin;
 mod switch;
 mod takeover;
 
+use std::cell::RefCell;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use keswick_client::Client;
 use keswick_config::{self as config, ClusterConfig};
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus};
+use serde_json::json;
 
 use self::args::{PlanFlags, SiteCommand};
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, is_interactive_session};
+use crate::terminal::output::{Output, is_interactive_session, print_stderr};
 use crate::terminal::question::prompt_yes_no;
+
+tokio::task_local! {
+    /// Lines that the command has printed so far. Only set with `--json`.
+    static MESSAGES: RefCell<Vec<String>>;
+}
 
 /// Runs `kes cluster site`.
 pub(super) async fn run(command: &SiteCommand) -> Result<(), Failure> {
+    let flags = match command {
+        SiteCommand::Switch(args) => &args.plan,
+        SiteCommand::TakeOver(args) => &args.plan,
+        SiteCommand::Rejoin(args) => &args.plan,
+        SiteCommand::EndTakeover(args) => &args.plan,
+    };
+    if !flags.json {
+        return perform(command).await;
+    }
+
+    let collect = async {
+        perform(command)
+            .await
+            .map(|()| MESSAGES.with(RefCell::take))
+    };
+    let messages = MESSAGES.scope(RefCell::default(), collect).await?;
+    Output::detect().print_json(
+        &json!({ "dry_run": flags.dry_run, "messages": messages }),
+        false,
+    )
+}
+
+async fn perform(command: &SiteCommand) -> Result<(), Failure> {
     match command {
         SiteCommand::Switch(args) => Box::pin(switch::run(args)).await,
         SiteCommand::TakeOver(args) => Box::pin(takeover::begin(args)).await,
@@ -54,7 +84,18 @@ impl PlanFlags {
 }
 
 fn print_line(line: &str) -> Result<(), Failure> {
-    Output::detect().print(&format!("{line}\n"))
+    print_text(&format!("{line}\n"))
+}
+
+/// Prints `text` for the operator. With `--json`, standard output is kept for the result.
+fn print_text(text: &str) -> Result<(), Failure> {
+    let collected = MESSAGES.try_with(|messages| {
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        messages.borrow_mut().extend(lines.map(str::to_owned));
+        print_stderr(text);
+    });
+
+    collected.or_else(|_| Output::detect().print(text))
 }
 
 /// Returns the status of the cluster. Fails without a quorum, because the status may then be

@@ -272,7 +272,7 @@ async fn compare(
             let compared =
                 compared.or_failure("failed to compare the old data with the cluster: ")?;
             let output = Output::detect();
-            output.print(&snapshot::merge_text(&output, file, &compared, true))?;
+            super::print_text(&snapshot::merge_text(&output, file, &compared, true))?;
             steps = next_steps(&compared, file, can_restore);
         }
 

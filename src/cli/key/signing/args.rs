@@ -6,7 +6,8 @@ use clap::Args;
 use keswick_crypto::hash::HashAlgorithm;
 use keswick_crypto::signing::SigningKeyType;
 
-use crate::key::args::{InputFlag, KeyUseArgs};
+use crate::args::NamesArgs;
+use crate::key::args::InputFlag;
 
 /// Arguments of `kes key sign`.
 #[derive(Args)]
@@ -14,6 +15,9 @@ pub(crate) struct KeySignArgs {
     /// Write the signature itself to this new file instead of printing JSON; '-' is standard output
     #[arg(short, long, value_name = "FILE", conflicts_with = "json")]
     pub(super) out: Option<PathBuf>,
+    /// With --out, replace an existing file
+    #[arg(short, long)]
+    pub(super) force: bool,
     #[command(flatten)]
     pub(super) common: SignatureArgs,
 }
@@ -44,7 +48,7 @@ pub(super) struct SignatureArgs {
     #[arg(long, value_name = "NAME")]
     pub(super) padding: Option<String>,
     #[command(flatten)]
-    pub(super) call: KeyUseArgs,
+    pub(super) keys: NamesArgs,
 }
 
 /// Arguments of `kes key public`.
@@ -54,7 +58,7 @@ pub(crate) struct KeyPublicArgs {
     #[arg(long, value_name = "NUMBER")]
     pub(super) key_version: Option<u32>,
     #[command(flatten)]
-    pub(super) call: KeyUseArgs,
+    pub(super) keys: NamesArgs,
 }
 
 pub(crate) fn parse_key_type(name: &str) -> Result<SigningKeyType, String> {

@@ -27,10 +27,16 @@ use crate::{connect, files};
 /// together with a signature.
 const MESSAGE_BYTES_MAX: usize = 700 << 10;
 
-pub(super) async fn sign(KeySignArgs { out, common: args }: &KeySignArgs) -> Result<(), Failure> {
+pub(super) async fn sign(
+    KeySignArgs {
+        out,
+        force,
+        common: args,
+    }: &KeySignArgs,
+) -> Result<(), Failure> {
     let (name, input) = open_input("kes key sign", args)?;
     let context = format!("failed to sign with {}: ", quote(name));
-    let client = connect::connect(&args.call.keys.connection)?.client;
+    let client = connect::connect(&args.keys.connection)?.client;
     let (key_type, _) = describe(&client, name, &context).await?;
 
     let request = build_request(args, key_type, input, None)?;
@@ -38,7 +44,7 @@ pub(super) async fn sign(KeySignArgs { out, common: args }: &KeySignArgs) -> Res
 
     match out {
         Some(path) if path.as_os_str() == "-" => Output::detect().print_bytes(&signed.signature),
-        Some(path) => Ok(files::write_public(path, &signed.signature)?),
+        Some(path) => Ok(files::write_public(path, &signed.signature, *force)?),
         None => Output::detect().print_json(&signed, false),
     }
 }
@@ -67,10 +73,17 @@ pub(super) async fn verify(
             "only one of --in and --signature can be standard input",
         ));
     }
+
     let signature = SignatureFile::parse(files::read_input(file)?.expose());
+    if signature.bytes.is_empty() {
+        return Err(Failure::Refused(format!(
+            "the signature file '{}' is empty",
+            file.display()
+        )));
+    }
 
     let context = format!("failed to verify with {}: ", quote(name));
-    let client = connect::connect(&args.call.keys.connection)?.client;
+    let client = connect::connect(&args.keys.connection)?.client;
     let (key_type, public_keys) = describe(&client, name, &context).await?;
 
     let mut request = SignatureRequest {
@@ -91,7 +104,7 @@ pub(super) async fn verify(
     for version in versions {
         request.version = Some(version);
         if client.verify(name, &request).await.or_failure(&context)? {
-            return match args.call.json {
+            return match args.keys.json {
                 true => output.print_json(&json!({ "valid": true, "version": version }), false),
                 false => output.print(&format!(
                     "The signature is valid for version {version} of {}\n",
@@ -101,7 +114,7 @@ pub(super) async fn verify(
         }
     }
 
-    if args.call.json {
+    if args.keys.json {
         output.print_json(&json!({ "valid": false }), false)?;
     }
 
@@ -119,12 +132,12 @@ pub(super) async fn verify(
 }
 
 pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
-    let mut arguments = Arguments::new("kes key public", &args.call.keys.rest);
+    let mut arguments = Arguments::new("kes key public", &args.keys.rest);
     let name = arguments.required("key name")?;
     arguments.finish()?;
 
     let context = format!("failed to get the public key of {}: ", quote(name));
-    let client = connect::connect(&args.call.keys.connection)?.client;
+    let client = connect::connect(&args.keys.connection)?.client;
     let (key_type, public_keys) = describe(&client, name, &context).await?;
 
     let key = public_keys
@@ -145,7 +158,7 @@ pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
 
     let output = Output::detect();
     let text = pem::encode_public_key(&key.der);
-    match args.call.json {
+    match args.keys.json {
         true => output.print_json(
             &json!({ "type": key_type.as_str(), "version": key.version, "public_key": text }),
             false,
@@ -197,13 +210,12 @@ fn open_input<'a>(
     command: &str,
     args: &'a SignatureArgs,
 ) -> Result<(&'a str, Box<dyn Read>), Failure> {
-    let mut arguments = Arguments::new(command, &args.call.keys.rest);
+    let mut arguments = Arguments::new(command, &args.keys.rest);
     let name = arguments.required("key name")?;
 
     let Some(path) = &args.input.file else {
         // A signature of a file's name would seem to verify the file, whatever its content is.
         if args
-            .call
             .keys
             .rest
             .get(1)

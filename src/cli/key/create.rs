@@ -1,0 +1,107 @@
+//! `kes key create`.
+
+use keswick_base::text::printable::escape_for_display;
+use keswick_client::Client;
+use keswick_crypto::signing::SigningKeyType;
+use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
+use serde_json::json;
+
+use super::args::KeyCreateArgs;
+use super::lifecycle::removal_text;
+use crate::args::positional::Arguments;
+use crate::connect;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{print_labeled_error, quote, report_change};
+
+pub(super) async fn run(args: &KeyCreateArgs) -> Result<(), Failure> {
+    Arguments::new("kes key create", &args.keys.rest).required("key name")?;
+    let client = connect::connect(&args.keys.connection)?.client;
+
+    for name in &args.keys.rest {
+        let is_created = create(&client, name, args).await?;
+
+        let line = match is_created {
+            true => format!("Created key {}", quote(name)),
+            false => format!("Key {} exists already", quote(name)),
+        };
+        let result = match args.if_missing {
+            true => json!({ "name": name, "created": is_created }),
+            false => json!({ "name": name }),
+        };
+
+        // The form of the command that MinIO KES has prints nothing.
+        if args.keys.json || args.if_missing || args.signing_type.is_some() {
+            report_change(args.keys.json, &line, &result)?;
+        }
+    }
+
+    Ok(())
+}
+
+/// Returns whether the key is new.
+async fn create(client: &Client, name: &str, args: &KeyCreateArgs) -> Result<bool, Failure> {
+    let context = format!("failed to create key {}: ", quote(name));
+    let is_unchecked = args.if_missing && !check_not_removed(client, name, &context).await?;
+
+    let created = match args.signing_type {
+        Some(key_type) => client.create_signing_key(name, key_type.as_str()).await,
+        None => client.create_key(name).await,
+    };
+    match created {
+        Err(error) if args.if_missing && error.is_api(400, KEY_EXISTS) => {
+            check_type(client, name, args.signing_type, &context).await?;
+            return Ok(false);
+        }
+        created => created.or_failure(&context)?,
+    }
+
+    if is_unchecked {
+        let warning = format!(
+            "created key {}, but this identity may not check whether a key of this name was \
+             removed; the admin sees that with 'kes key ls --deleted'",
+            quote(name)
+        );
+        print_labeled_error("WARNING:", &warning);
+    }
+    Ok(true)
+}
+
+/// Fails if a new key would take the name of a restorable one, and so hide an accidental removal.
+/// Returns `false` if the client lacks the rights to find that out.
+async fn check_not_removed(client: &Client, name: &str, context: &str) -> Result<bool, Failure> {
+    let removal = match client.describe_key_with_versions(name).await {
+        Err(error) if error.is_api(404, KEY_NOT_FOUND) => removal_text(client, name).await,
+        described => described.map(|_| None),
+    };
+
+    match removal {
+        Ok(None) => Ok(true),
+        Ok(Some(removal)) => Err(Failure::Refused(format!(
+            "{context}for another key of this name, leave out '--if-missing'\n{removal}"
+        ))),
+        Err(error) if error.status() == Some(403) => Ok(false),
+        Err(error) => Err(error).or_failure(context),
+    }
+}
+
+/// Checks that the existing key `name` has the `wanted` type.
+async fn check_type(
+    client: &Client,
+    name: &str,
+    wanted: Option<SigningKeyType>,
+    context: &str,
+) -> Result<(), Failure> {
+    match client.describe_key_with_versions(name).await {
+        Ok(key) if SigningKeyType::parse(&key.algorithm) != wanted => {
+            let found = escape_for_display(&key.algorithm);
+            Err(Failure::Refused(format!(
+                "{context}it exists with the type {found}"
+            )))
+        }
+        // Creating an encryption key needs no right to describe it.
+        Err(_) if wanted.is_none() => Ok(()),
+        key => key
+            .map(drop)
+            .or_failure(&format!("{context}it exists, and its type is unknown: ")),
+    }
+}
