@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use keswick_base::clock::Timestamp;
 use rustix::process::Signal;
 
 use super::new_cluster::NewCluster;
@@ -28,12 +27,13 @@ fn stop(server: &mut Server) {
 }
 
 /// Waits for the next second, and returns the flag for a period that begins with it.
-fn new_period() -> String {
-    let next = Timestamp::now().seconds + 1;
-    wait_for("the next second", WAIT_TIMEOUT, || {
-        (Timestamp::now().seconds >= next).then_some(())
+fn new_period(cluster: &NewCluster) -> String {
+    let now = || cluster.succeeds("date -u +%FT%TZ");
+    let began = now();
+    let next = wait_for("the next second", WAIT_TIMEOUT, || {
+        Some(now()).filter(|time| *time > began)
     });
-    format!("--since {}", Timestamp::from_seconds(next))
+    format!("--since {}", next.trim())
 }
 
 struct Scenario {
@@ -149,7 +149,7 @@ fn each_search_has_the_count_of_the_clients_or_names_the_gap() {
         .chain(events)
         .chain([Nothing])
     {
-        let (period, before) = (new_period(), scenario.uses);
+        let (period, before) = (new_period(&scenario.cluster), scenario.uses);
         let node = *scenario.rng.pick(&[1, 2, 3]);
         println!("{event:?} at node{node}");
 

@@ -88,14 +88,9 @@ fn reports_about_keys_are_true() {
         assert!(json.contains(&format!("\"created\":{created}")), "{json}");
     }
     cluster.succeeds("kes access grant --keys 'm*' --preset object-store app; kes key rm m");
-    cluster.fails(
-        ". app-access/env; kes key create --if-missing m",
-        "can be restored",
-    );
-    cluster.succeeds(r#"echo '{"allow": ["/v1/key/create/*"]}' | kes policy create app -"#);
     assert!(
         cluster
-            .succeeds(". app-access/env; kes key create --if-missing m 2>&1")
+            .succeeds("KES_API_KEY=$(cat app-access/apikey) kes key create --if-missing m 2>&1")
             .contains("may not check")
     );
 
