@@ -118,7 +118,7 @@ fn reports_about_keys_are_true() {
 
     cluster.succeeds(r#"mv "$1/node1/data" moved"#);
     for command in ["kes status", "kes cluster status"] {
-        cluster.until_printed(command, "directory lost");
+        cluster.until_printed(command, "directory was deleted or moved");
         assert!(!cluster.output(command).contains("disk full"), "{command}");
     }
 }
