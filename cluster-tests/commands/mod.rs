@@ -1,6 +1,7 @@
 //! Tests of the command line.
 
 mod access;
+mod audit_gaps;
 mod audit_search;
 mod certificates;
 mod changed_access;
@@ -10,6 +11,7 @@ mod erasure;
 mod everyday_jobs;
 mod first_steps;
 mod growth;
+mod habits;
 mod hosts;
 mod http_proxy;
 mod input_and_output;

@@ -208,7 +208,7 @@ END
 wrapped_keys() {
     kes cluster root-key new --out plain.key
     kes cluster root-key split --key plain.key --shares 3 --threshold 2 --out split.key >shares
-    changes_no_host stops_with 'key-shares.md' rotate-root-key -e kes_new_root_key=split.key
+    changes_no_host stops_with 'deploy/key-shares.md' rotate-root-key -e kes_new_root_key=split.key
 
     export BAO_ADDR=http://10.77.0.1:8200 BAO_TOKEN=root
     bao server -dev -dev-root-token-id root -dev-listen-address 10.77.0.1:8200 >bao.log 2>&1 &

@@ -99,7 +99,7 @@ trap clean_up EXIT
 pack() { # KES PACKAGE
     local files=$work/files
     mkdir -p "$files"/{man,completions,doc,ansible}
-    touch "$files"/{LICENSE,copyright,changelog.Debian.gz,man/kes.1,doc/README.md,completions/{kes.bash,_kes,kes.fish}}
+    touch "$files"/{LICENSE,copyright,changelog.Debian.gz,man/kes.1,doc/index,completions/{kes.bash,_kes,kes.fish}}
     cp "$root"/scripts/packages/{kes.service,kes-sidecar@.service,config.yml} "$root/scripts/read-snapshot.py" "$files"
     cp -R "$root"/scripts/ansible/* "$files/ansible"
     strip -o "$files/kes" "$1"
