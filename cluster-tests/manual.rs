@@ -79,6 +79,11 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "needs MinIO: cluster-tests/rigs/object-store/manual.sh",
     ),
     (
+        "deploy/from-kes-and-vault.md",
+        "",
+        "needs MinIO: cluster-tests/rigs/object-store/move.py",
+    ),
+    (
         "deploy/from-vault.md",
         "",
         "needs SeaweedFS: cluster-tests/rigs/clients/from-vault.sh",

@@ -102,9 +102,10 @@ class Machine:
 
 
 class Cluster:
-    def __init__(self) -> None:
+    def __init__(self, init: str | None = None) -> None:
+        """Starts a new cluster. The shell script `init` writes `kes-cluster` instead of a plain `kes init`."""
         self.machines = [Machine(number) for number in (1, 2, 3)]
-        shell("kes init --audit --hosts " + ",".join(machine.address for machine in self.machines))
+        shell(init or "kes init --audit --hosts " + ",".join(machine.address for machine in self.machines))
         self.boot()
 
     def boot(self) -> None:

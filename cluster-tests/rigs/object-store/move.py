@@ -1,0 +1,190 @@
+#!/usr/bin/env python3
+"""Follows "From KES and Vault to three nodes" under load: to the cut-over, all the way back, and then to the end.
+
+A single Keswick server stands in for MinIO KES. This script starts and reloads the programs instead of Ansible and systemd.
+Run it as root, through `scripts/testing/isolate.sh --loopback`.
+"""
+
+import argparse
+import os
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from machines import OWN_ADDRESS, Cluster, Service, attempt, shell, succeeds, workspace
+from processes import wait_for
+from store import AT_SIDECAR, Load, Store, request
+
+PAGES = Path(__file__).resolve().parents[3] / "src/docs/deploy"
+VAULT_URL = f"http://{OWN_ADDRESS}:8200"
+AT_KES = "export KES_SERVER=https://127.0.0.1:7373 KES_CA_FILE=old.crt KES_API_KEY=$(cat old-admin.apikey)\n"
+
+
+def block(start: str, page: str = "from-kes-and-vault.md") -> str:
+    """Returns the first code block of a page that begins with `start`, with the names of this test."""
+    blocks: list[str] = re.findall(r"^```\w+\n(.*?)^```", (PAGES / page).read_text(), re.DOTALL | re.MULTILINE)
+    text = next(text for text in blocks if text.startswith(start))
+    text = re.sub(r"node(\d)\.example\.org", r"10.77.0.\1", text)
+    text = re.sub(r"ansible-playbook .*", "kes reload", text)
+    return text.replace("https://vault.example.org:8200", VAULT_URL).replace("/etc/kes-access/minio", "$PWD/minio-access")
+
+
+def start_vault() -> Service:
+    """Starts OpenBao with the permissions that the manual recommends, and writes `keystore.yml`."""
+    os.environ.update(BAO_ADDR=VAULT_URL, BAO_TOKEN="root")
+    vault = Service("vault")
+    vault.run(f"exec vault server -dev -dev-root-token-id=root -dev-listen-address={OWN_ADDRESS}:8200")
+    wait_for("OpenBao", lambda: succeeds("vault secrets list | grep secret/"))
+
+    Path("kes.hcl").write_text(block('path "kv/data', "keystores.md"))
+    keystore = block("keystore:\n  vault:", "keystores.md")
+    shell(block("vault secrets", "keystores.md") + f"cat >keystore.yml <<EOF\n{keystore}EOF")
+    return vault
+
+
+class OldKes(Service):
+    """The server that the cluster replaces. MinIO's settings for it are in `old.env`."""
+
+    def __init__(self) -> None:
+        super().__init__("old-kes")
+        shell("""kes identity new --key old.key --cert old.crt --ip 127.0.0.1
+            kes identity new --out old-admin.apikey
+            kes identity new --out old-minio.apikey
+            { echo "address: 127.0.0.1:7373"
+              echo "admin: { identity: $(kes identity of old-admin.apikey) }"
+              echo "tls: { key: old.key, cert: old.crt }"
+              echo "policy: { minio: { allow: [/v1/key/*, /v1/status], identities: [$(kes identity of old-minio.apikey)] } }"
+              cat keystore.yml; } >old.yml
+            printf 'export MINIO_KMS_KES_%s\\n' ENDPOINT=https://127.0.0.1:7373 CAPATH=old.crt KEY_NAME=minio-key \\
+                "API_KEY=$(cat old-minio.apikey)" >old.env""")
+        self.start()
+        shell(AT_KES + "kes key create minio-key minio-default")
+
+    def start(self) -> None:
+        self.run("exec kes server --config old.yml")
+        wait_for("the old server", lambda: succeeds(AT_KES + "kes status --check ready"))
+
+
+class Move:
+    def __init__(self) -> None:
+        self.vault = start_vault()
+        self.old_kes = OldKes()
+        self.sidecar = Service("sidecar")
+        self.store = Store(settings="old.env")
+        self.requests = 0
+
+        os.environ["MC_HOST_store"] = os.environ["MC_HOST_admin9001"]
+        shell("mc mb store/bucket")
+        self.store.check()
+
+    @contextmanager
+    def step(self, title: str) -> Iterator[None]:
+        """Runs a step under load, and checks the objects afterwards."""
+        print("--", title, flush=True)
+        load = Load()
+        yield
+        load.until_more_requests(4)
+        print("  ", load.finish(), flush=True)
+        assert not load.errors, "S3 requests have failed"
+        self.requests += len(load.durations)
+
+        # Check the objects of the load now, because the next load overwrites them.
+        for file in Path().glob("disk*/auto/load-*/xl.meta"):
+            assert b"hello" not in file.read_bytes(), f"{file} is stored in plain text"
+            assert request("GET", f"/auto/{file.parent.name}") == b"hello", f"{file} has changed"
+        self.store.check()
+
+    def use_new_key(self, name: str) -> None:
+        """Encrypts the next objects of the bucket `rule` with a new key, which all later steps must preserve."""
+        shell(f"kes key create {name}; mc encrypt set sse-kms {name} store/rule")
+
+    def restart_minio(self, settings: str) -> None:
+        self.store.settings = settings
+        assert self.store.restart(), "MinIO has exited"
+        status = shell(block("mc admin kms"))
+        assert "minio-key" in status and status.count("✔") == 2, status
+        self.store.check()
+
+    def until_complete(self) -> None:
+        script = "for url in ${KES_SERVER//,/ }; do kes cluster status --server $url; done"
+        wait_for("the migration", lambda: re.search(r"\bcomplete\b", attempt(script).stdout))
+
+    def start_cluster(self) -> Cluster:
+        with self.step("1 and 2: start the cluster"):
+            shell(block("mc encrypt set"))
+            shell(AT_KES + block("kes key ls"))
+            cluster = Cluster(init=block("kes init"))
+            *_, decrypted, saved = shell(block(". kes-cluster/admin.env")).splitlines()
+            assert decrypted == saved, "the cluster has another key"
+
+        with self.step("3: grant access"):
+            shell(block("kes access grant"))
+            Path("new.env").write_text("set -a; . minio-access/service.env\n")
+            self.sidecar.run("exec kes sidecar minio-access")
+            wait_for("the sidecar", lambda: succeeds(f"{AT_SIDECAR}/v1/ready"))
+        return cluster
+
+    def switch_minio(self) -> None:
+        self.restart_minio("new.env")
+        self.old_kes.stop()
+
+    def cancel_migration(self) -> None:
+        with self.step("4 and its way back"):
+            shell(block("sed -i '/^cluster:"))
+            self.use_new_key("minio-during-migration")
+            shell(block("kes cluster migrate roll-back"))
+
+    def migrate(self) -> None:
+        with self.step("4 and 5: copy the keys, and cut over"):
+            shell(block("sed -i '/^cluster:"))
+            self.until_complete()
+            shell(block("kes cluster migrate cut-over") + block("kes cluster snapshot save"))
+
+    def return_to_kes(self) -> None:
+        with self.step("the way back from 5"):
+            self.use_new_key("minio-after-cut-over")
+            shell(block("kes cluster migrate to-keystore"))
+            self.until_complete()
+            shell(block("kes cluster migrate cut-over"))
+            shell(block("kes cluster migrate roll-back").partition("\n")[2])
+
+        self.old_kes.start()
+        self.restart_minio("old.env")
+
+    def retire_vault(self, cluster: Cluster) -> None:
+        with self.step("6: retire Vault"):
+            shell("kes cluster status --wait; sed -i '/^  migrate: true/d; /^keystore:/,$d' kes-cluster/node*/config.yml")
+            shell(block("ansible-playbook"))
+            self.vault.kill()
+            shell(block("kes access grant minio --protect", "minio.md"))
+
+        # Restart all programs, so that no key comes from a cache.
+        for machine in cluster.machines:
+            machine.restart()
+            machine.until_ready()
+        self.restart_minio("new.env")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    for program in ("kes", "minio", "mc", "bao"):
+        parser.add_argument(program)
+    options = parser.parse_args()
+
+    with workspace(kes=options.kes, minio=options.minio, mc=options.mc, vault=options.bao):
+        move = Move()
+        cluster = move.start_cluster()
+        move.switch_minio()
+        move.cancel_migration()
+        move.migrate()
+        move.return_to_kes()
+
+        move.switch_minio()
+        move.migrate()
+        move.retire_vault(cluster)
+    print(f"{move.requests} requests succeeded, and {len(move.store.objects)} objects from all steps are readable and encrypted")
+
+
+if __name__ == "__main__":
+    main()
