@@ -129,15 +129,17 @@ class Move:
         self.restart_minio("new.env")
         self.old_kes.stop()
 
-    def cancel_migration(self) -> None:
-        with self.step("4 and its way back"):
-            shell(block("sed -i '/^cluster:"))
-            self.use_new_key("minio-during-migration")
-            shell(block("kes cluster migrate roll-back"))
-
-    def migrate(self) -> None:
+    def migrate(self, cancel_first: bool) -> None:
         with self.step("4 and 5: copy the keys, and cut over"):
-            shell(block("sed -i '/^cluster:"))
+            start = block("sed -i '/^cluster:")
+            shell(start)
+            if cancel_first:
+                self.use_new_key("minio-during-migration")
+                # Keep `cluster.migrate` set, because each reload takes seconds. `return_to_kes` runs the rest of this block.
+                shell(block("kes cluster migrate roll-back").splitlines()[0])
+                self.store.check()
+                shell(start.splitlines()[-1])
+
             self.until_complete()
             shell(block("kes cluster migrate cut-over") + block("kes cluster snapshot save"))
 
@@ -176,12 +178,11 @@ def main() -> None:
         move = Move()
         cluster = move.start_cluster()
         move.switch_minio()
-        move.cancel_migration()
-        move.migrate()
+        move.migrate(cancel_first=True)
         move.return_to_kes()
 
         move.switch_minio()
-        move.migrate()
+        move.migrate(cancel_first=False)
         move.retire_vault(cluster)
     print(f"{move.requests} requests succeeded, and {len(move.store.objects)} objects from all steps are readable and encrypted")
 
