@@ -43,7 +43,7 @@ pub(super) fn follow(manual: &Manual) {
            bao kv put -mount=kv kes/my-key my-key="$(bao kv get -mount=kv -field=my-key kes/my-key)"
            if bao kv get -mount=kv -version=1 kes/my-key; then exit 1; fi"#,
     );
-    reader.run_block("reference/special-cases.md", "value=$(bao");
+    reader.run_block("repair/recovery.md", "value=$(bao");
     reader.start_server("config.yml");
     reader.until_servers_run();
     reader.assert_works(r#"kes key decrypt my-key "$(jq -r .ciphertext dek.json)""#);
