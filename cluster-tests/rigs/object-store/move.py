@@ -16,12 +16,12 @@ from machines import OWN_ADDRESS, Cluster, Service, attempt, shell, succeeds, wo
 from processes import wait_for
 from store import AT_SIDECAR, Load, Store, request
 
-PAGES = Path(__file__).resolve().parents[3] / "src/docs/deploy"
+PAGES = Path(__file__).resolve().parents[3] / "src/docs"
 VAULT_URL = f"http://{OWN_ADDRESS}:8200"
 AT_KES = "export KES_SERVER=https://127.0.0.1:7373 KES_CA_FILE=old.crt KES_API_KEY=$(cat old-admin.apikey)\n"
 
 
-def block(start: str, page: str = "from-kes-and-vault.md") -> str:
+def block(start: str, page: str = "deploy/from-kes-and-vault.md") -> str:
     """Returns the first code block of a page that begins with `start`, with the names of this test."""
     blocks: list[str] = re.findall(r"^```\w+\n(.*?)^```", (PAGES / page).read_text(), re.DOTALL | re.MULTILINE)
     text = next(text for text in blocks if text.startswith(start))
@@ -37,9 +37,9 @@ def start_vault() -> Service:
     vault.run(f"exec vault server -dev -dev-root-token-id=root -dev-listen-address={OWN_ADDRESS}:8200")
     wait_for("OpenBao", lambda: succeeds("vault secrets list | grep secret/"))
 
-    Path("kes.hcl").write_text(block('path "kv/data', "keystores.md"))
-    keystore = block("keystore:\n  vault:", "keystores.md")
-    shell(block("vault secrets", "keystores.md") + f"cat >keystore.yml <<EOF\n{keystore}EOF")
+    Path("kes.hcl").write_text(block('path "kv/data', "deploy/keystores.md"))
+    keystore = block("keystore:\n  vault:", "deploy/keystores.md")
+    shell(block("vault secrets", "deploy/keystores.md") + f"cat >keystore.yml <<EOF\n{keystore}EOF")
     return vault
 
 
@@ -159,7 +159,7 @@ class Move:
             shell("kes cluster status --wait; sed -i '/^  migrate: true/d; /^keystore:/,$d' kes-cluster/node*/config.yml")
             shell(block("ansible-playbook"))
             self.vault.kill()
-            shell(block("kes access grant minio --protect", "minio.md"))
+            shell(block("kes access grant minio --protect", "deploy/minio.md"))
 
         # Restart all programs, so that no key comes from a cache.
         for machine in cluster.machines:
