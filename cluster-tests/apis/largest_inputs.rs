@@ -99,7 +99,7 @@ impl Client {
                 .ok()
         };
         let (groups, results) = largest(guess, attempt).await;
-        println!(
+        eprintln!(
             "{}/{path}: {} times {} bytes of {field}",
             self.api,
             self.items,

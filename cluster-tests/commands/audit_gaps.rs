@@ -117,7 +117,7 @@ impl Scenario {
         let named = remarks
             .lines()
             .filter_map(|line| Some(line.strip_prefix("Gap:  ")?.split_once(':')?.0.to_owned()));
-        println!("  found {count} of {uses} uses, gaps {gaps:?}");
+        eprintln!("  found {count} of {uses} uses, gaps {gaps:?}");
 
         assert_eq!(&BTreeSet::from_iter(named), gaps, "{remarks}");
         assert_eq!(output.status.code(), Some(i32::from(!gaps.is_empty())));
@@ -151,7 +151,7 @@ fn each_search_has_the_count_of_the_clients_or_names_the_gap() {
     {
         let (period, before) = (new_period(&scenario.cluster), scenario.uses);
         let node = *scenario.rng.pick(&[1, 2, 3]);
-        println!("{event:?} at node{node}");
+        eprintln!("{event:?} at node{node}");
 
         (1..=3).for_each(|node| scenario.use_key(node));
         scenario.cause(event, node);

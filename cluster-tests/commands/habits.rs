@@ -145,7 +145,7 @@ fn a_new_cluster_raises_no_alarm() {
     let until_shown = |text| {
         wait_for(text, WAIT_TIMEOUT, || {
             waiting.output_so_far().contains(text).then_some(())
-        })
+        });
     };
     until_shown("the server is not running yet");
 

@@ -49,7 +49,7 @@ const CASES: [Case; 7] = [
     ),
     Case(
         |hosts| {
-            drop(hosts.succeeds("sed -i 's/^cluster:/transit: {enabled: true}\\n&/' kes-cluster/*/config.yml; put_all"))
+            drop(hosts.succeeds("sed -i 's/^cluster:/transit: {enabled: true}\\n&/' kes-cluster/*/config.yml; put_all"));
         },
         "`transit.mount`",
         [Refuses, HARMLESS, HARMLESS, HARMLESS],

@@ -57,6 +57,7 @@ pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
     let metrics = Metrics::new(Uptime::start(), std::iter::empty());
     let settings = AuditLogSettings {
         mode: Mode::Required,
+        previous_chain: None,
         key: args.path.with_extension("key"),
         file: FileSettings {
             path: args.path.clone(),

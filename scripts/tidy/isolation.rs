@@ -26,6 +26,8 @@ fn scripts_remove_and_mount_files_only_in_a_namespace() {
     );
     files.extend(super::scripts(&["sh"]));
     files.retain(|file| !file.ends_with("scripts/testing/isolate.sh"));
+    // The playbooks are part of the product, and change the hosts of its users. Their tests isolate them.
+    files.retain(|file| !file.starts_with(root.join("scripts/ansible")));
     let mut violations = Vec::new();
     for file in files {
         let script = std::fs::read_to_string(&file).expect("a script");

@@ -77,7 +77,7 @@ pub fn absolute_paths(text: &str) -> Result<Vec<(String, String)>, EditError> {
             }
             Kind::Scalar(_) => {}
             Kind::Sequence(items) => {
-                pending.extend(items.iter().map(|item| (setting.clone(), &**item)))
+                pending.extend(items.iter().map(|item| (setting.clone(), &**item)));
             }
             Kind::Mapping(entries) => pending.extend(entries.iter().filter_map(|(key, value)| {
                 Some((format!("{setting}.{}", *key.scalar()?.text), &**value))

@@ -7,6 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/ansible/hosts.sh
+: "${KES_ISOLATED:?}"
 xz --decompress --stdout "$2" >released-kes
 chmod +x released-kes
 ln -s "$1" bin/kes && ln -s "$3" bin/minio && ln -s "$4" bin/mc && ln -s "$5" bin/bao
@@ -112,7 +113,7 @@ settings() {
     changes_no_host stops_with 'would cut node. off' deploy
     sed -i '1i root-key' kes-cluster/node?/join.secret
     succeeds deploy --check
-    sed -i /join.secret}/d kes-cluster/node?/config.yml
+    sed -i '/join.secret}/d' kes-cluster/node?/config.yml
     rm kes-cluster/node?/join.secret
 
     step "a lost admin key"

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks that a released program restores the snapshot of a cluster with named admins: named-admins.sh KES RELEASED-KES.xz
 set -euo pipefail
+: "${KES_ISOLATED:?run this through scripts/testing/isolate.sh}"
 . cluster-tests/rigs/common/checks.sh
 kes=$(realpath "$1") release=$(realpath "$2") work=$(mktemp -d)
 trap 'jobs -p | xargs -r kill; wait; rm -r "$work"' EXIT

@@ -30,7 +30,8 @@ pub(super) fn report(api: &Api, head: &RequestHead<'_>, peer: &Peer) {
 
     let cause = match head.path.split('/').nth(2) {
         _ if has_namespace(head) => "namespaces are not supported",
-        // Working clients probe for optional features there, and some of these paths contain tokens.
+        // Working clients probe for optional features there, and some of these paths contain
+        // tokens.
         Some("sys" | "auth") => return,
         _ if head.path.contains("/export/") => "secret keys cannot be exported",
         _ => "its mount is not in 'transit.mount', or its operation is not supported",

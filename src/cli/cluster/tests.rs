@@ -54,8 +54,7 @@ fn client(servers: &[&Server]) -> Client {
 async fn run_and_capture(line: &str, server: &Server, output: &Output) -> Result<String, String> {
     let command = command(line);
     match Plan::from_command(&command) {
-        Ok(Plan::Ask(_, request)) => request
-            .perform(&client(&[server]), output)
+        Ok(Plan::Ask(_, request)) => Box::pin(request.perform(&client(&[server]), output))
             .await
             .map_err(|failure| failure.to_string()),
         _ => panic!("{line}"),

@@ -68,7 +68,7 @@ impl Nodes<'_> {
                 .map_err(|reason| NotYet::Pending(reason.to_string()))?;
             problem(&cluster.status).map_or(Ok(cluster), |problem| Err(NotYet::Pending(problem)))
         };
-        wait_until("Waiting for the cluster", self.timeout, check).await
+        Box::pin(wait_until("Waiting for the cluster", self.timeout, check)).await
     }
 
     /// Repeats `request` at `node` until it succeeds. The node may still be loading a new admin or
@@ -193,7 +193,7 @@ impl Nodes<'_> {
             changes += &format!("saved the cluster ID {}\n", status.cluster_id);
         }
         Deployed::edit(self.directory, |deployed| {
-            deployed.awaits_restore = awaits_restore
+            deployed.awaits_restore = awaits_restore;
         })?;
 
         let hint = "'kes diagnose' names the next step, such as 'kes cluster unseal'";

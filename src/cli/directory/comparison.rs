@@ -243,7 +243,7 @@ fn probe(
             cluster.and_then(|cluster| cluster.status.member(&name)),
         ) {
             (_, Some(member)) if !member.reachable => {
-                drop(results.insert(name, Err(member.error.clone())))
+                drop(results.insert(name, Err(member.error.clone())));
             }
             (Err(error), _) => drop(results.insert(name, Err(error.to_string()))),
             (Ok(place), _) => drop(servers.insert(name, (place.host, place.port))),

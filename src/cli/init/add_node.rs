@@ -119,7 +119,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     join_when_running(&client, &node, &request).await?;
     if node.home.is_none() {
         Deployed::edit(&args.directory, |deployed| {
-            deployed.node(&request.name).is_new = false
+            deployed.node(&request.name).is_new = false;
         })?;
     }
     print_steps(args, &next_steps(&node, &directory, needs_trust))?;
@@ -361,7 +361,7 @@ fn write_node(
         let is_in_home = path.parent() == Some(installed);
         match &*setting {
             "cluster.snapshots.directory" if is_in_home && node.home.is_some() => {
-                folders.push(home.join(file))
+                folders.push(home.join(file));
             }
             "tls.key" | "tls.cert" if !shares_certificate => {}
             // Each node has its own data and its own key for the audit log.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, value_parser};
 
 use crate::args::flags::ConnectionFlags;
+use crate::directory::layout::check_host;
 
 /// Write the configuration, certificates and keys of a new cluster
 #[derive(Args)]
@@ -145,7 +146,7 @@ pub(crate) struct RenewArgs {
         long,
         value_name = "NAME",
         group = "step",
-        value_parser = |name: &str| crate::directory::layout::check_host(name).map(|()| name.to_owned())
+        value_parser = |name: &str| check_host(name).map(|()| name.to_owned())
     )]
     pub(crate) add_name: Vec<String>,
     /// Step 1 of replacing the authority: create a new one, and add it to servers.crt

@@ -454,7 +454,7 @@ impl NewDirectory<'_> {
             root_key_archive::add(root, &file)?;
         }
         Deployed::edit(root, |deployed| {
-            deployed.awaits_restore = nodes[0].home.is_none()
+            deployed.awaits_restore = nodes[0].home.is_none();
         })?;
         inventory::update(root, None);
 

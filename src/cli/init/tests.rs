@@ -6,7 +6,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use keswick_config as config;
 
 use super::*;
-use crate::directory::certificates;
 use std::fs;
 
 fn init(directory: &Path, hosts: &[&str]) -> Result<String, String> {
