@@ -4,7 +4,7 @@
 #     kes_first_step     a step of the whole cluster that comes first, if any
 #     kes_is_continued   whether the pass depends on an earlier one, so that `--check` can't predict it
 ---
-- name: Compare the hosts with the directory for {{ kes_job }}
+- name: Compare the hosts with the directory
   hosts: kes
   gather_facts: false
   any_errors_fatal: true

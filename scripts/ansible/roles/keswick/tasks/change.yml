@@ -73,7 +73,7 @@
         name: kes
         state: "{{ 'restarted' if kes_host.is_running else 'stopped' }}"
       become: true
-      when: kes_started is changed
+      when: kes_started is changed # noqa: no-handler
 
     - name: Leave the other hosts alone
       ansible.builtin.fail:

@@ -11,4 +11,4 @@
 
 - name: Wait for the node
   ansible.builtin.import_tasks: restarted.yml
-  when: kes_installed is changed
+  when: kes_installed is changed # noqa: no-handler
