@@ -18,6 +18,7 @@ enum Event {
     Leave,
     LostDisk,
     LostLog,
+    RestoredLog,
     RunWithoutLog,
 }
 
@@ -92,6 +93,12 @@ impl Scenario {
                 );
             }
             Event::LostLog => self.start_after(node, "rm audit.jsonl*"),
+            Event::RestoredLog => {
+                self.start_after(node, "mkdir backup; cp -a audit.jsonl* backup");
+                self.use_key(node);
+                stop(&mut self.servers[index]);
+                self.start_after(node, "rm audit.jsonl*; mv backup/* .");
+            }
             Event::RunWithoutLog => {
                 self.start_after(node, "sed -i.kept '/^audit:/,/size:/d' config.yml");
                 self.use_key(node);
@@ -128,7 +135,7 @@ impl Scenario {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn each_search_has_the_count_of_the_clients_or_names_the_gap() {
-    use Event::{Crash, Leave, LostDisk, LostLog, Nothing, Restart, RunWithoutLog};
+    use Event::{Crash, Leave, LostDisk, LostLog, Nothing, Restart, RestoredLog, RunWithoutLog};
 
     let cluster = NewCluster::init_with(3, &["--audit"]);
     let servers = [1, 2, 3].map(|node| cluster.start(node));
@@ -140,7 +147,15 @@ fn each_search_has_the_count_of_the_clients_or_names_the_gap() {
         uses: 0,
     };
 
-    let mut events = vec![Crash, Leave, LostDisk, LostLog, Restart, RunWithoutLog];
+    let mut events = vec![
+        Crash,
+        Leave,
+        LostDisk,
+        LostLog,
+        Restart,
+        RestoredLog,
+        RunWithoutLog,
+    ];
     events.sort_by_cached_key(|_| scenario.rng.next());
 
     let mut all_gaps = BTreeSet::new();

@@ -17,7 +17,7 @@ fn mac(key: &[u8], message: &[&[u8]]) -> hmac::Tag {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &message.concat())
 }
 
-/// Somebody who has the root key and all disks.
+/// Searches the files of all members with the root key.
 struct Scanner<'a> {
     cluster: &'a NewCluster,
     cluster_id: [u8; 16],

@@ -74,7 +74,8 @@ pub enum KeyLocationMismatch {
     /// The cluster stores the keys itself, but this node is configured with an external keystore.
     #[error(
         "the cluster stores its keys itself, but this node is configured with an external \
-         keystore; remove `keystore` from its configuration"
+         keystore; remove `keystore` from its configuration. If a new cluster without keys was \
+         meant to use that keystore, see deploy/from-kes-and-vault.md"
     )]
     InCluster,
     /// The keys are in an external keystore, but this node has none configured.

@@ -1,8 +1,8 @@
 //! Remembers outside of the audit log whether that log covers the server's last run.
 //!
 //! A file is emptied before the server serves keys, which works on a full disk too. It gets the ID
-//! of the log's chain when the log has been closed. A start that finds anything else there writes a
-//! gap into the log.
+//! and length of the log's chain when the log has been closed. A start that finds anything else
+//! there writes a gap into the log.
 
 use std::fs::File;
 use std::io::{self, Write as _};

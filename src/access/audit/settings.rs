@@ -50,7 +50,7 @@ pub struct AuditLogSettings {
     pub syslog: Option<SyslogSettings>,
     /// Node name to include in audit records.
     pub node: String,
-    /// ID of the chain that has all records of the server's previous run. Empty if no chain has
+    /// End of the chain that has all records of the server's previous run. Empty if no chain has
     /// them, and `None` if no previous run is known.
     pub previous_chain: Option<String>,
 }

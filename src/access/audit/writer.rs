@@ -484,7 +484,9 @@ impl Writer {
 
         self.log.close()?;
         if !self.log.has_unwritten_finding() {
-            self.shared.closed_chain.get_or_init(|| self.log.chain_id());
+            self.shared
+                .closed_chain
+                .get_or_init(|| self.log.chain_end());
         }
 
         match dropped {

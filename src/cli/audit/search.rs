@@ -90,7 +90,10 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
         ));
     }
     if !args.paths.is_empty() {
-        print_note("only these logs were searched; other servers may have served too");
+        print_note(
+            "only these logs were searched; other servers may have served too, and these ones \
+             outside the times that their logs cover",
+        );
     }
 
     coverage::check(&mut logs, &query, !matches.is_empty);

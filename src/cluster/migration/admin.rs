@@ -56,7 +56,10 @@ pub enum MigrationError {
     )]
     KeysNotKept,
     /// The keys are already in the requested location.
-    #[error("keys are already stored there; nothing to migrate")]
+    #[error(
+        "keys are already stored there; nothing to migrate. Keys that only the other store has are \
+         not copied"
+    )]
     There,
     /// A migration is already in progress.
     #[error("a key migration is already in progress; see 'kes cluster status'")]

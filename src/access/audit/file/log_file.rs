@@ -133,14 +133,22 @@ impl LogFile {
         Ok(log)
     }
 
-    /// Returns the ID of the chain in hexadecimal.
-    pub(in crate::audit) fn chain_id(&self) -> String {
-        hex::encode(self.chain_id)
+    /// Returns the ID of the chain in hexadecimal, a space, and the number of its lines.
+    pub(in crate::audit) fn chain_end(&self) -> String {
+        format!("{} {}", hex::encode(self.chain_id), self.chain.place.next)
     }
 
     /// Reports a gap in the next batch, unless the server's previous run has closed this chain.
     pub(in crate::audit) fn check_previous_run(&mut self, closed_chain: &str) {
-        if closed_chain != self.chain_id() {
+        // A log from a backup has the same chain, but fewer lines.
+        let has_run = closed_chain.split_once(' ').is_some_and(|(id, lines)| {
+            id == hex::encode(self.chain_id)
+                && lines
+                    .parse::<u64>()
+                    .is_ok_and(|lines| lines <= self.chain.place.next)
+        });
+
+        if !has_run {
             self.finding.get_or_insert(RecoveryFinding {
                 lacks_run: true,
                 cut_bytes: 0,
