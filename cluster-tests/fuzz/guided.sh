@@ -14,8 +14,8 @@ list() { basename -s .rs "$here"/targets/*.rs; }
 build() {
     local libraries=(/usr/lib/llvm-*/lib/clang/*/lib/linux/"libclang_rt.fuzzer-$(uname -m).a")
     [ -e "${libraries[0]}" ] || { echo "libFuzzer is missing: install libclang-rt-dev" >&2 && exit 1; }
-    RUSTC_WORKSPACE_WRAPPER=$PWD/$here/rustc.sh cargo rustc --locked --quiet --profile test --example fuzz-guided --features libfuzzer \
-        -- -C link-args="${libraries[0]} -lstdc++ -lm -lc"
+    KES_LIBFUZZER=${libraries[0]} RUSTC_WORKSPACE_WRAPPER=$PWD/$here/rustc.sh \
+        cargo build --locked --quiet --profile test --example fuzz-guided --features libfuzzer
 }
 
 case $target in

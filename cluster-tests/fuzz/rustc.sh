@@ -12,4 +12,5 @@ keswick_base | keswick_crypto | keswick_wire | keswick_state_machine | keswick_c
     ;;
 *) flags=(-C opt-level=0) ;;
 esac
+[ "${CARGO_CRATE_NAME:-}" != fuzz_guided ] || flags+=(-C link-args="$KES_LIBFUZZER -lstdc++ -lm -lc")
 exec "$@" "${flags[@]}" -C debuginfo=0
