@@ -63,12 +63,12 @@ async fn a_new_cluster_has_the_highest_level_and_older_programs_cannot_use_its_d
     cluster.until_all_ready().await;
     until_level(&cluster, OWN).await;
     let node = &mut cluster.nodes[0];
-    assert_eq!(version_of(node), "keswick 0.6.0 or newer");
+    assert_eq!(version_of(node), "keswick 0.7.0 or newer");
     node.stop();
     set_level(node, 0);
     let refusal = node.try_start().expect_err("it starts");
     assert!(
-        refusal.contains("requires 'keswick 0.6.0 or newer'"),
+        refusal.contains("requires 'keswick 0.7.0 or newer'"),
         "{refusal}"
     );
     assert!(

@@ -18,7 +18,7 @@ use crate::harness::output::json_of;
 use crate::harness::root_keys::install_root_keys;
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::single_node::{generate_root_key, single_node_config};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 
 /// Maximum size of one chunk of an upload.
 const CHUNK_BYTES: usize = 512 << 10;
@@ -268,7 +268,9 @@ async fn a_truncated_or_corrupted_backup_is_rejected() {
     let new = SingleNodeCluster::new(Some(&old.root_key()));
     let mut before = new.status().await;
     // Wait for the final feature level, because raising it also adds a log entry.
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while before["level"] != FEATURE_LEVEL {
+        wait.assert_time_left("the final feature level");
         pace(Duration::from_millis(20)).await;
         before = new.status().await;
     }

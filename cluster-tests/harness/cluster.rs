@@ -20,7 +20,7 @@ use super::wait::{WAIT_TIMEOUT, Wait};
 use crate::harness::wait::wait_for;
 
 /// The feature level of this program.
-pub(crate) const FEATURE_LEVEL: u32 = 5;
+pub(crate) const FEATURE_LEVEL: u32 = 6;
 
 /// A node's files and configuration, and its process while it runs.
 pub(crate) struct Node {

@@ -69,13 +69,11 @@ impl Operator<'_> {
         self.follow(PAGE, "sudo install");
         // Replace the section of `kes init --audit` with that of the manual.
         self.replace_in_config(node, "\naudit:", "\nx-audit:");
-        let others = [
-            self.reader.manual.block("connect/aws-kms.md", "aws_kms:"),
-            self.reader
-                .manual
-                .block("operate/audit.md", "audit:\n  file:\n    path: "),
-        ];
-        self.adapt_file(&format!("node{node}/config.yml"), &others.join("\n"));
+        let audit = self
+            .reader
+            .manual
+            .block("operate/audit.md", "audit:\n  file:\n    path: ");
+        self.adapt_file(&format!("node{node}/config.yml"), &format!("\n{audit}"));
     }
 
     /// Appends `more` to a file that `kes init` has written, and gives it the paths and addresses of this test.
@@ -131,6 +129,14 @@ pub(super) fn follow(manual: &Manual) {
 
 fn bootstrap(operator: &mut Operator<'_>) {
     operator.switch_to_node(1).follow(PAGE, "kes init");
+    let aws = operator
+        .reader
+        .manual
+        .block("connect/aws-kms.md", "aws_kms:");
+    operator.reader.assert_works(&format!(
+        "tee -a kes-cluster/*/config.yml <<'END'\n{aws}\nEND\n"
+    ));
+
     for node in 1..=3 {
         operator.configure(node);
     }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::harness::cluster::{Cluster, FEATURE_LEVEL};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
@@ -82,7 +82,9 @@ async fn an_idle_cluster_logs_nothing_beyond_its_start() {
         assert_eq!(created.status, 200);
     }
     // Wait for the feature level to be raised, because the leader logs that too.
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while cluster.nodes[0].status().await.expect("a status")["level"] != FEATURE_LEVEL {
+        wait.assert_time_left("the final feature level");
         pace(Duration::from_millis(50)).await;
     }
     let mut before = Vec::new();

@@ -293,8 +293,20 @@ async fn no_route_decides_for_the_cluster_on_a_removed_node_or_without_a_quorum(
     let node = &cluster.nodes[0];
     stored.until(node, Verdict::Unavailable).await;
     let as_usual = |index: usize, _: &ListedRoute, verdict| verdict == usual[index];
+    // A client that may run a diagnosis keeps the routes that only show the node's state.
+    let shows_state = [
+        "/v1/ready",
+        "/v1/status",
+        "/v1/metrics",
+        "/v1/diagnose",
+        "/v1/cluster/status",
+    ];
+    let as_monitor = |_, route: &ListedRoute, verdict| match shows_state.contains(&&*route.target) {
+        true => verdict == Verdict::Handled(200),
+        false => verdict == Verdict::Unavailable,
+    };
     tokio::join!(
-        stored.expect("no quorum", node, &guarded, unavailable),
+        stored.expect("no quorum", node, &guarded, as_monitor),
         configured.expect("no quorum, configured rights", node, &reads, as_usual),
         configured.expect("no quorum, configured rights", node, &changes, unavailable),
     );

@@ -141,7 +141,7 @@ volume=$(docker inspect -f '{{range .Mounts}}{{if eq .Destination "/var/lib/kes"
 compose rm -sf node2
 quietly docker volume rm "$volume"
 compose up -d
-retry 120 sh -c 'docker compose logs node2 | grep "kes cluster remove node2"' || { docker compose logs node2 && false; }
+retry 120 sh -c 'docker compose logs node2 | grep "kes cluster replace node2"' || { docker compose logs node2 && false; }
 quietly kes cluster remove node2
 quietly kes cluster join node2 node2:7374
 check_cluster
