@@ -252,7 +252,7 @@ mod tests {
             ("kes cluster join --l", &["--learner"]),
             (
                 "kes key create -",
-                &["--if-missing", "--type", "--server", "--insecure", "--json"],
+                &["--if-missing", "--type", "--json", "--server", "--insecure"],
             ),
             ("kes status --check ", &["live", "ready"]),
             ("kes key ls --color n", &["never"]),

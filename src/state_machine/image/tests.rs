@@ -143,7 +143,7 @@ fn invalid_images_give_specific_errors() {
         parse(&with_digest(changed)).expect_err("an error")
     };
     assert!(matches!(changed(0, b'x'), ImageError::NotAnImage));
-    assert!(matches!(changed(8, 7), ImageError::UnknownVersion(7)));
+    assert!(matches!(changed(8, 8), ImageError::UnknownVersion(8)));
     // Corrupt the header count, the key count and the length of the header record.
     assert!(matches!(changed(16, 2), ImageError::TooLarge));
     assert!(matches!(changed(33, 1), ImageError::TooLarge));
