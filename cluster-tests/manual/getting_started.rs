@@ -14,7 +14,7 @@ pub(super) fn follow(manual: &Manual) {
     reader.run_block(PAGE, "kes init");
     reader.until_servers_run();
     reader.assert_works(". kes-cluster/admin.env");
-    reader.until_cluster_status("Level *5");
+    reader.until_cluster_status("Level *6");
     let printed = reader.run_block(PAGE, ". kes-cluster/admin.env\nkes key create");
     assert!(printed.ends_with("hello\n"), "{printed}");
     reader.run_block(PAGE, "kes access grant");

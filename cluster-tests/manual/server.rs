@@ -75,7 +75,7 @@ fn migrate_into_cluster(reader: &mut Reader<'_>) {
         "kes cluster root-key new --out a.key; echo \"{cluster}\" >>config.yml"
     ));
     reader.start_server("config.yml");
-    reader.until_cluster_status("Level *5");
+    reader.until_cluster_status("Level *6");
     reader.assert_works("until kes status --check ready; do sleep 0.1; done");
     reader.run_block("operate/migration.md", "kes cluster migrate into-cluster");
     reader.until_cluster_status(": complete");

@@ -48,6 +48,10 @@ pub(super) fn follow(manual: &Manual) {
 
     site.reader.stop_servers();
     site.reader.assert_works("mkdir kept; mv kes-cluster kept");
+    site.reader.places.push((
+        "/mnt/backup/kes-2026-12-01".to_owned(),
+        "after.snapshot".to_owned(),
+    ));
     site.reader
         .run_block("operate/backup.md", "kes init --from");
     site.start();

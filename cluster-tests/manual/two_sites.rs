@@ -35,7 +35,7 @@ pub(super) fn follow(manual: &Manual) {
         free_ports(60)
     ));
     (1..=3).for_each(|node| reader.start_server(&config(node)));
-    reader.until_cluster_status("Level *5");
+    reader.until_cluster_status("Level *6");
     reader.run_block(PAGE, "kes cluster save-id");
     let settings = format!("\n{}\n", manual.block(PAGE, "cluster:").trim());
     for node in 1..=3 {
