@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tracing::Instrument as _;
 
 use crate::audit::{
-    AuditEvent, AuditLog, AuditLogUnwritable, Overloaded, RequestOutcome, RequestRecord,
+    AuditEvent, AuditLog, AuditLogUnwritable, Detail, Overloaded, RequestOutcome, RequestRecord,
     ResponseDelivery,
 };
 use crate::guard::Guard;
@@ -120,6 +120,26 @@ impl Guard {
         T: Send + 'static,
         E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
     {
+        self.run_audited_with_version(request, message, |_| None, work)
+            .await
+    }
+
+    /// Runs `work` like [`Self::run_audited`]. The audit record gets the `version` of the result.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`Self::run_audited`].
+    pub async fn run_audited_with_version<T, E>(
+        &self,
+        request: &Request<'_>,
+        message: impl FnOnce(&T) -> String + Send + 'static,
+        version: fn(&T) -> Option<String>,
+        work: impl Future<Output = Result<T, E>> + Send + 'static,
+    ) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
+    {
         let received = request.info.received;
         let method = request.info.method.to_owned();
         let path = request.info.path.clone().into_owned();
@@ -141,7 +161,8 @@ impl Guard {
 
         // Box the future: changes are rare, and it would otherwise enlarge the future of every
         // request.
-        self.run_change(event, request, Box::pin(work)).await
+        self.run_change(event, version, request, Box::pin(work))
+            .await
     }
 
     /// Runs `work` in a task that continues if the client disconnects, and writes the request's
@@ -159,7 +180,7 @@ impl Guard {
         T: Send + 'static,
         E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
     {
-        self.run_change(|_| None, request, work).await
+        self.run_change(|_| None, |_| None, request, work).await
     }
 
     /// Runs `work`, writes the audit record, and emits the audit event that `event` returns, if
@@ -171,6 +192,7 @@ impl Guard {
     async fn run_change<T, E>(
         &self,
         event: impl FnOnce(&T) -> Option<AuditEvent> + Send + 'static,
+        version: fn(&T) -> Option<String>,
         request: &Request<'_>,
         work: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> Result<T, E>
@@ -179,13 +201,18 @@ impl Guard {
         E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
     {
         let room = self.audit.reserve()?;
-        let record = request.detach_record();
+        let mut record = request.detach_record();
         let (answer, answered) = oneshot::channel();
 
         // Spawn on the shared runtime, because the current thread exits at shutdown as soon as its
         // connections close.
         let task = async move {
             let done = work.await;
+            let version = done.as_ref().ok().and_then(version).map(Detail::Text);
+            if let Some((pending, version)) = record.as_mut().zip(version) {
+                pending.finish_record(|record| record.details.push(("version", version)));
+            }
+
             let event = done.as_ref().ok().and_then(event);
             let told = record_change_result(done, record, !answer.is_closed()).await;
 

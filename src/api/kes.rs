@@ -15,7 +15,7 @@ use keswick_wire::transit::{
 use crate::context::Api;
 use crate::handlers::{
     audit_search, aws_secrets, cluster, dotted_names, identity, key, lifecycle, log, log_level,
-    policy, reload, signing, snapshot, status, unseal, vault_keys,
+    policy, reload, secrets, signing, snapshot, status, unseal, vault_keys,
 };
 use crate::message::error::ApiError;
 use crate::message::error_reply::{
@@ -25,7 +25,7 @@ use crate::message::incoming::{Body, BodyReceiver, Client, RequestHead};
 use crate::message::reply::Reply;
 use crate::request::dispatch::{FrontEndOperation, dispatch, refuse};
 use crate::request::routed_request::RoutedRequest;
-use crate::route::{Operation, ROUTES, Route, RouteMatch, find};
+use crate::route::{Operation, ROUTES, Route, RouteMatch, find, kes_routes};
 use crate::route_list::{FrontEnd, ListedRoute};
 use crate::{cluster_id, diagnosis};
 
@@ -95,7 +95,7 @@ pub(crate) async fn respond(
 
 /// Describes all routes of the KES API.
 pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
-    ROUTES.iter().map(|route| ListedRoute {
+    kes_routes().iter().map(|route| ListedRoute {
         front_end: FrontEnd::Kes,
         method: route.method,
         target: match route.path.ends_with('/') {
@@ -294,6 +294,12 @@ impl FrontEndOperation for Operation {
             Self::BootstrapCluster => Box::pin(cluster::bootstrap(api, request)).await,
             Self::RaiseLevel => Box::pin(cluster::raise_level(api, request)).await,
             Self::Migrate => Box::pin(cluster::migrate(api, request)).await,
+            Self::ListSecrets => Box::pin(secrets::list(api, request)).await,
+            Self::RestoreSecret => Box::pin(secrets::restore(api, request, body)).await,
+            Self::PurgeSecret => Box::pin(secrets::purge(api, request, body)).await,
+            Self::ImportSecret => Box::pin(secrets::import(api, request, body)).await,
+            // No path of this API matches these routes.
+            Self::Secret(_) => Ok(route_not_found()),
             Self::Unseal => Box::pin(unseal::enter_share(api, request, body)).await,
         }
     }

@@ -6,6 +6,8 @@ pub struct TransitSettings {
     /// Mount paths below `/v1/`, without leading or trailing slashes. All have the same keys, and
     /// none is below another.
     pub mounts: Vec<String>,
+    /// Mount paths of the KV API, in the same form. Each has its own secrets.
+    pub kv_mounts: Vec<String>,
     /// Whether a token counts only on a connection with a client certificate.
     pub requires_certificate: bool,
 }

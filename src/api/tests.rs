@@ -73,6 +73,7 @@ impl TestApi {
         let console = Console::start("test", std::io::sink()).expect("a thread");
         let (drain, draining) = drain_signal();
         let transit = TransitSettings {
+            kv_mounts: Vec::new(),
             mounts: vec!["transit".to_owned()],
             requires_certificate: false,
         };

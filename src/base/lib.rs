@@ -13,6 +13,7 @@ pub mod os;
 pub mod phase;
 pub mod recent_events;
 pub mod secret;
+pub mod secret_path;
 pub mod tasks;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;

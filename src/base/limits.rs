@@ -97,7 +97,7 @@ pub const LOG_SUBSCRIBERS_MAX: usize = 256;
 /// Maximum number of keys in a cluster. All keys are kept in memory, and this many take about
 /// 0.5 GB.
 ///
-/// This limit and the next seven determine which Raft commands are rejected, so they must be equal
+/// This limit and the next six determine which Raft commands are rejected, so they must be equal
 /// on all nodes.
 pub const CLUSTER_KEYS_MAX: usize = 1_000_000;
 
@@ -113,12 +113,21 @@ pub const KEY_VERSIONS_MAX: u32 = 5000;
 /// are kept in memory, and this many take about 1 GB.
 pub const CLUSTER_VERSIONS_MAX: usize = 2_000_000;
 
+/// Maximum encrypted size of all KV secrets in a cluster, including the removed ones.
+pub const CLUSTER_SECRET_BYTES_MAX: usize = 256 << 20;
+
 /// Maximum number of command results that a cluster remembers, so that a retried request is not
 /// applied twice. At this limit, the older half is dropped.
 pub const CLUSTER_RESPONSES_MAX: usize = 8192;
 
 /// Maximum encoded size of any value that is persisted or sent between nodes, except for snapshots.
 pub const ENCODED_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum size of the JSON in one version of a KV secret. Encrypted, it fits into one record.
+pub const SECRET_VALUE_BYTES_MAX: usize = 15 << 10;
+
+/// Number of versions from which a KV secret is reported to be close to its limit.
+pub const MANY_SECRET_VERSIONS: u32 = KEY_VERSIONS_MAX / 5 * 4;
 
 /// Highest version number of a signing key. Its description contains the public keys of all
 /// versions.

@@ -25,6 +25,7 @@ mod identity;
 mod init;
 mod key;
 mod kubernetes_kms;
+mod kv;
 mod log;
 mod ls;
 mod man;
@@ -37,6 +38,7 @@ mod signals;
 mod status;
 mod terminal;
 mod update;
+mod vault_source;
 mod version;
 mod wait;
 
@@ -106,6 +108,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         Some(Command::Audit { command }) => audit::run(command),
         Some(Command::Cluster { command }) => cluster::run(command),
         Some(Command::Key { command }) => block_on(key::run(command)),
+        Some(Command::Kv { command }) => block_on(kv::run(command)),
         Some(Command::File { command }) => block_on(file::run(command)),
         Some(Command::Access { command }) => block_on(access::run(command)),
         Some(Command::Policy { command }) => block_on(policy::run(command)),

@@ -51,6 +51,7 @@ mod list;
 mod policies;
 mod restore;
 mod retry;
+mod secrets;
 mod signing;
 mod silence;
 mod snapshot;

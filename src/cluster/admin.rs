@@ -27,13 +27,14 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::external::shared_keystore::SharedKeyStore;
-use crate::keys::keystore::RaftKeyStore;
+use crate::keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
 use crate::keys::limit::key_limit_warning;
 use crate::keys::versions::catch_up_to_level;
 use crate::migration::MigrationProgress;
 use crate::root_key::availability::RootKeyAvailability;
 use crate::root_key::rotation::{RootRotationResult, RotationError, rotate};
 use crate::root_key::seals::RecordSealer;
+use crate::secrets::{SecretStore, secret_limit_warning};
 use crate::snapshot::coverage::BackupCoverage;
 use crate::snapshot::restore::RestoreCoordinator;
 use crate::snapshot::save::SnapshotSaver;
@@ -51,6 +52,7 @@ pub struct ClusterAdmin {
     scheduled: Published<Option<ScheduledSnapshots>>,
     pub(crate) former_data: Published<FormerData>,
     restores: RestoreCoordinator,
+    secrets: SecretStore,
     migration: Arc<MigrationProgress>,
     external: Published<Option<Arc<SharedKeyStore>>>,
 }
@@ -87,6 +89,8 @@ pub struct ClusterStatusView {
     pub view: Arc<ClusterView>,
     /// Number of stored keys, policies and other records.
     pub counts: RecordCounts,
+    /// Number of KV secrets among the keys.
+    pub secrets: usize,
     /// Where the keys are stored: in the cluster, in an external keystore, or in both during a
     /// migration.
     pub place: KeyLocation,
@@ -160,7 +164,14 @@ impl ClusterAdmin {
             runtime.clone(),
         );
 
+        let rules = KeyLifecycleSettings {
+            deleted_for: raft.local().settings().keep_deleted_hours,
+            rotate_every: 0,
+        };
+        let records = RaftKeyStore::new(raft.clone(), Arc::clone(&seals)).with_rules(rules);
+
         Self {
+            secrets: SecretStore(records),
             backups,
             scheduled: Published::new(None),
             former_data: Published::new(FormerData::default()),
@@ -282,6 +293,11 @@ impl ClusterAdmin {
         RaftKeyStore::new(self.raft.clone(), Arc::clone(&self.seals))
     }
 
+    /// Returns the handle that reads and changes KV secrets.
+    pub fn secrets(&self) -> &SecretStore {
+        &self.secrets
+    }
+
     /// Returns the handle that creates snapshot files.
     pub fn backups(&self) -> &SnapshotSaver {
         &self.backups
@@ -353,6 +369,7 @@ impl ClusterAdmin {
             health,
             view,
             counts: state.counts(),
+            secrets: state.secret_usage().count,
             place: state.key_location(),
             copying: self.migration.copying.get(),
             root,
@@ -378,7 +395,8 @@ impl ClusterAdmin {
                 .or_else(|| self.raft.bootstrapper().bootstrap_wait_reason())
                 .or_else(|| self.raft.reads().read_deadline_warning())
                 .or_else(|| self.raft.members().settings_difference())
-                .or_else(|| key_limit_warning(state.counts().keys)),
+                .or_else(|| key_limit_warning(state.counts().keys))
+                .or_else(|| secret_limit_warning(&state)),
         }
     }
 

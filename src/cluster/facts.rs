@@ -14,6 +14,7 @@ use keswick_wire::diagnosis::{
 
 use crate::admin::ClusterAdmin;
 use crate::keys::removed_keys::removed_keys_newest_first;
+use crate::secrets::secret_limit_warning;
 
 impl ClusterAdmin {
     /// Returns the facts about this node as a member of its cluster.
@@ -35,6 +36,7 @@ impl ClusterAdmin {
                 limit: Some(CLUSTER_VERSIONS_MAX as u64),
             },
             keys_near_version_limit: keys_near_version_limit(&state),
+            kv_limit: secret_limit_warning(&state),
             snapshots: self.scheduled_snapshots(),
             snapshot_downloaded: self.backups().last_download(),
             keys_with_backup: Some(covered.verified),

@@ -17,6 +17,7 @@ mod phase;
 mod policies;
 mod replica;
 mod root_key;
+mod secrets;
 mod sites;
 mod snapshot;
 #[cfg(test)]
@@ -40,6 +41,7 @@ pub use root_key::seals::{RecordSealer, SealError};
 pub use root_key::share_collector::KeyShareCollector;
 pub use root_key::unseal_progress::NodeSealed;
 pub use root_key::unusable_share::UnusableShare;
+pub use secrets::{SecretError, SecretStore, SecretVersionChange};
 pub use snapshot::bucket::{list_snapshots, read_object, snapshot_marker};
 pub use snapshot::coverage::BackupCoverage;
 pub use snapshot::open::{OpenSnapshotError, read_snapshot};

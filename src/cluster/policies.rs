@@ -16,7 +16,7 @@ use keswick_access::authz::{Authorizer, ClusterPolicySource};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
-use keswick_state_machine::level::NAMED_ADMINS_LEVEL;
+use keswick_state_machine::level::{Level, NAMED_ADMINS_LEVEL, SECRETS_LEVEL};
 use keswick_state_machine::{
     AdminRecord, AssignmentRecord, Op, PolicyChanges, PolicyRecord, RecordId, RecordKind,
     Rejection, State,
@@ -68,6 +68,9 @@ pub enum PolicyChangeError {
     /// Only admins may revoke a named admin.
     #[error("only an admin can revoke an admin")]
     RevokeAdmin,
+    /// Only admins may give access to KV secrets.
+    #[error("only an admin can write or assign a policy that allows KV secrets")]
+    GrantSecrets,
     /// The name or the identity of a new admin has other rights.
     #[error(
         "the name or the API key belongs to an application or to an existing admin; choose another \
@@ -272,12 +275,29 @@ impl PolicyAdmin {
     ) -> Result<(), PolicyChangeError> {
         self.check_policy(name)?;
 
-        let policy = PolicyRecord {
+        let mut policy = PolicyRecord {
             allow,
             deny,
             created_at: Timestamp::now(),
             created_by: by.to_string(),
         };
+
+        if rules_of(&policy).has_secret_rules() {
+            let level = self.current_level().await?;
+            if !self.authorizer.policies().is_any_admin(by) {
+                return Err(PolicyChangeError::GrantSecrets);
+            }
+
+            // Below this level, an older member would let other clients assign the policy.
+            match level >= SECRETS_LEVEL {
+                true => policy = policy.granting_secrets(),
+                false => tracing::warn!(
+                    "policy '{name}': its KV rules grant nothing; write it again after 'kes \
+                     cluster upgrade'"
+                ),
+            }
+        }
+
         let name = name.to_owned();
         self.change(Op::PutPolicy { name, policy }).await
     }
@@ -347,6 +367,10 @@ impl PolicyAdmin {
         self.check_policy(policy)?;
         self.check_identity(identity)?;
 
+        if !self.authorizer.policies().is_any_admin(by) {
+            self.check_no_secret_rules(policy).await?;
+        }
+
         let assignment = AssignmentRecord {
             policy: policy.to_owned(),
             created_at: Timestamp::now(),
@@ -380,10 +404,7 @@ impl PolicyAdmin {
         self.check_policy(name)?;
         self.check_identity(identity)?;
 
-        let has_level = self.raft.levels().until_first_level().await;
-        has_level.map_err(ProposeError::from)?;
-        self.catch_up().await?;
-        if self.raft.local().with_state(State::level) < NAMED_ADMINS_LEVEL {
+        if self.current_level().await? < NAMED_ADMINS_LEVEL {
             return Err(PolicyChangeError::LevelTooLow);
         }
 
@@ -457,6 +478,30 @@ impl PolicyAdmin {
     /// [`keswick_raft::Reads::is_stale`].
     pub fn is_stale(&self) -> bool {
         self.raft.reads().is_stale()
+    }
+
+    /// Catches up with the leader, and returns the cluster's feature level.
+    async fn current_level(&self) -> Result<Level, PolicyChangeError> {
+        let has_level = self.raft.levels().until_first_level().await;
+        has_level.map_err(ProposeError::from)?;
+        self.catch_up().await?;
+        Ok(self.raft.local().with_state(State::level))
+    }
+
+    /// Checks that the stored policy `name` exists, and has no rules for KV secrets.
+    async fn check_no_secret_rules(&self, name: &str) -> Result<(), PolicyChangeError> {
+        // Catch up first, because an admin may just have written the policy at another node.
+        self.catch_up().await?;
+        let state = self.raft.local().state();
+        if state.restore_in_progress().is_some() {
+            return Err(PolicyChangeError::Propose(ClusterError::Restoring.into()));
+        }
+
+        match state.policy(name).map(rules_of) {
+            None => Err(PolicyChangeError::PolicyNotFound),
+            Some(rules) if rules.has_secret_rules() => Err(PolicyChangeError::GrantSecrets),
+            Some(_) => Ok(()),
+        }
     }
 
     /// Rejects a policy that is defined in the configuration file.
@@ -562,17 +607,23 @@ fn change_of(state: &State, id: &RecordId) -> Option<ReplicatedChange> {
 }
 
 fn policy_change(name: &str, record: Option<&PolicyRecord>) -> ReplicatedChange {
-    let defined = record.map(|record| {
-        let rules = Policy::new(
-            record.allow.iter().map(String::as_str),
-            record.deny.iter().map(String::as_str),
-        );
-        PolicyDefinition {
-            policy: Arc::new(rules),
-            origin: origin(record.created_at, &record.created_by),
-        }
+    let defined = record.map(|record| PolicyDefinition {
+        policy: Arc::new(rules_of(record)),
+        origin: origin(record.created_at, record.author()),
     });
     ReplicatedChange::Policy(name.into(), defined)
+}
+
+fn rules_of(record: &PolicyRecord) -> Policy {
+    let rules = Policy::new(
+        record.allow.iter().map(String::as_str),
+        record.deny.iter().map(String::as_str),
+    );
+
+    match record.grants_secrets() {
+        true => rules,
+        false => rules.with_inactive_secret_rules(),
+    }
 }
 
 fn identity_change(identity: &str, record: Option<&AssignmentRecord>) -> ReplicatedChange {

@@ -118,6 +118,12 @@ pub enum ConfigError {
     /// A mount of the transit API is below another one, so requests would be ambiguous.
     #[error("invalid transit.mount: '{0}' is below another mount")]
     NestedTransitMount(String),
+    /// `transit.kv_mount` is not a valid path, or overlaps with another mount.
+    #[error(
+        "kesconf: invalid 'transit.kv_mount' '{0}': must be a path such as 'secret' that no other \
+         API uses, and must not be above or below another mount"
+    )]
+    KvMount(String),
     /// `aws_kms.clients_key` is not a valid key name.
     #[error("kesconf: invalid 'aws_kms.clients_key' '{0}': not a valid name for a key")]
     AwsClientsKey(String),

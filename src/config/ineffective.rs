@@ -43,6 +43,7 @@ impl GivenSettings {
         let stores_keys = matches!(config.keystore, KeystoreConfig::Cluster)
             || cluster.is_some_and(|cluster| cluster.migrate);
         let mounts = config.transit.as_ref().map(|transit| &transit.login);
+        let has_version_prefix = |all: &[String]| all.iter().any(|mount| mount.starts_with("v1/"));
 
         Some(match Vec::from_iter(path.split('.'))[..] {
             ["tls", "ca"] if !config.tls.verify_clients => {
@@ -55,16 +56,18 @@ impl GivenSettings {
             ["transit", _] if is_missing("transit.enabled") => {
                 "has no effect without 'transit.enabled'"
             }
-            ["transit", "mount"]
-                if config
-                    .transit
-                    .as_ref()?
-                    .mounts
-                    .iter()
-                    .any(|mount| mount.starts_with("v1/")) =>
-            {
+            ["transit", "mount"] if has_version_prefix(&config.transit.as_ref()?.mounts) => {
                 "begins with 'v1/', which clients add themselves"
             }
+            ["transit", "kv_mount"] => match &config.transit.as_ref()?.kv_mounts[..] {
+                [_, ..] if !stores_keys => {
+                    "needs a cluster that stores its own keys; this server responds with 501"
+                }
+                mounts if has_version_prefix(mounts) => {
+                    "begins with 'v1/', which clients add themselves"
+                }
+                _ => return None,
+            },
             ["transit", "login", mount, "method"] if mount.starts_with("auth/") => {
                 "belongs to a mount that begins with 'auth/', which clients add themselves"
             }

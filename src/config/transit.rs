@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use keswick_base::secret_path::is_valid_folder;
 use keswick_login::MountSettings;
 
 use crate::error::ConfigError;
@@ -23,6 +24,8 @@ pub struct TransitConfig {
     /// Mount paths below `/v1/`, without leading or trailing slashes. All have the same keys, and
     /// none is below another.
     pub mounts: Vec<String>,
+    /// Mount paths of the KV API, in the same form. Each has its own secrets.
+    pub kv_mounts: Vec<String>,
     /// Separate listen address, or `None` to share the address of the KES API.
     pub address: Option<String>,
     /// Whether clients need a certificate even if they have a token.
@@ -39,6 +42,7 @@ pub(crate) struct RawTransitConfig {
     enabled: bool,
     address: String,
     mounts: Vec<String>,
+    kv_mounts: Vec<String>,
     require_certificate: bool,
     login: BTreeMap<String, MountSettings>,
     token_secrets: Vec<String>,
@@ -52,6 +56,7 @@ impl RawTransitConfig {
             file.enabled = reader.boolean(&mut transit, "enabled");
             file.address = reader.string(&mut transit, "address");
             file.mounts = reader.comma_separated(&mut transit, "mount");
+            file.kv_mounts = reader.comma_separated(&mut transit, "kv_mount");
             file.require_certificate = reader.boolean(&mut transit, "require_certificate");
             file.token_secrets = reader.strings(&mut transit, "token_secrets");
 
@@ -85,16 +90,14 @@ impl RawTransitConfig {
             mounts.insert(MOUNT_DEFAULT);
         }
 
-        let is_nested = |mount: &&&str| {
-            mount
-                .match_indices('/')
-                .any(|(end, _)| mounts.contains(&mount[..end]))
-        };
+        let is_nested = |mount: &&&str| mounts.iter().any(|other| is_below(mount, other));
         if let Some(nested) = mounts.iter().find(is_nested) {
             return Err(ConfigError::NestedTransitMount((*nested).to_owned()));
         }
 
+        let kv_mounts = resolve_kv_mounts(&self.kv_mounts, &mounts)?;
         Ok(self.enabled.then(|| TransitConfig {
+            kv_mounts,
             mounts: mounts.into_iter().map(str::to_owned).collect(),
             address: (!self.address.is_empty()).then_some(self.address),
             requires_certificate: self.require_certificate,
@@ -102,6 +105,30 @@ impl RawTransitConfig {
             token_secrets: self.token_secrets.into_iter().map(PathBuf::from).collect(),
         }))
     }
+}
+
+/// Validates the KV mounts. None may overlap with another one, or with one of the `transit` mounts.
+fn resolve_kv_mounts(
+    texts: &[String],
+    transit: &BTreeSet<&str>,
+) -> Result<Vec<String>, ConfigError> {
+    let given = texts.iter().filter(|text| !text.is_empty());
+    let mounts = BTreeSet::from_iter(given.map(|text| text.trim_matches('/')));
+
+    for &mount in &mounts {
+        let overlaps = |other: &&str| is_below(mount, other) || is_below(other, mount);
+        let is_taken = transit.contains(mount) || mounts.union(transit).any(overlaps);
+        if is_taken || resolve_mount(mount).is_err() || !is_valid_folder(mount) {
+            return Err(ConfigError::KvMount(mount.to_owned()));
+        }
+    }
+
+    Ok(mounts.into_iter().map(str::to_owned).collect())
+}
+
+fn is_below(mount: &str, other: &str) -> bool {
+    let rest = mount.strip_prefix(other);
+    rest.is_some_and(|rest| rest.starts_with('/'))
 }
 
 /// Validates a mount, and returns it without leading or trailing slashes.

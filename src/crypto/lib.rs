@@ -20,6 +20,7 @@ pub mod key_version;
 mod legacy;
 pub mod random;
 mod secret_sharing;
+pub mod secret_value;
 pub mod signature;
 pub mod signing;
 pub mod signing_secret;

@@ -27,6 +27,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         different_clusters,
         leader_changes,
         key_limit,
+        kv_limit,
         two_leaders,
         no_essential_key,
         unprotected_default_keys,
@@ -232,6 +233,14 @@ fn key_limit(observed: &Observations<'_>) -> Option<Finding> {
     let message = format!("the cluster has {keys} of at most {CLUSTER_KEYS_MAX} keys");
     let action = "delete keys that are no longer needed; see 'KesManyKeys' in repair/alerts.md";
     (keys >= MANY_CLUSTER_KEYS as u64).then(|| Finding::new(severity, "key_limit", message, action))
+}
+
+fn kv_limit(observed: &Observations<'_>) -> Option<Finding> {
+    let message = observed
+        .members()
+        .find_map(|(_, facts)| facts.kv_limit.clone())?;
+    let action = "writes fail at the limit; see 'Limits' in connect/kv.md";
+    Some(Finding::new(Warning, "kv_limit", message, action))
 }
 
 fn releases(observed: &Observations<'_>) -> Option<Finding> {

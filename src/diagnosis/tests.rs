@@ -208,6 +208,9 @@ fn differences_between_members_are_found() {
         facts(node).supported_level = 3;
     });
     check(&[(Warning, "key_limit")], |node| facts(node).keys = 800_000);
+    check(&[(Warning, "kv_limit")], |node| {
+        facts(node).kv_limit = Some("full".to_owned());
+    });
     check(&[(Warning, "member_lags")], |node| {
         facts(node).lags = [("a".to_owned(), 1001)].into();
     });

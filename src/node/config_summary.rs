@@ -75,6 +75,12 @@ pub(crate) fn access_settings(config: &Config) -> Settings {
             "transit.mount",
             transit.map_or_else(|| switch(false), |transit| transit.mounts.join(",")),
         ),
+        (
+            "transit.kv_mount",
+            transit
+                .filter(|transit| !transit.kv_mounts.is_empty())
+                .map_or_else(|| switch(false), |transit| transit.kv_mounts.join(",")),
+        ),
         ("aws_kms", switch(config.aws_kms.is_enabled)),
         ("aws_kms.clients_key", config.aws_kms.clients_key.clone()),
     ]

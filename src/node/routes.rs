@@ -16,6 +16,7 @@ pub(crate) fn table(config: &Config) -> RouteSettingsTable {
 
     let transit = config.transit.as_ref().map(|transit| TransitSettings {
         mounts: transit.mounts.clone(),
+        kv_mounts: transit.kv_mounts.clone(),
         requires_certificate: transit.requires_certificate,
     });
 
@@ -94,7 +95,7 @@ pub(crate) fn main_port_allows_anonymous(config: &Config) -> bool {
     table(config).is_any_open() || addresses(config).any(|address| address.is_none())
 }
 
-/// Returns a warning for each transit mount and each kind of token that works with the `previous`
+/// Returns a warning for each mount and each kind of token that works with the `previous`
 /// routes only.
 pub(crate) fn lost_access_warnings(
     previous: &RouteSettingsTable,
@@ -110,6 +111,14 @@ pub(crate) fn lost_access_warnings(
             format!("'transit.mount' no longer has '{mount}', whose clients get 404 now")
         }));
     }
+
+    let removed = previous
+        .kv_mounts()
+        .iter()
+        .filter(|mount| !next.kv_mounts().contains(mount));
+    warnings.extend(removed.map(|mount| {
+        format!("the KV mount '{mount}' is no longer served; its secrets stay stored")
+    }));
     warnings
 }
 

@@ -13,6 +13,7 @@ use crate::codec;
 use crate::command::{Command, Op, Proposal, RequestId, RestoreId};
 use crate::keys::attributes::KeyAttributes;
 use crate::keys::removed_keys::{RemovedKeyRecord, RemovedVersion};
+use crate::keys::secrets::check_separation;
 use crate::keys::settings::{KeySettings, SettingChange};
 use crate::keys::uses::LastUse;
 use crate::level::{ERASURE_LEVEL, Level};
@@ -67,6 +68,7 @@ impl Batch<'_> {
         }
 
         self.admit(id, &proposal.op)?;
+        check_separation(&proposal.op)?;
         let performed = self.with_erasure(|batch| batch.perform(id, &proposal.op));
         self.remember_if_needed(proposal, &performed);
         performed
@@ -378,6 +380,7 @@ impl Batch<'_> {
             };
         }
         self.check_versions(&record.versions)?;
+        self.check_secret_capacity(name, record.sealed_bytes())?;
 
         let record = KeyRecord {
             request_id,

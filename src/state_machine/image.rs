@@ -23,7 +23,7 @@ use crate::admins::AdminRecord;
 use crate::codec::CodecError;
 use crate::keys::attributes::KeyAttributes;
 use crate::keys::essential::ESSENTIAL_KEYS_MAX;
-use crate::level::{IMPORTED_KEYS_LEVEL, SIGNING_KEYS_LEVEL};
+use crate::level::{IMPORTED_KEYS_LEVEL, SECRETS_LEVEL, SIGNING_KEYS_LEVEL};
 use crate::limits::{
     CLUSTER_CLAIMS_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_REMOVED_MAX,
     RECORD_BYTES_MAX,
@@ -54,6 +54,9 @@ const IMPORTED_KEYS_VERSION: u8 = 4;
 /// First image version of releases that can use signing keys.
 const SIGNING_KEYS_VERSION: u8 = 6;
 
+/// First image version of releases that can use KV secrets.
+const SECRETS_VERSION: u8 = 7;
+
 /// Returns the record kinds that an image format version supports, or `None` if the version is
 /// unknown.
 fn kinds(version: u8) -> Option<&'static [RecordKind]> {
@@ -64,7 +67,8 @@ fn kinds(version: u8) -> Option<&'static [RecordKind]> {
 /// Returns the lowest image format version that supports all records of `state`.
 fn lowest_version(state: &State) -> u8 {
     let for_key_types = match state.level_of_key_types() {
-        SIGNING_KEYS_LEVEL.. => SIGNING_KEYS_VERSION,
+        SECRETS_LEVEL.. => SECRETS_VERSION,
+        SIGNING_KEYS_LEVEL => SIGNING_KEYS_VERSION,
         IMPORTED_KEYS_LEVEL => IMPORTED_KEYS_VERSION,
         _ => 1,
     };

@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use keswick_base::name::has_dots;
+use keswick_base::secret_path::is_secret_name;
 use serde::{Deserialize, Serialize};
 
 /// A feature level. Level 0 has the formats of the first release.
@@ -92,6 +93,9 @@ pub const REPLACEMENTS_LEVEL: Level = 6;
 /// Feature level from which deleted and expired keys are erased from the disks without a purge.
 pub const ERASURE_LEVEL: Level = 6;
 
+/// Feature level that introduced KV secrets.
+pub const SECRETS_LEVEL: Level = 6;
+
 /// Test-only feature level of `Op::Note`. Only builds with debug assertions can support it.
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;
 
@@ -110,7 +114,9 @@ pub fn supported() -> Level {
 
 /// Returns the feature level that is needed to store a key under `name`.
 pub fn level_of_name(name: &str) -> Level {
-    if has_dots(name) {
+    if is_secret_name(name) {
+        SECRETS_LEVEL
+    } else if has_dots(name) {
         DOTTED_NAMES_LEVEL
     } else {
         0

@@ -46,7 +46,7 @@ impl Op {
     pub fn key_created_by(&self, id: RequestId) -> Option<&str> {
         let is_import = |key: &MergedKey| {
             let key = key.key();
-            (key.is_imported() || key.signing_type().is_some()) && key.request_id == id
+            (key.is_imported() || key.needs_cluster()) && key.request_id == id
         };
 
         match self {
@@ -190,9 +190,9 @@ impl Op {
             Self::CutOver { .. } | Self::RemoveCopy { .. } => KEPT_AFTER_MIGRATION_LEVEL,
             #[cfg(debug_assertions)]
             Self::Note { .. } => TEST_ONLY_LEVEL,
+            Self::PutPolicy { policy, .. } | Self::LoadPolicy { policy, .. } => policy.level(),
             Self::Bootstrap { .. }
             | Self::DeleteKey { .. }
-            | Self::PutPolicy { .. }
             | Self::DeletePolicy { .. }
             | Self::AssignIdentity { .. }
             | Self::DeleteIdentity { .. }
@@ -201,7 +201,6 @@ impl Op {
             | Self::EndRootRotation { .. }
             | Self::ReleaseClaim { .. }
             | Self::BeginRestore { .. }
-            | Self::LoadPolicy { .. }
             | Self::LoadIdentity { .. }
             | Self::EndRestore { .. }
             | Self::TakeOverClaim { .. }
@@ -312,8 +311,7 @@ impl Op {
                 Self::CreateKey { name, record }
                 | Self::CreateCopy { name, record, .. }
                 | Self::LoadKey { name, record, .. } => {
-                    let sealed = record.versions.iter().map(|version| version.sealed.len());
-                    name.len() + record.kind.to_string().len() + sealed.sum::<usize>()
+                    name.len() + record.kind.to_string().len() + record.sealed_bytes()
                 }
                 Self::PutPolicy { name, policy } | Self::LoadPolicy { name, policy, .. } => {
                     let patterns = policy.allow.iter().chain(&policy.deny);
@@ -322,11 +320,7 @@ impl Op {
                 Self::Reseal { name, sealed, .. }
                 | Self::ResealClaim { name, sealed, .. }
                 | Self::ResealRemoved { name, sealed, .. } => name.len() + sealed.len(),
-                Self::LoadRemovedKey { deleted, .. } => {
-                    let sealed = deleted.key.versions.iter();
-                    let sealed = sealed.map(|version| version.sealed.len());
-                    FIXED + sealed.sum::<usize>()
-                }
+                Self::LoadRemovedKey { deleted, .. } => FIXED + deleted.key.sealed_bytes(),
                 Self::RestoreKeyAs { sealed, .. } => {
                     let sealed = sealed.iter().map(|version| version.sealed.len() + 4);
                     FIXED + sealed.sum::<usize>()
@@ -345,7 +339,12 @@ impl Op {
                 | Self::MergeVersion { name, record, .. }
                 | Self::LoadVersion { name, record, .. }
                 | Self::LoadRemovedVersion { name, record, .. } => name.len() + record.sealed.len(),
-                Self::MergeKeys { .. } | Self::RestoreKeyGroupAs { .. } => {
+                Self::MergeKeys { keys, .. } => {
+                    // Erased versions take space too.
+                    let versions = keys.iter().flat_map(MergedKey::sealed);
+                    versions.map(|sealed| FIXED + sealed.len()).sum()
+                }
+                Self::RestoreKeyGroupAs { .. } => {
                     self.sealed().map(|sealed| FIXED + sealed.len()).sum()
                 }
                 Self::BeginRestore { roots, .. } => roots.len() * 48,

@@ -11,6 +11,7 @@ use std::ops::Deref;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{KEY_VERSIONS_MAX, SIGNING_KEY_VERSIONS_MAX};
 use keswick_base::name::{is_valid_key_name, is_valid_name};
+use keswick_base::secret_path::is_valid_secret_name;
 use keswick_crypto::at_rest::{self, ClusterId, Epoch};
 use keswick_crypto::signing::SigningKeyType;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -22,7 +23,7 @@ use crate::command::{RequestId, RestoreId};
 use crate::keys::id_stem::split_id;
 use crate::keys::removed_keys::{parse_removed_id, parse_removed_version_id};
 use crate::keys::versions::parse_version_id;
-use crate::level::{IMPORTED_KEYS_LEVEL, Level, SIGNING_KEYS_LEVEL};
+use crate::level::{IMPORTED_KEYS_LEVEL, Level, SECRETS_LEVEL, SIGNING_KEYS_LEVEL};
 use crate::outcome::Outcome;
 
 /// A SHA-256 digest.
@@ -162,13 +163,23 @@ impl KeyRecord {
 
     /// Returns the feature level that a node needs to use the first version.
     pub(crate) fn level(&self) -> Level {
-        if self.is_imported() {
-            IMPORTED_KEYS_LEVEL
-        } else if self.signing_type().is_some() {
-            SIGNING_KEYS_LEVEL
-        } else {
-            0
+        match self.kind {
+            KeyKind::Encryption | KeyKind::Other(_) => 0,
+            KeyKind::ImportedFromVault => IMPORTED_KEYS_LEVEL,
+            KeyKind::Signing(_) => SIGNING_KEYS_LEVEL,
+            KeyKind::Secret => SECRETS_LEVEL,
         }
+    }
+
+    /// Returns whether no external keystore can store a key of this kind.
+    pub(crate) fn needs_cluster(&self) -> bool {
+        matches!(self.kind, KeyKind::Signing(_) | KeyKind::Secret)
+    }
+
+    /// Returns the encrypted size of the versions in this record.
+    pub(crate) fn sealed_bytes(&self) -> usize {
+        let sizes = self.versions.iter().map(|version| version.sealed.len());
+        sizes.sum()
     }
 
     /// Returns the version with this number, if this record contains it.
@@ -247,8 +258,40 @@ pub struct PolicyRecord {
     /// When the policy was written, by the proposer's clock.
     #[serde(with = "StoredTimestamp")]
     pub created_at: Timestamp,
-    /// Identity that wrote the policy.
+    /// Identity that wrote the policy, possibly with a mark. Read it with [`Self::author`].
     pub created_by: String,
+}
+
+/// Mark before the author of a policy whose rules for KV secrets are active. No identity starts
+/// with it, so a release without KV can't have stored it.
+const GRANTS_SECRETS: &str = "kv:";
+
+impl PolicyRecord {
+    /// Returns this policy with active rules for KV secrets. Requires feature level 6.
+    pub fn granting_secrets(self) -> Self {
+        Self {
+            created_by: format!("{GRANTS_SECRETS}{}", self.author()),
+            ..self
+        }
+    }
+
+    /// Returns whether the policy has active rules for KV secrets.
+    pub fn grants_secrets(&self) -> bool {
+        self.created_by.starts_with(GRANTS_SECRETS)
+    }
+
+    /// Returns the identity that wrote the policy.
+    pub fn author(&self) -> &str {
+        self.created_by.trim_start_matches(GRANTS_SECRETS)
+    }
+
+    /// Returns the feature level that a node needs in order to protect the policy.
+    pub(crate) fn level(&self) -> Level {
+        match self.grants_secrets() {
+            true => SECRETS_LEVEL,
+            false => 0,
+        }
+    }
 }
 
 /// Assignment of a policy to an identity.
@@ -571,9 +614,8 @@ impl RecordKind {
             | Self::Answer
             | Self::Sites
             | Self::Admin => is_valid_name(name),
-            Self::Key | Self::ClaimRecord | Self::Settings | Self::Essential => {
-                is_valid_key_name(name)
-            }
+            Self::Key => is_valid_key_name(name) || is_valid_secret_name(name),
+            Self::ClaimRecord | Self::Settings | Self::Essential => is_valid_key_name(name),
             Self::Version | Self::Use => parse_version_id(name).is_some(),
             Self::Deleted | Self::Attributes => parse_removed_id(name).is_some(),
             Self::RemovedVersion => parse_removed_version_id(name).is_some(),

@@ -20,6 +20,7 @@ use crate::image;
 use crate::keys::attributes::KeyAttributes;
 use crate::keys::essential::EssentialMark;
 use crate::keys::removed_keys::{RemovedKeyRecord, RemovedVersion};
+use crate::keys::secrets::{SecretUsage, update_usage};
 use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
 use crate::level::{KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name};
@@ -63,6 +64,7 @@ pub struct State {
     pub(crate) aliases: Map<String>,
     /// Total size of `attributes`.
     pub(crate) attribute_bytes: usize,
+    pub(crate) secret_usage: SecretUsage,
 }
 
 /// A write or deletion of one record, to be persisted after a command is applied.
@@ -88,7 +90,7 @@ pub struct RecordCounts {
     pub policies: usize,
     /// Number of identities assigned to a policy.
     pub identities: usize,
-    /// Number of keys.
+    /// Number of keys and KV secrets.
     pub keys: usize,
     /// Number of claims (locks on key names in an external keystore).
     pub claims: usize,
@@ -185,6 +187,18 @@ impl State {
             .map(|(name, record)| (name.as_str(), record))
     }
 
+    /// Iterates over the names of the keys in bytewise order, from `start` (inclusive).
+    pub fn key_names_from(&self, start: String) -> impl Iterator<Item = &str> {
+        let found = self.keys.range::<String, _>(start..);
+        found.map(|(name, _)| name.as_str())
+    }
+
+    /// Returns whether the key `id` is stored under `name`, as the current key or as a removed key.
+    pub fn has_key(&self, name: &str, id: RequestId) -> bool {
+        self.key(name).is_some_and(|key| key.request_id == id)
+            || self.removed_record(name, id).is_some()
+    }
+
     /// Returns whether a key was deleted, given the ID of the request that created it. Only recent
     /// deletions are remembered.
     pub fn has_deleted(&self, creation_request: RequestId) -> bool {
@@ -269,13 +283,14 @@ impl State {
     }
 
     /// Returns the feature level that a node needs to use the first versions of all current and
-    /// removed keys. Reads all keys.
+    /// removed keys, and the policies for them. Reads all keys.
     pub(crate) fn level_of_key_types(&self) -> Level {
         let removed = self.deleted.values().map(|deleted| &deleted.key);
         self.keys
             .values()
             .chain(removed)
             .map(KeyRecord::level)
+            .chain(self.policies.values().map(PolicyRecord::level))
             .max()
             .unwrap_or_default()
     }
@@ -340,6 +355,7 @@ impl State {
             attributes: self.attributes.clone(),
             aliases: self.aliases.clone(),
             attribute_bytes: self.attribute_bytes,
+            secret_usage: self.secret_usage.clone(),
             claims: Map::default(),
             answers: Map::default(),
             uses: Map::default(),
@@ -471,35 +487,31 @@ impl State {
         let name = id.name.clone();
         match id.kind {
             RecordKind::Header => self.header = Arc::new(Header::decode(value)?),
-            RecordKind::Policy => self.policies.insert_mut(name, codec::decode(value)?),
-            RecordKind::Identity => {
-                let assignment = codec::decode(value)?;
-                AssignmentRecord::index(self, &name, Some(&assignment));
-                self.identities.insert_mut(name, assignment);
-            }
-            RecordKind::Key => self.keys.insert_mut(name, codec::decode(value)?),
-            RecordKind::ClaimRecord => self.claims.insert_mut(name, codec::decode(value)?),
-            RecordKind::Answer => self.answers.insert_mut(name, codec::decode(value)?),
-            RecordKind::Version => self.versions.insert_mut(name, codec::decode(value)?),
-            RecordKind::Settings => self.settings.insert_mut(name, codec::decode(value)?),
-            RecordKind::Use => self.uses.insert_mut(name, codec::decode(value)?),
-            RecordKind::Deleted => self.deleted.insert_mut(name, codec::decode(value)?),
-            RecordKind::Member => self.members.insert_mut(name, codec::decode(value)?),
-            RecordKind::Essential => self.essential.insert_mut(name, codec::decode(value)?),
-            RecordKind::Admin => self.admins.insert_mut(name, codec::decode(value)?),
-            RecordKind::Sites => self.sites.insert_mut(name, codec::decode(value)?),
-            RecordKind::Attributes => {
-                let attributes = codec::decode(value)?;
-                KeyAttributes::index(self, &name, Some(&attributes));
-                self.attributes.insert_mut(name, attributes);
-            }
-            RecordKind::RemovedVersion => {
-                self.removed_versions
-                    .insert_mut(name, codec::decode(value)?);
-            }
+            RecordKind::Policy => self.load_as::<PolicyRecord>(name, value)?,
+            RecordKind::Identity => self.load_as::<AssignmentRecord>(name, value)?,
+            RecordKind::Key => self.load_as::<KeyRecord>(name, value)?,
+            RecordKind::ClaimRecord => self.load_as::<ClaimRecord>(name, value)?,
+            RecordKind::Answer => self.load_as::<StoredRequestOutcome>(name, value)?,
+            RecordKind::Version => self.load_as::<VersionRecord>(name, value)?,
+            RecordKind::Settings => self.load_as::<KeySettings>(name, value)?,
+            RecordKind::Use => self.load_as::<LastUse>(name, value)?,
+            RecordKind::Deleted => self.load_as::<RemovedKeyRecord>(name, value)?,
+            RecordKind::Member => self.load_as::<MemberRecord>(name, value)?,
+            RecordKind::Essential => self.load_as::<EssentialMark>(name, value)?,
+            RecordKind::Admin => self.load_as::<AdminRecord>(name, value)?,
+            RecordKind::Sites => self.load_as::<Sites>(name, value)?,
+            RecordKind::Attributes => self.load_as::<KeyAttributes>(name, value)?,
+            RecordKind::RemovedVersion => self.load_as::<RemovedVersion>(name, value)?,
         }
 
         Ok(id)
+    }
+
+    fn load_as<T: Record>(&mut self, name: String, value: &[u8]) -> Result<(), CodecError> {
+        let record = codec::decode(value)?;
+        T::index(self, &name, Some(&record));
+        T::map(self).insert_mut(name, record);
+        Ok(())
     }
 }
 
@@ -563,6 +575,10 @@ impl Record for KeyRecord {
     fn map(state: &mut State) -> &mut Map<Self> {
         &mut state.keys
     }
+
+    fn index(state: &mut State, id: &str, new: Option<&Self>) {
+        update_usage(state, id, new, Self::sealed_bytes);
+    }
 }
 
 impl Record for ClaimRecord {
@@ -589,6 +605,10 @@ impl Record for VersionRecord {
 
     fn map(state: &mut State) -> &mut Map<Self> {
         &mut state.versions
+    }
+
+    fn index(state: &mut State, id: &str, new: Option<&Self>) {
+        update_usage(state, id, new, |version| version.sealed.len());
     }
 }
 
@@ -617,6 +637,10 @@ impl Record for RemovedKeyRecord {
     fn map(state: &mut State) -> &mut Map<Self> {
         &mut state.deleted
     }
+
+    fn index(state: &mut State, id: &str, new: Option<&Self>) {
+        update_usage(state, id, new, |removed| removed.key.sealed_bytes());
+    }
 }
 
 impl Record for RemovedVersion {
@@ -625,6 +649,10 @@ impl Record for RemovedVersion {
 
     fn map(state: &mut State) -> &mut Map<Self> {
         &mut state.removed_versions
+    }
+
+    fn index(state: &mut State, id: &str, new: Option<&Self>) {
+        update_usage(state, id, new, |version| version.0.sealed.len());
     }
 }
 

@@ -118,6 +118,13 @@ pub struct ClusterStatus {
         deserialize_with = "Option::deserialize"
     )]
     pub erasure_in_hours: Option<u64>,
+    /// Number of KV secrets among `keys`; omitted if there are none.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "Option::deserialize"
+    )]
+    pub kv_secrets: Option<u64>,
 }
 
 impl ClusterStatus {

@@ -259,6 +259,8 @@ pub struct MemberFacts {
     pub versions: Usage,
     /// Names of keys whose schedule reaches the limit of versions soon. A long list is truncated.
     pub keys_near_version_limit: Vec<String>,
+    /// Description of a limit that the KV secrets are close to, if there is one.
+    pub kv_limit: Option<String>,
     /// Description of a second cluster with the same ID, if there is one.
     pub duplicate: Option<String>,
     /// Names of the members of which a copy runs at another address.

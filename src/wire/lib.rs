@@ -15,6 +15,7 @@ pub mod error;
 pub mod go_json;
 pub mod identity;
 pub mod key;
+pub mod kv;
 pub mod log;
 pub mod log_level;
 pub mod policy;

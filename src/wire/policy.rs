@@ -54,6 +54,10 @@ pub struct PolicyResponse {
     /// Identity of the admin that created the policy; omitted if empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub created_by: String,
+    /// Whether the policy has rules for KV secrets that grant nothing until an admin writes it
+    /// again; omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kv_rules_inactive: bool,
 }
 
 /// Response body of `/v1/policy/list/`.
@@ -132,6 +136,7 @@ mod tests {
 
     fn policy() -> PolicyResponse {
         PolicyResponse {
+            kv_rules_inactive: false,
             name: "app".to_owned(),
             allow: ["/v1/key/list/*", "/v1/key/create/app*"]
                 .into_iter()

@@ -6,6 +6,7 @@
 mod batch;
 mod digest;
 mod import;
+pub mod kv;
 mod settings;
 mod signing;
 pub mod weak;

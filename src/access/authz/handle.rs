@@ -11,6 +11,7 @@ use keswick_base::tasks::published::Published;
 use keswick_base::text::redaction::redact_name;
 use keswick_wire::audit_search::ADMIN_POLICY;
 use keswick_wire::diagnosis::DIAGNOSE_PATH;
+use keswick_wire::kv::SECRET_RIGHTS_PATH;
 use tokio::sync::Semaphore;
 
 use super::pattern::Pattern;
@@ -55,6 +56,12 @@ pub enum AccessDenied<'a> {
         /// The requested path.
         path: &'a str,
     },
+    /// The path is that of a KV secret, and no admin has written the policy since KV is available.
+    #[error(
+        "access denied: the KV rules of policy '{0}' grant nothing until an admin writes the \
+         policy again, after 'kes cluster upgrade'"
+    )]
+    InactiveSecretRules(Arc<str>),
     /// A rule of the policy denies the path.
     #[error("access denied: forbidden by the rule '{rule}' in 'deny' of policy '{policy}'")]
     Rule {
@@ -231,6 +238,11 @@ impl Authorizer {
                 policy,
                 rule: rule.clone(),
             },
+            None if path.starts_with(SECRET_RIGHTS_PATH)
+                && assigned.policy.has_inactive_secret_rules() =>
+            {
+                AccessDenied::InactiveSecretRules(policy)
+            }
             None => AccessDenied::NoRule { policy, path },
         })
     }

@@ -1,6 +1,8 @@
 //! A policy defines what its identities may do. Deny rules take precedence over allow rules, and a
 //! request that no rule allows is denied.
 
+use keswick_wire::kv::{SECRET_RIGHTS_PATH, SecretRight};
+
 use crate::authz::pattern::Pattern;
 
 /// A set of allow rules and a set of deny rules. The empty policy denies everything.
@@ -8,6 +10,8 @@ use crate::authz::pattern::Pattern;
 pub struct Policy {
     allow: Vec<Pattern>,
     deny: Vec<Pattern>,
+    /// Whether there are allow rules for KV secrets that grant nothing.
+    has_inactive_secret_rules: bool,
 }
 
 impl Policy {
@@ -19,15 +23,35 @@ impl Policy {
         Self {
             allow: sorted(allow),
             deny: sorted(deny),
+            has_inactive_secret_rules: false,
         }
+    }
+
+    /// Returns this policy with the same rules, of which those for KV secrets grant nothing.
+    pub fn with_inactive_secret_rules(self) -> Self {
+        Self {
+            has_inactive_secret_rules: self.has_secret_rules(),
+            ..self
+        }
+    }
+
+    /// Returns whether an allow rule names an operation on KV secrets.
+    pub fn has_secret_rules(&self) -> bool {
+        self.allow.iter().any(is_secret_rule)
+    }
+
+    /// Returns whether the policy has allow rules for KV secrets that grant nothing.
+    pub fn has_inactive_secret_rules(&self) -> bool {
+        self.has_inactive_secret_rules
     }
 
     /// Returns the policy that allows every path.
     pub(super) fn unrestricted() -> Self {
         let text = |path| String::from_utf8_lossy(path).into_owned();
         let explicit = EXPLICIT_ONLY_OPERATIONS.map(|operation| text(operation) + "*");
+        let secrets = SecretRight::ALL.map(|right| format!("{}*", right.path()));
         let others = ["/*".to_owned(), text(CLUSTER_STATUS)];
-        Self::new(explicit.into_iter().chain(others), [])
+        Self::new(explicit.into_iter().chain(secrets).chain(others), [])
     }
 
     /// Returns whether `path` is allowed: no deny rule matches it, and an allow rule grants it.
@@ -35,7 +59,17 @@ impl Policy {
     /// `path` is the percent-decoded URL path with its leading slash. Hot path: allocates nothing.
     pub fn allows(&self, path: impl AsRef<[u8]>) -> bool {
         let path = path.as_ref();
-        !any_matches(&self.deny, path) && any_grants(&self.allow, path)
+        let is_granted = match path.starts_with(SECRET_RIGHTS_PATH.as_bytes()) {
+            true => self.grants_secret(path),
+            false => any_grants(&self.allow, path),
+        };
+        is_granted && !any_matches(&self.deny, path)
+    }
+
+    /// Returns whether an active rule grants `path`, and names its operation on KV secrets.
+    fn grants_secret(&self, path: &[u8]) -> bool {
+        let mut rules = self.allow.iter().filter(|rule| is_secret_rule(rule));
+        !self.has_inactive_secret_rules && rules.any(|rule| rule.matches(path))
     }
 
     /// Returns a deny rule that matches `path`, if there is one.
@@ -111,6 +145,14 @@ fn any_grants(patterns: &[Pattern], path: &[u8]) -> bool {
     let names_it = |pattern: &&Pattern| pattern.as_str().as_bytes().starts_with(named);
     let mut naming = patterns.iter().filter(names_it);
     naming.any(|pattern| pattern.matches(path))
+}
+
+fn is_secret_rule(rule: &Pattern) -> bool {
+    let names = |right: SecretRight| {
+        rule.as_str()
+            .starts_with(right.path().trim_end_matches('/'))
+    };
+    SecretRight::ALL.into_iter().any(names)
 }
 
 fn any_matches(patterns: &[Pattern], path: &[u8]) -> bool {

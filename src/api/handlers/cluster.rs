@@ -354,6 +354,7 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
             .unwrap_or_default(),
         takeover_excluded: overview.sites.takeover.clone().unwrap_or_default(),
         erasure_in_hours: overview.erasure_in_hours.map(u64::from),
+        kv_secrets: Some(count(overview.secrets)).filter(|count| *count > 0),
     }
 }
 

@@ -68,7 +68,7 @@ pub(crate) async fn handle_operation(
             record_version(request.version);
 
             let purge = Purge {
-                deleted: parse_deleted_target(&request)?,
+                deleted: parse_deleted_target(request.version, request.id.as_deref())?,
                 check: match request.skip_member_check {
                     true => PurgePrecondition::Skipped,
                     false => PurgePrecondition::Required,
@@ -123,7 +123,7 @@ async fn list(api: &Api, request: &keswick_access::Request<'_>) -> Result<Reply,
 }
 
 /// Parses a JSON body. An empty body is treated as `{}`.
-fn parse_body<T: serde::de::DeserializeOwned>(body: Body) -> Result<T, ApiError> {
+pub(super) fn parse_body<T: serde::de::DeserializeOwned>(body: Body) -> Result<T, ApiError> {
     let body = body.complete()?;
     let body: &[u8] = match body.is_empty() {
         true => b"{}",
@@ -132,11 +132,14 @@ fn parse_body<T: serde::de::DeserializeOwned>(body: Body) -> Result<T, ApiError>
     serde_json::from_slice(body).map_err(|_| ApiError::InvalidBody)
 }
 
-fn parse_deleted_target(request: &RestoreOrPurgeRequest) -> Result<Deleted, ApiError> {
-    let id = request.id.as_ref().map(|id| u128::from_str_radix(id, 16));
+pub(super) fn parse_deleted_target(
+    version: Option<u32>,
+    id: Option<&str>,
+) -> Result<Deleted, ApiError> {
+    let id = id.map(|id| u128::from_str_radix(id, 16));
     let id = id.transpose().map_err(|_| ApiError::InvalidBody)?;
 
-    match (request.version, id) {
+    match (version, id) {
         (Some(version), None) => Ok(Deleted::Version(version)),
         (None, Some(id)) => Ok(Deleted::Key(id)),
         (Some(version), Some(id)) => Ok(Deleted::AddedVersion(id, version)),
@@ -145,7 +148,7 @@ fn parse_deleted_target(request: &RestoreOrPurgeRequest) -> Result<Deleted, ApiE
 }
 
 fn parse_restore(request: RestoreOrPurgeRequest) -> Result<Restore, ApiError> {
-    let deleted = parse_deleted_target(&request)?;
+    let deleted = parse_deleted_target(request.version, request.id.as_deref())?;
     let how = match (request.to, request.add, request.hmac) {
         (None, false, false) => RestoreHow::OriginalName,
         (None, true, gives_hmac) => RestoreHow::AddToKey { gives_hmac },

@@ -11,6 +11,7 @@ pub(crate) mod log;
 pub(crate) mod log_level;
 pub(crate) mod policy;
 pub(crate) mod reload;
+pub(crate) mod secrets;
 pub(crate) mod signing;
 pub(crate) mod snapshot;
 pub(crate) mod status;

@@ -46,6 +46,7 @@ pub(crate) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
         name: name.to_owned(),
         allow: rules(defined.policy.allow()),
         deny: rules(defined.policy.deny()),
+        kv_rules_inactive: defined.policy.has_inactive_secret_rules(),
         created_at: defined.origin.created_at.to_rfc3339_local(),
         created_by: defined.origin.created_by.to_string(),
     })))

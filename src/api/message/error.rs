@@ -6,12 +6,14 @@ use std::sync::Arc;
 use keswick_access::Refusal;
 use keswick_access::audit::{AuditLogUnwritable, Overloaded};
 use keswick_base::phase::Phase;
+use keswick_base::secret_path::InvalidSecretPath;
 use keswick_cluster::{
     MigrationError, NodeSealed, PolicyChangeError, RestoreError, RotationError, SaveSnapshotError,
-    UnusableShare,
+    SecretError, UnusableShare,
 };
 use keswick_crypto::at_rest::KeyShareError;
 use keswick_keys::KeyError;
+use keswick_keys::gateway::StoreCall;
 use keswick_raft::MembershipError;
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::reload::ReloadReport;
@@ -25,6 +27,8 @@ pub enum ApiError {
     ObjectStoreDenied,
     /// A key operation failed.
     Key(KeyError),
+    /// An operation on a KV secret was rejected. A failure of the cluster is a [`Self::Key`].
+    Secret(SecretError),
     /// A TLS proxy forwarded no client certificate.
     NoForwardedCertificate,
     /// A TLS proxy forwarded more than one client certificate.
@@ -244,6 +248,21 @@ impl From<PolicyChangeError> for ApiError {
 impl From<KeyError> for ApiError {
     fn from(error: KeyError) -> Self {
         Self::Key(error)
+    }
+}
+
+impl From<SecretError> for ApiError {
+    fn from(error: SecretError) -> Self {
+        match error {
+            SecretError::Store(error) => Self::Key(KeyError::store(StoreCall::Get, error)),
+            error => Self::Secret(error),
+        }
+    }
+}
+
+impl From<InvalidSecretPath> for ApiError {
+    fn from(error: InvalidSecretPath) -> Self {
+        Self::Unusable(error.to_string().into())
     }
 }
 

@@ -9,7 +9,7 @@ use keswick_base::phase::Phase;
 use keswick_base::text::printable::escape_for_display;
 use keswick_cluster::{
     CutOverError, MigrationError, OpenSnapshotError, PolicyChangeError, RestoreError,
-    RotationError, SaveSnapshotError, SealError, UploadError,
+    RotationError, SaveSnapshotError, SealError, SecretError, UploadError,
 };
 use keswick_crypto::at_rest::SnapshotFormatError;
 use keswick_keys::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
@@ -137,6 +137,7 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
             "not authorized: an object store cannot start without access to its default key",
         ),
         ApiError::Key(error) => error.status_and_message(),
+        ApiError::Secret(error) => secret_error(error),
         ApiError::NoForwardedCertificate => fixed(400, "no client certificate is present"),
         ApiError::SeveralForwardedCertificates => {
             fixed(400, "too many client certificates are present")
@@ -284,7 +285,9 @@ fn policy_change_error(error: &PolicyChangeError) -> (u16, Cow<'static, str>) {
         PolicyChangeError::UnknownIdentity
         | PolicyChangeError::AssignAdmin
         | PolicyChangeError::DeleteAdmin => 400,
-        PolicyChangeError::SelfAssignment | PolicyChangeError::RevokeAdmin => 403,
+        PolicyChangeError::SelfAssignment
+        | PolicyChangeError::RevokeAdmin
+        | PolicyChangeError::GrantSecrets => 403,
         PolicyChangeError::ConfiguredPolicy(_)
         | PolicyChangeError::ConfiguredIdentity(_)
         | PolicyChangeError::InUse { .. }
@@ -305,6 +308,16 @@ fn policy_change_error(error: &PolicyChangeError) -> (u16, Cow<'static, str>) {
         PolicyChangeError::Propose(_) => return (502, Cow::Borrowed("failed to change policies")),
     };
 
+    (status, error.to_string().into())
+}
+
+fn secret_error(error: &SecretError) -> StatusAndMessage {
+    let status = match error {
+        SecretError::Absent => 404,
+        SecretError::CasMismatch | SecretError::Limit(_) => 400,
+        SecretError::Conflict(_) => 409,
+        SecretError::Store(_) => 503,
+    };
     (status, error.to_string().into())
 }
 

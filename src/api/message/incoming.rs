@@ -56,6 +56,15 @@ impl RequestHead<'_> {
     }
 }
 
+/// Returns the value of a query parameter, or `None` if it is missing or empty.
+pub(crate) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<&'a str> {
+    let mut pairs = query?.split('&').filter_map(|pair| pair.split_once('='));
+    pairs
+        .find(|(key, _)| *key == name)
+        .map(|(_, value)| value)
+        .filter(|value| !value.is_empty())
+}
+
 /// Access to the headers of a request.
 pub trait Headers {
     /// Returns up to two values of the header `name`.

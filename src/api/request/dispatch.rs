@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use keswick_access::{Failure, Refusal, Request};
 use keswick_telemetry::metrics::Metrics;
 use keswick_telemetry::request::for_request;
+use keswick_wire::diagnosis::ClientProblemKind;
 use tracing::Instrument as _;
 
 use crate::cluster_id;
@@ -208,6 +209,11 @@ impl Failure for ErrorWithStatus<'_> {
 
 /// Logs an error's internal cause, if it has one. The client never sees the cause.
 pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
+    if let Some(cause) = key_problems::explain_secret(request, error) {
+        let kind = ClientProblemKind::UnservedRequest;
+        return api.guard().log_key_problem(request, kind, None, &cause);
+    }
+
     if let ApiError::Key(error) = error {
         return match key_problems::explain(api, request, error) {
             Some((kind, cause)) => {

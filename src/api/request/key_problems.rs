@@ -4,13 +4,17 @@ use keswick_access::Request;
 use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
 use keswick_base::text::redaction::redact_urls;
+use keswick_cluster::SecretError;
 use keswick_crypto::signing::SignatureError;
 use keswick_keys::{KeyError, USES};
 use keswick_keystore::StoreError;
 use keswick_state_machine::VersionStage;
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
+use keswick_wire::kv::SECRET_RIGHTS_PATH;
 
 use crate::context::Api;
+use crate::message::error::ApiError;
+use crate::message::error_reply::status_and_message;
 
 /// Returns the kind and description of the problem, or `None` if `error` isn't about an unusable
 /// key or ciphertext.
@@ -72,6 +76,19 @@ pub(crate) fn explain(
         }
         _ => return None,
     })
+}
+
+/// Describes why a client can't use a KV secret until the operator acts. Returns `None` for other
+/// errors and requests.
+pub(crate) fn explain_secret(request: &Request<'_>, error: &ApiError) -> Option<String> {
+    if !request.info.path.starts_with(SECRET_RIGHTS_PATH) {
+        return None;
+    }
+
+    let (status, message) = status_and_message(error);
+    let needs_operator =
+        matches!(error, ApiError::Secret(SecretError::Limit(_))) || matches!(status, 413 | 501);
+    needs_operator.then(|| format!("a KV request has failed: {message}"))
 }
 
 /// Updates the `summaries` whose keys or versions have appeared since the failed requests.

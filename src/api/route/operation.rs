@@ -1,5 +1,7 @@
 //! The operations of the KES API, and their properties.
 
+use keswick_wire::kv::{IMPORT_SECRET_PATH, PURGE_SECRET_PATH, RESTORE_SECRET_PATH, SecretRight};
+
 /// What a route does. Each operation has one handler.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Operation {
@@ -56,15 +58,25 @@ pub(crate) enum Operation {
     RaiseLevel,
     Migrate,
     Unseal,
+    ListSecrets,
+    RestoreSecret,
+    PurgeSecret,
+    ImportSecret,
+    /// An operation of the KV API, which the KES API doesn't serve.
+    Secret(SecretRight),
 }
 
 impl Operation {
-    /// Returns the byte offset of the key name in a request path, or `None` if the path has no key
-    /// name.
+    /// Returns the byte offset of the key name or the secret's path in a request path, or `None` if
+    /// it has neither.
     pub(crate) fn key_at(self, path: &str) -> Option<usize> {
         match self {
             Self::Key(operation) => operation.key_name_offset(path),
             Self::CreateSigningKey => keswick_keys::Operation::Create.key_name_offset(path),
+            Self::Secret(right) => Some(right.path().len()),
+            Self::RestoreSecret => Some(RESTORE_SECRET_PATH.len()),
+            Self::PurgeSecret => Some(PURGE_SECRET_PATH.len()),
+            Self::ImportSecret => Some(IMPORT_SECRET_PATH.len()),
             _ => None,
         }
     }

@@ -102,6 +102,11 @@ impl RouteSettingsTable {
         self.transit.as_ref()
     }
 
+    /// Returns the mounts of the KV API. There are none if the Vault transit API is disabled.
+    pub fn kv_mounts(&self) -> &[String] {
+        self.transit().map_or(&[], |transit| &transit.kv_mounts)
+    }
+
     /// Returns the settings of the AWS KMS API, or `None` if it is disabled.
     pub(crate) fn aws(&self) -> Option<&AwsSettings> {
         Some(&self.aws).filter(|aws| aws.is_enabled)

@@ -9,6 +9,9 @@ use keswick_wire::audit_search::AUDIT_SEARCH_PATH;
 use keswick_wire::aws_secrets::AWS_SECRETS_PATH;
 use keswick_wire::cluster::RESTORE_CHUNK_BYTES_MAX;
 use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH};
+use keswick_wire::kv::{
+    IMPORT_SECRET_PATH, LIST_SECRETS_PATH, PURGE_SECRET_PATH, RESTORE_SECRET_PATH, SecretRight,
+};
 use keswick_wire::reload::RELOAD_PATH;
 use keswick_wire::signing::CREATE_SIGNING_KEY_PATH;
 
@@ -30,6 +33,9 @@ const EDIT_BYTES_MAX: usize = 64 << 10;
 
 /// Maximum size of a root key share as text, including any surrounding whitespace.
 const KEY_SHARE_BYTES_MAX: usize = 256;
+
+/// Maximum body size of the import of a secret: 1 MiB of values, and the times of 5,000 versions.
+const SECRET_IMPORT_BYTES_MAX: usize = 1_500_000;
 
 /// One entry of the route table.
 #[derive(Debug)]
@@ -58,9 +64,9 @@ pub struct Route {
 }
 
 impl Route {
-    /// Returns whether this route is available. Cluster-only routes require `is_clustered`.
+    /// Returns whether the KES API has this route. Cluster-only routes require `is_clustered`.
     pub(crate) fn exists(&self, is_clustered: bool) -> bool {
-        is_clustered || !self.clustered
+        (is_clustered || !self.clustered) && !matches!(self.operation, Operation::Secret(_))
     }
 }
 
@@ -148,8 +154,13 @@ const fn policy_route(
     }
 }
 
-/// All routes. The most frequently called ones come first.
-pub(crate) static ROUTES: [Route; 73] = [
+/// Defines the policy path, the timeout and the metrics of an operation of the KV API.
+const fn secret_route(right: SecretRight, method: &'static str) -> Route {
+    route(Operation::Secret(right), method, right.path(), 0)
+}
+
+/// All routes. The most frequently called ones come first, and those of the KV API last.
+pub(crate) static ROUTES: [Route; 81] = [
     key_route(
         keswick_keys::Operation::Decrypt,
         "PUT",
@@ -395,11 +406,28 @@ pub(crate) static ROUTES: [Route; 73] = [
         "/v1/identity/delete/",
         0,
     ),
+    cluster_route(Operation::ListSecrets, "GET", LIST_SECRETS_PATH, 15),
+    Route {
+        body_bytes_max: CHANGE_BYTES_MAX,
+        ..cluster_route(Operation::RestoreSecret, "POST", RESTORE_SECRET_PATH, 15)
+    },
+    Route {
+        body_bytes_max: CHANGE_BYTES_MAX,
+        ..cluster_route(Operation::PurgeSecret, "POST", PURGE_SECRET_PATH, 25)
+    },
+    Route {
+        body_bytes_max: SECRET_IMPORT_BYTES_MAX,
+        ..cluster_route(Operation::ImportSecret, "POST", IMPORT_SECRET_PATH, 15)
+    },
+    secret_route(SecretRight::Read, "GET"),
+    secret_route(SecretRight::List, "LIST"),
+    secret_route(SecretRight::Write, "PUT"),
+    secret_route(SecretRight::Delete, "DELETE"),
 ];
 
-/// Returns the route table, from which a test generates the OpenAPI description.
+/// Returns the routes of the KES API, from which a test generates the OpenAPI description.
 pub fn kes_routes() -> &'static [Route] {
-    &ROUTES
+    &ROUTES[..ROUTES.len() - SecretRight::ALL.len()]
 }
 
 /// Returns the metrics descriptor for each route, in table order.

@@ -9,6 +9,7 @@ use keswick_crypto::signing::{SignatureError, SigningKeyType};
 use keswick_keys::KeyError;
 use keswick_wire::transit::error_response;
 
+use super::kv;
 use super::route::TransitOperation;
 use crate::message::error::ApiError;
 use crate::message::error_reply::status_and_message;
@@ -16,7 +17,11 @@ use crate::message::reply::Reply;
 
 /// Returns the Vault response for `error`.
 pub(super) fn error_reply(call: TransitOperation, error: &ApiError) -> Reply {
-    let (status, text) = status_and_text(call, error);
+    let (status, text) = match (call, status_and_text(call, error)) {
+        (TransitOperation::Kv(_), (status, text)) => kv::status_and_text(error, status, &text),
+        (_, response) => response,
+    };
+
     Reply {
         status,
         close: matches!(error, ApiError::BodyTimedOut | ApiError::TimedOut),

@@ -15,12 +15,11 @@ use keswick_wire::transit::{TransitKeySettings, data_response};
 use serde_json::{Value, json};
 
 use super::error::key_type_name;
-use super::route::parameter;
 use super::signing::describe_versions;
 use super::{data_reply, invalid_request, no_content, settings};
 use crate::context::Api;
 use crate::message::error::ApiError;
-use crate::message::incoming::{Body, RequestHead};
+use crate::message::incoming::{Body, RequestHead, parameter};
 use crate::message::reply::Reply;
 use crate::request::routed_request::RoutedRequest;
 

@@ -12,6 +12,7 @@ mod error;
 mod form;
 mod jwt_login;
 mod keys;
+mod kv;
 mod login;
 mod route;
 mod signing;
@@ -38,8 +39,7 @@ use crate::message::incoming::{Body, BodyReceiver, Client, RequestHead};
 use crate::message::reply::Reply;
 use crate::request::dispatch::{FrontEndOperation, dispatch};
 use crate::request::routed_request::RoutedRequest;
-use crate::route as kes_route;
-use crate::route::{Route, RouteMatch, index_of};
+use crate::route::{Route, index_of};
 
 /// Maximum body size of key settings, logins and requests for random bytes.
 const SETTINGS_BYTES_MAX: usize = 4096;
@@ -48,9 +48,12 @@ const SETTINGS_BYTES_MAX: usize = 4096;
 /// `Some(None)` for an unsupported Vault path.
 pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<TransitRoute<'a>>> {
     let routes = api.routes.load();
-    let settings = routes
+    let Some(settings) = routes
         .transit()
-        .filter(|settings| settings.has(head.path) || is_for_another_engine(api, head))?;
+        .filter(|settings| settings.has(head.path) || is_for_another_engine(api, head))
+    else {
+        return unserved::is_for_kv(api, head).then_some(None);
+    };
 
     let found = settings
         .find(head)
@@ -61,13 +64,9 @@ pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<Trans
 /// Returns whether a Vault client requests a path that no API serves. Such a client can't parse the
 /// 404 of the KES API.
 fn is_for_another_engine(api: &Api, head: &RequestHead<'_>) -> bool {
-    let has = |header| head.headers.last(header).is_some();
-    (has("x-vault-request") || has("x-vault-token"))
+    unserved::has_vault_header(head)
         && head.path.starts_with("/v1/")
-        && matches!(
-            kes_route::find(head.path, api.is_clustered()),
-            RouteMatch::NotFound
-        )
+        && unserved::has_no_kes_route(api, head)
 }
 
 /// Rejects a request that has arrived at the port of another API.
@@ -101,8 +100,7 @@ pub(crate) async fn respond(
         found.and_then(|found| Some((index_of(found.operation)?, found)))
     else {
         api.metrics.count_rejection(Rejection::Route);
-        unserved::report(api, head, &peer);
-        return error::no_route(head.path);
+        return unserved::reject(api, head, &peer);
     };
 
     if let TransitOperation::Verify(arguments) = found.call {
@@ -151,6 +149,7 @@ impl FrontEndOperation for TransitOperation {
             | Self::CreateToken
             | Self::Random(_) => SETTINGS_BYTES_MAX,
             Self::LogInByJwt => jwt_login::BODY_BYTES_MAX,
+            Self::Kv(operation) => kv::body_bytes_max(operation),
             _ => 0,
         }
     }
@@ -222,6 +221,8 @@ impl FrontEndOperation for TransitOperation {
             Self::InitStatus => Ok(system::init_status()),
             Self::Leader => Ok(system::leader()),
             Self::ListMounts => system::mounts(api, request).await,
+            Self::ReadMount => Box::pin(system::mount(api, request)).await,
+            Self::Kv(operation) => Box::pin(kv::serve(api, request, operation, body)).await,
             Self::CreateToken => login::create_token(api, request, body).await,
             Self::LogInByRole => login::approle_login(api, request, body).await,
             Self::LogInByCertificate | Self::RenewSelf => login::renew(api, request).await,

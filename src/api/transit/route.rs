@@ -6,7 +6,8 @@ use keswick_access::Access;
 use keswick_login::{Logins, Mount};
 use keswick_wire::transit::weak;
 
-use crate::message::incoming::RequestHead;
+use super::kv::route::{self as kv, KV_ROUTES, KvMatch, KvOperation, split_mount};
+use crate::message::incoming::{RequestHead, parameter};
 use crate::message::path;
 use crate::route::{Operation, ROUTES, index_of};
 use crate::route_list::{FrontEnd, HASH_PATH, ListedRoute, RANDOM_PATH};
@@ -42,6 +43,8 @@ pub(super) enum TransitOperation {
     InitStatus,
     Leader,
     ListMounts,
+    ReadMount,
+    Kv(KvOperation),
     CreateToken,
     LogInByRole,
     LogInByCertificate,
@@ -149,7 +152,7 @@ const fn data_key(with_plaintext: bool) -> TransitOperation {
     TransitOperation::DataKey { with_plaintext }
 }
 
-/// Describes all routes of the Vault API, with the default mount.
+/// Describes all routes of the Vault API, with the mounts `transit` and `secret`.
 pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
     let of_server = SERVER_ROUTES.map(|(method, path, call)| (method, format!("/v1/{path}"), call));
     let of_keys = KEY_ROUTES.map(|(method, before, after, call)| {
@@ -163,11 +166,30 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
         TransitOperation::LogInByJwt,
     );
 
+    let of_secrets = KV_ROUTES.map(|(method, segment, call)| {
+        let path = format!("/v1/secret/{segment}/NAME");
+        (method, path, TransitOperation::Kv(call))
+    });
+    let of_engines = [
+        "mounts/secret",
+        "mounts/secret/tune",
+        "internal/ui/mounts/secret",
+    ]
+    .map(|path| {
+        (
+            "GET",
+            format!("/v1/sys/{path}"),
+            TransitOperation::ReadMount,
+        )
+    });
+
     let all = of_server
         .into_iter()
         .chain([login])
         .chain(of_keys)
-        .chain(of_mount);
+        .chain(of_mount)
+        .chain(of_engines)
+        .chain(of_secrets);
     all.filter_map(|(method, target, call)| {
         let route = &ROUTES[index_of(call.operation())?];
         Some(ListedRoute {
@@ -211,7 +233,9 @@ impl TransitOperation {
             Self::Health | Self::SealStatus | Self::InitStatus | Self::Leader => {
                 return Operation::Ready;
             }
+            Self::Kv(call) => return Operation::Secret(call.right()),
             Self::ListMounts
+            | Self::ReadMount
             | Self::CreateToken
             | Self::LogInByRole
             | Self::LogInByCertificate
@@ -245,6 +269,7 @@ impl TransitOperation {
             | Self::Leader
             | Self::Unsupported => Some(Access::Public),
             Self::ListMounts
+            | Self::ReadMount
             | Self::CreateToken
             | Self::LogInByRole
             | Self::LogInByCertificate
@@ -266,6 +291,7 @@ impl TransitSettings {
             rest.starts_with("sys/")
                 || rest.starts_with("auth/")
                 || self.strip_mount(rest).is_some()
+                || split_mount(&self.kv_mounts, rest).is_some()
         })
     }
 
@@ -291,7 +317,11 @@ impl TransitSettings {
         };
 
         let Some(below) = self.strip_mount(path) else {
-            let &(expected, _, call) = SERVER_ROUTES.iter().find(|(_, known, _)| *known == path)?;
+            let route = SERVER_ROUTES.iter().find(|(_, known, _)| *known == path);
+            let Some(&(expected, _, call)) = route else {
+                return self.find_for_kv(head, method, &path::decode(path)?);
+            };
+
             let is_allowed = method == expected || (method, expected) == ("HEAD", "GET");
             let mut route = transit_route(only_if(is_allowed, call), "");
             // No policy is checked for these routes, so logs and audit records can show their real
@@ -329,6 +359,42 @@ impl TransitSettings {
             Some((only_if(method == expected, call), name))
         })?;
         Some(transit_route(call, &path::decode(name)?))
+    }
+
+    /// Translates a request for a secret or for the description of a mount. `path` is decoded, and
+    /// doesn't include `/v1/`.
+    fn find_for_kv<'a>(
+        &self,
+        head: &RequestHead<'a>,
+        method: &str,
+        path: &str,
+    ) -> Option<TransitRoute<'a>> {
+        if method == "GET" && self.described_mount(path).is_some() {
+            return Some(transit_route(TransitOperation::ReadMount, ""));
+        }
+
+        let (mount, below) = split_mount(&self.kv_mounts, path)?;
+        let method = match method {
+            "GET" if wants_list(head) => "LIST",
+            method => method,
+        };
+        match kv::find(method, mount, below) {
+            KvMatch::Route(call, path) => Some(transit_route(TransitOperation::Kv(call), &path)),
+            KvMatch::Unsupported => Some(transit_route(TransitOperation::Unsupported, "")),
+            KvMatch::Unknown => None,
+        }
+    }
+
+    /// Returns the mount whose description has the decoded `path` below `/v1/`, or `None` for any
+    /// other path.
+    pub(super) fn described_mount<'a>(&'a self, path: &'a str) -> Option<&'a str> {
+        let split = |path| split_mount(&self.kv_mounts, path).or(split_mount(&self.mounts, path));
+        if let Some(any_below) = path.strip_prefix("sys/internal/ui/mounts/") {
+            return Some(split(any_below)?.0);
+        }
+
+        let (mount, rest) = split(path.strip_prefix("sys/mounts/")?)?;
+        matches!(rest, "" | "tune").then_some(mount)
     }
 }
 
@@ -375,6 +441,7 @@ pub(super) fn transit_route<'a>(call: TransitOperation, name: &str) -> TransitRo
     let operation = call.operation();
     let path = match operation {
         Operation::Key(operation) => Cow::Owned(operation.path_of(name)),
+        Operation::Secret(right) => Cow::Owned([right.path(), name].concat()),
         Operation::Ready => Cow::Borrowed("/v1/ready"),
         _ => Cow::Borrowed(
             call.own_policy_path()
@@ -387,15 +454,6 @@ pub(super) fn transit_route<'a>(call: TransitOperation, name: &str) -> TransitRo
         operation,
         path,
     }
-}
-
-/// Returns the value of a query parameter, or `None` if it is missing or empty.
-pub(super) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<&'a str> {
-    let mut pairs = query?.split('&').filter_map(|pair| pair.split_once('='));
-    pairs
-        .find(|(key, _)| *key == name)
-        .map(|(_, value)| value)
-        .filter(|value| !value.is_empty())
 }
 
 fn wants_list(head: &RequestHead<'_>) -> bool {
@@ -423,6 +481,7 @@ mod tests {
             None => (target, None),
         };
         let settings = TransitSettings {
+            kv_mounts: Vec::new(),
             mounts: vec!["kms/transit".to_owned()],
             requires_certificate: false,
         };
@@ -516,6 +575,7 @@ mod tests {
     #[test]
     fn other_paths_are_not_matched() {
         let settings = TransitSettings {
+            kv_mounts: Vec::new(),
             mounts: vec!["transit".to_owned()],
             requires_certificate: false,
         };

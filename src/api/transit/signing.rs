@@ -13,12 +13,12 @@ use keswick_wire::transit::{
 use serde_json::{Map, Value, json};
 
 use super::encryption::{requested_version, validate_request};
-use super::route::{PathArguments, TransitOperation, parameter};
+use super::route::{PathArguments, TransitOperation};
 use super::{batch, data_reply, invalid_request};
 use crate::context::Api;
 use crate::handlers::key::parse_body;
 use crate::message::error::ApiError;
-use crate::message::incoming::Body;
+use crate::message::incoming::{Body, parameter};
 use crate::message::reply::Reply;
 use crate::request::routed_request::RoutedRequest;
 

@@ -3,17 +3,19 @@
 use keswick_base::clock::Timestamp;
 use keswick_base::phase::Phase;
 use keswick_base::version::VERSION;
-use keswick_wire::transit::weak;
+use keswick_wire::transit::{data_response, weak};
 use serde_json::{Value, json};
 
-use super::data_reply;
 use super::login::require_known_identity;
-use super::route::parameter;
+use super::{data_reply, invalid_request};
 use crate::context::Api;
 use crate::message::error::ApiError;
+use crate::message::incoming::parameter;
+use crate::message::path;
 use crate::message::reply::Reply;
 use crate::phase;
 use crate::request::routed_request::RoutedRequest;
+use crate::settings::TransitSettings;
 
 /// Handles `sys/health`, which tells load balancers whether this node can serve clients.
 pub(super) fn health(api: &Api, query: Option<&str>) -> Reply {
@@ -98,28 +100,52 @@ pub(super) fn leader() -> Reply {
     }))
 }
 
-/// Handles `sys/mounts`, which lists each mount of the transit API.
+/// Handles `sys/mounts`, which lists each mount of the transit and KV APIs.
 pub(super) async fn mounts(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     require_known_identity(api, request).await?;
 
-    let engine = json!({
-        "type": "transit",
+    let routes = api.routes.load();
+    let mounts = routes.transit().into_iter().flat_map(|settings| {
+        let mounts = settings.mounts.iter().chain(&settings.kv_mounts);
+        mounts.map(|mount| (format!("{mount}/"), engine(settings, mount)))
+    });
+    Ok(data_reply(request, &Value::from_iter(mounts)))
+}
+
+/// Handles `sys/mounts/MOUNT`, its `tune`, and `sys/internal/ui/mounts/PATH`. Clients learn the
+/// version of a KV engine from them.
+pub(super) async fn mount(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    require_known_identity(api, request).await?;
+
+    let routes = api.routes.load();
+    let path = path::decode(request.head.path).unwrap_or_default();
+    let found = routes.transit().and_then(|settings| {
+        let mount = settings.described_mount(path.strip_prefix("/v1/")?)?;
+        Some((mount, engine(settings, mount)))
+    });
+    let (mount, mut engine) = found.ok_or(invalid_request("a reload has removed the mount"))?;
+    engine["path"] = format!("{mount}/").into();
+
+    // MariaDB looks for the options outside of `data`.
+    let body = data_response(&request.common.info.trace.request, &engine, &[]);
+    let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
+    body["options"] = engine["options"].take();
+    Ok(plain_reply(&body))
+}
+
+/// Describes the engine at `mount`.
+fn engine(settings: &TransitSettings, mount: &str) -> Value {
+    let is_kv = settings.kv_mounts.iter().any(|known| known == mount);
+    json!({
+        "type": if is_kv { "kv" } else { "transit" },
         "description": "Keswick",
         "accessor": "",
         "config": { "default_lease_ttl": 0, "max_lease_ttl": 0, "force_no_cache": false },
-        "options": null,
+        "options": is_kv.then(|| json!({ "version": "2" })),
         "local": false,
         "seal_wrap": false,
         "external_entropy_access": false,
-    });
-
-    let routes = api.routes.load();
-    let mounts = routes
-        .transit()
-        .into_iter()
-        .flat_map(|settings| &settings.mounts);
-    let mounts = mounts.map(|mount| (format!("{mount}/"), engine.clone()));
-    Ok(data_reply(request, &Value::from_iter(mounts)))
+    })
 }
 
 /// Returns `body` without the envelope of other Vault responses.

@@ -1,6 +1,7 @@
-//! Reports requests of known clients that this API doesn't serve.
+//! Rejects and reports the requests that this API doesn't serve.
 //!
 //! Some clients take the 404 for a missing key or object, and give their operator no other hint.
+//! KV clients would even replace their key, so they get 400.
 
 use std::time::Instant;
 
@@ -9,8 +10,16 @@ use keswick_base::text::printable::truncate;
 use keswick_base::text::redaction::redact_name;
 use keswick_wire::diagnosis::ClientProblemKind;
 
+use super::error::{error_reply, no_route};
+use super::kv::route::{is_kv_segment, split_mount};
+use super::login::api_key_token;
+use super::route::TransitOperation;
 use crate::context::Api;
+use crate::message::error::ApiError;
 use crate::message::incoming::RequestHead;
+use crate::message::path;
+use crate::message::reply::Reply;
+use crate::route::{self, RouteMatch};
 
 /// Maximum length of a path in a report.
 const PATH_BYTES_MAX: usize = 256;
@@ -21,23 +30,76 @@ pub(super) fn has_namespace(head: &RequestHead<'_>) -> bool {
     !matches!(namespace.trim_matches('/'), "" | "root")
 }
 
-/// Records the request for a diagnosis, and logs it unless it is a repetition.
-pub(super) fn report(api: &Api, head: &RequestHead<'_>, peer: &Peer) {
+/// Returns whether the request has a header that only the clients of Vault send.
+pub(super) fn has_vault_header(head: &RequestHead<'_>) -> bool {
+    let has = |header| head.headers.last(header).is_some();
+    has("x-vault-request") || has("x-vault-token")
+}
+
+/// Returns whether the KES API would respond with 404.
+pub(super) fn has_no_kes_route(api: &Api, head: &RequestHead<'_>) -> bool {
+    let found = route::find(head.path, api.is_clustered());
+    matches!(found, RouteMatch::NotFound)
+}
+
+/// Returns whether an unserved request may be that of a KV client, whatever this node's settings.
+pub(super) fn is_for_kv(api: &Api, head: &RequestHead<'_>) -> bool {
+    let path = path::decode(head.path).unwrap_or(head.path.into());
+    let below = path.strip_prefix("/v1/").unwrap_or_default();
+    if split_mount(api.routes.load().kv_mounts(), below).is_some() {
+        return true;
+    }
+
+    // After a 404 for a mount, clients assume KV version 1, whose paths have no known segment.
+    let asks_for_mount = || {
+        head.method == "GET"
+            && (path.contains("/sys/mounts") || path.contains("/sys/internal/ui/mounts/"))
+    };
+    (has_vault_header(head) || api_key_token(head.headers).is_some())
+        && (path.split('/').any(is_kv_segment) || asks_for_mount())
+        && has_no_kes_route(api, head)
+}
+
+/// Reports an unserved request, and returns its response.
+pub(super) fn reject(api: &Api, head: &RequestHead<'_>, peer: &Peer) -> Reply {
+    let is_for_kv = is_for_kv(api, head);
+    let cause = match is_for_kv {
+        _ if has_namespace(head) => "namespaces are not supported",
+        _ if api.routes.load().transit().is_none() => "'transit.enabled' is off on this node",
+        true => {
+            "its mount is not in 'transit.kv_mount' of this node, or it is not a supported request \
+             of KV version 2"
+        }
+        false if head.path.contains("/export/") => "secret keys cannot be exported",
+        false => "its mount is not in 'transit.mount', or its operation is not supported",
+    };
+
+    // The 400 omits the path, because clients search the text for words.
+    let reply = match is_for_kv {
+        true => {
+            let error = ApiError::Unusable(format!("the request is not served: {cause}").into());
+            error_reply(TransitOperation::Unsupported, &error)
+        }
+        false => no_route(head.path),
+    };
+
+    // Working clients probe for optional features there, and some of these paths contain tokens.
+    let is_probe = matches!(head.path.split('/').nth(2), Some("sys" | "auth"));
+    if !is_probe || has_namespace(head) {
+        report(api, head, peer, &format!("{}: {cause}", reply.status));
+    }
+    reply
+}
+
+/// Records the request of a known client for a diagnosis, and logs it unless it is a repetition.
+fn report(api: &Api, head: &RequestHead<'_>, peer: &Peer, result: &str) {
     let identity = peer.identity.as_ref().ok();
     let Some(identity) = identity.filter(|client| api.authorizer.is_known_identity(client)) else {
         return;
     };
 
-    let cause = match head.path.split('/').nth(2) {
-        _ if has_namespace(head) => "namespaces are not supported",
-        // Working clients probe for optional features there, and some of these paths contain
-        // tokens.
-        Some("sys" | "auth") => return,
-        _ if head.path.contains("/export/") => "secret keys cannot be exported",
-        _ => "its mount is not in 'transit.mount', or its operation is not supported",
-    };
     let path = redact_name(truncate(head.path, PATH_BYTES_MAX));
-    let message = format!("the Vault request for '{path}' got 404: {cause}");
+    let message = format!("the Vault request for '{path}' got {result}");
 
     let problem = ClientProblem {
         kind: ClientProblemKind::UnservedRequest,

@@ -67,8 +67,9 @@ pub(super) async fn grant(
     let context = format!("failed to make {} an admin: ", quote(name));
     let refused = |problem: &str| Err(Failure::Refused(format!("{context}{problem}")));
 
-    let is_restricted =
-        !args.keys.is_empty() || args.preset.is_some_and(|preset| preset != Preset::Admin);
+    let is_restricted = !args.keys.is_empty()
+        || !args.kv.is_empty()
+        || args.preset.is_some_and(|preset| preset != Preset::Admin);
     if is_restricted || args.protect || credentials.sidecar.is_some() {
         let message = "an admin has all keys, and no other preset or sidecar; to restrict an \
                        admin, run 'kes access revoke' first";

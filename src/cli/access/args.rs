@@ -33,6 +33,7 @@ pub(crate) enum AccessCommand {
                   configuration.\n\n\
                   Examples:\n    $ kes access grant --keys 'my-app*' my-app\n    \
                   $ kes access grant --keys 'minio*' --preset object-store --sidecar minio\n    \
+                  $ kes access grant --kv 'mariadb/*' mariadb\n    \
                   $ kes access grant --preset monitor on-call\n    \
                   $ kes access grant --preset admin alice"
 )]
@@ -40,8 +41,11 @@ pub(crate) struct GrantArgs {
     /// Key name, or the start of key names followed by '*'; can be repeated
     #[arg(long, value_name = "PATTERN")]
     pub(crate) keys: Vec<String>,
+    /// KV secret as MOUNT/PATH, or the start of such paths followed by '*'; can be repeated
+    #[arg(long, value_name = "PATTERN")]
+    pub(crate) kv: Vec<String>,
     /// What the application may do: encrypt (the default), sign, object-store (what MinIO needs),
-    /// monitor (see the status) or admin
+    /// rustfs, monitor (see the status) or admin
     #[arg(long, value_name = "NAME")]
     pub(crate) preset: Option<Preset>,
     /// Directory for the credentials; APPLICATION-access by default

@@ -16,7 +16,7 @@ use super::args::GrantArgs;
 use super::credentials::{Credentials, read_environment};
 use super::preset::{self, Preset};
 use super::trust::Servers;
-use super::{admins, application, default_keys, login_roles_of};
+use super::{admins, application, default_keys, login_roles_of, secrets};
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::environment_file::{DEFAULT_KEY, WrittenEnvironment};
@@ -28,11 +28,13 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes access grant", &args.rest);
     let name = application(&mut arguments)?;
     let keys = preset::key_patterns(&args.keys).map_err(|message| arguments.usage(message))?;
+    let kv = secrets::patterns(&args.kv).map_err(|message| arguments.usage(message))?;
 
     let usual_directory = PathBuf::from(format!("{name}-access"));
     let directory = args.out.as_ref().unwrap_or(&usual_directory);
     let mut credentials = Credentials::read_or_generate(directory, args)?;
-    if credentials.is_new && keys.is_empty() && args.preset.is_none() && args.out.is_none() {
+    let names_rights = !keys.is_empty() || !kv.is_empty() || args.preset.is_some();
+    if credentials.is_new && !names_rights && args.out.is_none() {
         return Err(arguments.usage(format!(
             "there are no credentials in '{name}-access'; use '--keys' for a new application, or \
              '--out' for another directory"
@@ -63,6 +65,11 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         .await;
     }
 
+    if !kv.is_empty() {
+        let mounts = client.kv_mounts().await.or_failure(&grant.context)?;
+        secrets::warn_of_mistakes(&kv, &mounts);
+    }
+
     let servers = Servers::find(&client, args, directory).await?;
     let policy = match client.get_policy(name).await {
         Err(error) if error.is_api(404, POLICY_NOT_FOUND) => None,
@@ -80,7 +87,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
 
     let environment = credentials.environment.as_ref().or(usual.as_ref());
 
-    let wanted = Wanted::new(args.preset, keys, policy.as_ref(), environment)
+    let wanted = Wanted::new(args.preset, keys, kv, policy.as_ref(), environment)
         .map_err(|message| arguments.usage(message))?;
     if credentials.sidecar.is_some() && wanted.default_key.is_none() {
         return Err(arguments.usage(
@@ -88,7 +95,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         ));
     }
 
-    let mut changes = grant.rule_changes(policy.as_ref(), &wanted.rules, args.force)?;
+    let mut changes = grant.rule_changes(policy.as_ref(), &wanted.rules, args)?;
     let has_rules = changes.is_empty();
     let is_assigned = !credentials.is_new && grant.is_assigned(directory, args.reuse).await?;
 
@@ -177,11 +184,12 @@ struct Wanted {
 }
 
 impl Wanted {
-    /// Completes the `given` preset and `keys` from the existing `policy` and `environment`, or
-    /// returns a usage error.
+    /// Completes the `given` preset, `keys` and `kv` patterns from the existing `policy` and
+    /// `environment`, or returns a usage error.
     fn new<'a>(
         given: Option<Preset>,
         mut keys: Vec<&'a str>,
+        mut kv: Vec<&'a str>,
         policy: Option<&'a PolicyResponse>,
         environment: Option<&WrittenEnvironment>,
     ) -> Result<Self, &'static str> {
@@ -193,12 +201,19 @@ impl Wanted {
             .or(object_store)
             .unwrap_or(Preset::Encrypt);
 
-        let unchanged = policy.filter(|_| given.is_none() && keys.is_empty());
+        let unchanged = policy.filter(|_| given.is_none() && keys.is_empty() && kv.is_empty());
         if keys.is_empty() && preset != Preset::Monitor {
             keys = policy.map(preset::keys_of).unwrap_or_default();
         }
 
-        let (allow, deny) = match (unchanged, preset, keys.is_empty()) {
+        // Only '--kv' activates rules that no admin has confirmed.
+        if kv.is_empty() && preset != Preset::Monitor {
+            let active = policy.filter(|policy| !policy.kv_rules_inactive);
+            kv = active.map(secrets::patterns_of).unwrap_or_default();
+        }
+
+        let is_only_for_kv = !kv.is_empty() && preset == Preset::Encrypt;
+        let (allow, deny) = match (unchanged, preset, keys.is_empty() && !is_only_for_kv) {
             (Some(policy), ..) => (policy.allow.clone(), policy.deny.clone()),
             (None, Preset::Monitor, false) => {
                 return Err(
@@ -206,12 +221,15 @@ impl Wanted {
                      '--preset'",
                 );
             }
-            (None, Preset::Encrypt | Preset::Sign | Preset::ObjectStore, true) => {
+            (None, Preset::Encrypt | Preset::Sign | Preset::ObjectStore | Preset::RustFs, true) => {
                 return Err(
                     "no keys specified; use '--keys', or '--preset admin' or '--preset monitor'",
                 );
             }
-            (None, ..) => (preset.allowed_paths(&keys), Patterns::default()),
+            (None, Preset::RustFs, _) if kv.is_empty() => {
+                return Err("RustFS also needs secrets, usually --kv 'secret/rustfs/*'");
+            }
+            (None, ..) => (preset.allowed_paths(&keys, &kv), Patterns::default()),
         };
 
         // Only '--preset' removes the variables of MinIO, whatever has happened to the policy.
@@ -318,12 +336,12 @@ struct Grant<'a> {
 
 impl Grant<'_> {
     /// Describes how `rules` differ from the existing `policy`. Fails if they would replace other
-    /// rules, unless `force` is set.
+    /// rules, unless `args` has `--force`.
     fn rule_changes(
         &self,
         policy: Option<&PolicyResponse>,
         rules: &WritePolicyRequest,
-        force: bool,
+        args: &GrantArgs,
     ) -> Result<Vec<String>, Failure> {
         let Some(policy) = policy else {
             return Ok(vec!["created the policy".to_owned()]);
@@ -334,13 +352,17 @@ impl Grant<'_> {
             ("removed rule", &policy.allow, &rules.allow),
             ("removed 'deny' rule", &policy.deny, &rules.deny),
         ];
-        let changes = Vec::from_iter(differences.iter().flat_map(|(kind, one, other)| {
+        let mut changes = Vec::from_iter(differences.iter().flat_map(|(kind, one, other)| {
             one.0
                 .difference(&other.0)
                 .map(move |rule| format!("{kind} {rule}"))
         }));
 
-        match changes.is_empty() || force {
+        if policy.kv_rules_inactive && !args.kv.is_empty() {
+            changes.push("activated the KV rules, for all identities of the policy".to_owned());
+        }
+
+        match changes.is_empty() || args.force {
             true => Ok(changes),
             false => Err(self.refused(&format!(
                 "a policy of this name has other rules; see 'kes policy show {}'. Use '--force' to \

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::args::AccessListArgs;
 use super::preset::{Preset, keys_of};
+use super::secrets::patterns_of;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
@@ -26,6 +27,9 @@ struct Application {
     preset: Option<&'static str>,
     /// Key patterns of the preset.
     keys: Vec<String>,
+    /// Patterns of the KV secrets on which the application may do everything.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    kv: Vec<String>,
     identities: Vec<String>,
     login_roles: Vec<String>,
 }
@@ -55,7 +59,7 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
         [
             application.name.clone(),
             application.preset.unwrap_or("(no policy)").to_owned(),
-            list(&application.keys),
+            list(&[&application.keys[..], &application.kv].concat()),
             application.identities.len().to_string(),
             list(&application.login_roles),
         ]
@@ -112,6 +116,10 @@ async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
             .flat_map(|_| keys_of(&policy))
             .map(str::to_owned)
             .collect();
+
+        if preset.is_some() && !policy.kv_rules_inactive {
+            application.kv = Vec::from_iter(patterns_of(&policy).into_iter().map(str::to_owned));
+        }
     }
 
     for assignment in assignments::describe(client, &client.list_identities("*").await?).await? {

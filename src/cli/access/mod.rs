@@ -10,6 +10,7 @@ pub(crate) mod default_keys;
 mod grant;
 mod list;
 mod preset;
+mod secrets;
 mod service_file;
 mod sidecar;
 mod trust;

@@ -6,6 +6,7 @@ use keswick_base::name::is_valid_key_name;
 use keswick_base::text::user_input;
 use keswick_wire::policy::{Patterns, PolicyResponse};
 
+use super::secrets;
 use crate::terminal::output::quote;
 
 /// The kind of application, which decides what it may do.
@@ -15,6 +16,8 @@ pub(crate) enum Preset {
     Encrypt,
     /// MinIO or one of its forks, which also creates its keys.
     ObjectStore,
+    /// RustFS in its transit mode. It reads every key that it can list, so it lists only its own.
+    RustFs,
     /// Signs and verifies with existing keys, and reads their public keys.
     Sign,
     /// A person on call, who sees the state of the cluster, and can neither use keys nor change
@@ -29,15 +32,16 @@ impl FromStr for Preset {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let preset = Self::ALL.into_iter().find(|preset| preset.name() == text);
-        preset.ok_or("must be 'encrypt', 'sign', 'object-store', 'monitor' or 'admin'")
+        preset.ok_or("must be 'encrypt', 'sign', 'object-store', 'rustfs', 'monitor' or 'admin'")
     }
 }
 
 impl Preset {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Encrypt,
         Self::Sign,
         Self::ObjectStore,
+        Self::RustFs,
         Self::Monitor,
         Self::Admin,
     ];
@@ -47,6 +51,7 @@ impl Preset {
             Self::Encrypt => "encrypt",
             Self::Sign => "sign",
             Self::ObjectStore => "object-store",
+            Self::RustFs => "rustfs",
             Self::Monitor => "monitor",
             Self::Admin => "admin",
         }
@@ -54,17 +59,23 @@ impl Preset {
 
     /// Returns the preset that gives exactly the rules of `policy`, or `None` for a custom policy.
     pub(super) fn of(policy: &PolicyResponse) -> Option<Self> {
+        let keys = keys_of(policy);
+        let secrets = secrets::patterns_of(policy);
         let preset = Self::ALL
             .into_iter()
-            .find(|preset| preset.allowed_paths(&keys_of(policy)) == policy.allow);
+            .find(|preset| preset.allowed_paths(&keys, &secrets) == policy.allow);
         preset.filter(|_| policy.deny.is_empty() && !policy.allow.is_empty())
     }
 
-    /// Returns the paths that the application may request for the `keys`.
-    pub(super) fn allowed_paths(self, keys: &[&str]) -> Patterns {
+    /// Returns the paths that the application may request for the `keys` and the KV `secrets`.
+    pub(super) fn allowed_paths(self, keys: &[&str], secrets: &[&str]) -> Patterns {
         let (operations, others): (&[&str], &[&str]) = match self {
             Self::Encrypt => (&["generate", "encrypt", "decrypt"], &[]),
             Self::Sign => (&["sign", "verify", "describe"], &[]),
+            Self::RustFs => (
+                &["create", "describe", "list", "encrypt", "decrypt", "rotate"],
+                &[],
+            ),
             Self::Admin => (&[], &[]),
             Self::Monitor => (
                 &[],
@@ -89,6 +100,7 @@ impl Preset {
         });
         Patterns(
             for_keys
+                .chain(secrets::rules(secrets))
                 .chain(others.iter().map(|path| (*path).to_owned()))
                 .collect(),
         )
@@ -96,7 +108,7 @@ impl Preset {
 }
 
 /// Returns the patterns of the keys with which `policy` may generate data keys or, if there are
-/// none, sign.
+/// none, sign or rotate.
 pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
     let keys_for = |operation| {
         let patterns = policy
@@ -107,10 +119,11 @@ pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
         Vec::from_iter(patterns.filter(|pattern| is_valid_pattern(pattern)))
     };
 
-    match keys_for("/v1/key/generate/") {
-        keys if keys.is_empty() => keys_for("/v1/key/sign/"),
-        keys => keys,
-    }
+    let found = ["/v1/key/generate/", "/v1/key/sign/", "/v1/key/rotate/"].map(keys_for);
+    found
+        .into_iter()
+        .find(|keys| !keys.is_empty())
+        .unwrap_or_default()
 }
 
 fn is_valid_pattern(pattern: &str) -> bool {

@@ -8,7 +8,8 @@ use super::Cli;
 const WITHOUT_RESULT: [&str; 3] = ["kes file encrypt", "kes file decrypt", "kes kubernetes-kms"];
 
 /// Commands that call `prompt_yes_no`.
-const WITH_QUESTION: [&str; 9] = [
+const WITH_QUESTION: [&str; 10] = [
+    "kes kv purge",
     "kes key rm",
     "kes key purge",
     "kes key version disable",

@@ -7,7 +7,7 @@ const GROUPS: [(&str, &str, &str); 13] = [
         "Server",
         "init server sidecar reload cert cluster migrate kubernetes-kms",
     ),
-    ("kes", "Key", "key file ls"),
+    ("kes", "Key", "key file kv ls"),
     ("kes", "Access", "access policy identity audit"),
     ("kes", "Monitoring", "status diagnose log metric"),
     (

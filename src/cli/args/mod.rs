@@ -29,6 +29,7 @@ pub(crate) use super::key::args::{
     KeyRotateArgs, KeyVersionCommand,
 };
 pub(crate) use super::kubernetes_kms::args::KubernetesKmsArgs;
+use super::kv::args::KvCommand;
 pub(crate) use super::log::args::{LogArgs, LogCommand, LogLevelArgs};
 pub(crate) use super::ls::args::LsArgs;
 pub(crate) use super::man::args::ManArgs;
@@ -102,6 +103,16 @@ pub(crate) enum Command {
     Key {
         #[command(subcommand)]
         command: KeyCommand,
+    },
+    /// List, restore and import the KV secrets of storage systems
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        override_usage = "kes kv <command>"
+    )]
+    Kv {
+        #[command(subcommand)]
+        command: KvCommand,
     },
     /// Encrypt and decrypt files of any size
     #[command(

@@ -8,16 +8,15 @@ use keswick_access::audit::search::{has_operation, operation_of};
 use keswick_api::kes_routes;
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
+use keswick_base::secret_path::has_only_path_characters;
 use keswick_base::text::duration::GoDuration;
 use keswick_base::text::redaction::has_key_prefix;
 use keswick_wire::audit_search::admin_of_policy;
+use keswick_wire::kv::SecretRight;
 
 pub(super) fn parse_key(text: &str) -> Result<String, &'static str> {
-    let is_name = text
-        .strip_suffix('*')
-        .unwrap_or(text)
-        .chars()
-        .all(|char| char.is_ascii_alphanumeric() || "-_.".contains(char));
+    let text = text.trim_start_matches('/');
+    let is_name = has_only_path_characters(text.strip_suffix('*').unwrap_or(text));
     (is_name && !text.is_empty())
         .then(|| text.to_owned())
         .ok_or("give the name of one key, or its beginning and a '*'")
@@ -60,6 +59,7 @@ pub(super) fn parse_operation(text: &str) -> Result<String, String> {
             .map(|route| operation_of(route.policy_path))
             // Requests to these routes are not recorded.
             .filter(|operation| !["/version", "live"].contains(operation))
+            .chain(SecretRight::ALL.map(|right| operation_of(right.path())))
             .chain(["auth", "hash", "random"]),
     );
 

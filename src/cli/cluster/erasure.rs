@@ -83,7 +83,7 @@ fn kept_row(summary: &ErasureSummary) -> Option<(&'static str, String)> {
     };
     let text = format!(
         "removed keys or versions of {}{more} can still be restored; use 'kes key purge' or \
-         'kes key version purge'",
+         'kes key version purge', and 'kes kv purge' for /MOUNT/PATH",
         escape_for_display(&summary.kept.join(", "))
     );
     (summary.kept_count > 0).then_some(("Not erased", text))

@@ -4,6 +4,7 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 use std::time::Instant;
 
+use keswick_base::secret_path::secret_path_of;
 use keswick_client::{Client, SavedSnapshot};
 use keswick_cluster::MergeConflict;
 use keswick_wire::cluster::{MergeSummary, SnapshotSummary, TruncatedKeyList};
@@ -253,6 +254,11 @@ pub(super) fn merge_text(
     format!("{what} '{}'\n{}", path.display(), rows(output, &counts))
 }
 
+/// Returns the stored `name` of a key, or the path of a KV secret with a label.
+pub(super) fn label(name: &str) -> String {
+    secret_path_of(name).map_or_else(|| name.to_owned(), |path| format!("KV secret {path}"))
+}
+
 /// Formats the number of keys, followed by the first few key names.
 fn format_key_names(keys: &TruncatedKeyList) -> String {
     if keys.count == 0 {
@@ -260,7 +266,7 @@ fn format_key_names(keys: &TruncatedKeyList) -> String {
     }
 
     let names = keys.names.iter().take(NAMES_SHOWN);
-    let names: Vec<&str> = names.map(String::as_str).collect();
+    let names = Vec::from_iter(names.map(|name| label(name)));
     let more = match keys.count > names.len() as u64 {
         true => ", …",
         false => "",

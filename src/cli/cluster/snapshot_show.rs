@@ -11,6 +11,7 @@ use keswick_state_machine::{State, WholeKey};
 use serde::Serialize;
 
 use super::args::SnapshotShowArgs;
+use super::snapshot::label;
 use super::snapshot_bucket::BucketPath;
 use super::{file, json_text, rows};
 use crate::args::positional::Arguments;
@@ -38,7 +39,7 @@ struct ListedKey<'a> {
     name: &'a str,
     /// `enabled`, `disabled`, `removed`, or `added` for a removed key that is part of another key.
     state: &'static str,
-    /// Number of the version that encrypts.
+    /// Number of the version that encrypts, or of the highest version of a KV secret.
     version: u32,
     created_at: String,
 }
@@ -176,7 +177,10 @@ impl<'a> Content<'a> {
             text.extend(self.keys.iter().map(|key| {
                 format!(
                     "{:<8} {:<7} {} {}\n",
-                    key.state, key.version, key.created_at, key.name
+                    key.state,
+                    key.version,
+                    key.created_at,
+                    label(key.name)
                 )
             }));
         }
@@ -199,7 +203,7 @@ fn keys_named<'a>(state: &State, name: &'a str) -> Vec<ListedKey<'a>> {
     let listed = |key: &WholeKey, state| ListedKey {
         name,
         state,
-        version: key.encrypting_version(),
+        version: key.active_version(),
         created_at: whole_seconds(key.record.created_at),
     };
 

@@ -215,7 +215,10 @@ fn keys_text(status: &ClusterStatus) -> String {
     }
 
     match (status.keys_elsewhere, status.pending) {
-        (false, _) => status.keys.to_string(),
+        (false, _) => match status.kv_secrets {
+            Some(secrets) => format!("{} (KV secrets: {secrets})", status.keys),
+            None => status.keys.to_string(),
+        },
         (true, 0) => "in the external keystore".to_owned(),
         (true, pending) => format!("in the external keystore, {pending} being changed"),
     }

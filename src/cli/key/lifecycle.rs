@@ -313,7 +313,7 @@ async fn confirm_removal(
 
 /// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if the session
 /// is not interactive.
-async fn confirm_purge(what: &str) -> Result<bool, Failure> {
+pub(crate) async fn confirm_purge(what: &str) -> Result<bool, Failure> {
     let question = format!("Remove {what} for good? It cannot be restored afterwards.");
     Ok(!is_interactive_session() || confirm_or_keep(&question, what).await?)
 }
@@ -524,7 +524,7 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
 }
 
 /// Confirms the purge of `what`, which the disks of the `pending` nodes may still have.
-fn report_purge(
+pub(crate) fn report_purge(
     json: bool,
     what: &str,
     mut result: serde_json::Value,
@@ -761,7 +761,7 @@ pub(crate) fn last_use_text(last: Option<&KeyLastUse>) -> String {
 }
 
 /// Formats a number of hours for display, in days where appropriate.
-fn format_hours(hours: u64) -> String {
+pub(crate) fn format_hours(hours: u64) -> String {
     match (hours / 24, hours % 24) {
         (0, 1) => "1 hour".to_owned(),
         (0, hours) => format!("{hours} hours"),

@@ -14,6 +14,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::{KEEP_DELETED_HOURS, KEY_VERSIONS_MAX};
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_base::secret_path::AFTER_SECRET_NAMES;
 use keswick_crypto::aws_secret_record::{Salts, parse_name};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::signing::SigningKeyVersion;
@@ -56,7 +57,7 @@ pub struct RaftKeyStore<R: Replica = RaftHandle> {
     pub(crate) seals: Arc<RecordSealer>,
     role: Role,
     pub(crate) rules: KeyLifecycleSettings,
-    /// Lets this node's rotations of a key take turns.
+    /// Lets this node's rotations of a key, and its competing writes of a secret, take turns.
     pub(crate) rotations: Arc<NameLocks>,
 }
 
@@ -490,7 +491,7 @@ impl<R: Replica> RaftKeyStore<R> {
         self.read_state(Freshness::Confirmed, |state| {
             let from = start.filter(|start| *start > prefix).unwrap_or(prefix);
             let names: Vec<String> = state
-                .keys_from(from)
+                .keys_from(from.max(AFTER_SECRET_NAMES))
                 .map(|(name, _)| name)
                 .take_while(|name| name.starts_with(prefix))
                 .take(limit.saturating_add(1))

@@ -14,6 +14,7 @@ use crate::limits::RESEAL_BATCH;
 use futures_util::future::join_all;
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
 use keswick_base::clock::Timestamp;
+use keswick_base::secret_path::secret_path_of;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::StoreError;
 use keswick_keystore::recent_uses::UnreportedKeyUses;
@@ -22,6 +23,7 @@ use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_state_machine::{
     KeyLocation, KeyUse, LastUse, Op, RECORDING_START, RemovedStage, RequestId, State, VersionStage,
 };
+use keswick_wire::kv::PURGE_SECRET_PATH;
 use tokio::time::Instant;
 
 use crate::error::failed;
@@ -428,9 +430,10 @@ fn corrected_hour(hour: u32, time: MembersTime) -> u32 {
 /// Describes the purge of a removed key or version whose retention period has ended, for the audit
 /// log.
 fn expiry(key: &str, version: Option<u32>) -> OwnChange<'_> {
+    let secret = secret_path_of(key);
     OwnChange {
-        route: "/v1/key/purge/",
-        key,
+        route: secret.map_or("/v1/key/purge/", |_| PURGE_SECRET_PATH),
+        key: secret.unwrap_or(key),
         version,
         cause: "expiry",
     }

@@ -13,6 +13,7 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::any_key::AnyVersion;
 use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::secret_value::SecretValue;
 use keswick_crypto::signing::SigningKeyType;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::command::PurgePrecondition;
@@ -318,7 +319,7 @@ pub(crate) async fn catch_up_to_level(
 
 /// Checks that the cluster has at least the feature level `level`. Some members may be unable to
 /// read a change that needs a higher level than the cluster has.
-fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
+pub(crate) fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
     if state.level() >= level {
         return Ok(());
     }
@@ -482,6 +483,10 @@ pub(crate) fn erased_first_version(
 ) -> Result<Sealed, SealError> {
     let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
     let value = open_version(seals, state, name, FIRST_VERSION, &first.sealed)?;
+
+    if let Some(secret) = SecretValue::decode(value.expose()) {
+        return seal_version(seals, state, name, FIRST_VERSION, &secret.erased().encode());
+    }
 
     let invalid = |error: &dyn std::error::Error| SealError::InvalidKey(error.to_string());
     let version = AnyVersion::decode(value.expose()).map_err(|error| invalid(&error))?;

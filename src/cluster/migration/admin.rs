@@ -36,8 +36,8 @@ pub enum MigrationError {
     /// key.
     #[error(
         "{} keys have been rotated or disabled, have aliases or a deletion protection, or are \
-         signing keys, and an external keystore can store no signing keys and only one version of \
-         each key: {}",
+         signing keys or KV secrets (/MOUNT/PATH), and an external keystore can store no signing \
+         keys, no secrets and only one version of each key: {}",
         .0.len(), join_truncated(.0)
     )]
     Rotated(Vec<String>),

@@ -7,6 +7,7 @@
 
 use std::fmt;
 
+use keswick_base::limits::BATCH_BYTES_MAX;
 use keswick_crypto::at_rest::{Epoch, RootKeyId};
 use keswick_raft::{MemberObjection, MemberRootKeys, ProposeError, RaftHandle};
 use keswick_state_machine::{
@@ -319,6 +320,11 @@ async fn reseal_all(
     }
 }
 
+/// Returns whether a batch has enough operations for one log entry.
+fn is_full(ops: &[Op]) -> bool {
+    ops.len() >= RESEAL_BATCH || ops.iter().map(Op::size_hint).sum::<usize>() >= BATCH_BYTES_MAX
+}
+
 /// Builds a batch that re-encrypts the keys that use an older root key.
 fn keys_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
     let current = state
@@ -328,7 +334,7 @@ fn keys_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch,
 
     let mut ops = Vec::new();
     for (name, record) in state.keys_from(start) {
-        if ops.len() >= RESEAL_BATCH {
+        if is_full(&ops) {
             return Ok((ops, Some(name.to_owned())));
         }
 
@@ -365,7 +371,7 @@ fn versions_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Ba
         if version.sealed.is_empty() || version.sealed.epoch() == Some(current) {
             continue;
         }
-        if ops.len() >= RESEAL_BATCH {
+        if is_full(&ops) {
             return Ok((ops, Some(version_id(name, number))));
         }
 
@@ -390,7 +396,7 @@ fn removed_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Bat
 
     let mut ops = Vec::new();
     for (name, key, deleted) in state.removed_keys_from(start) {
-        if ops.len() >= RESEAL_BATCH {
+        if is_full(&ops) {
             return Ok((ops, Some(removed_id(name, key))));
         }
 
@@ -430,7 +436,7 @@ fn removed_versions_batch(
         if version.sealed.is_empty() || version.sealed.epoch() == Some(current) {
             continue;
         }
-        if ops.len() >= RESEAL_BATCH {
+        if is_full(&ops) {
             return Ok((ops, Some(removed_version_id(name, key, number))));
         }
 
@@ -464,7 +470,7 @@ pub(crate) fn claims_batch(
         let Some(old) = claim.sealed().filter(|old| old.epoch() != Some(current)) else {
             continue;
         };
-        if ops.len() >= RESEAL_BATCH {
+        if is_full(&ops) {
             return Ok((ops, Some(name.to_owned())));
         }
 

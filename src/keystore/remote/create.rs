@@ -59,7 +59,12 @@ impl NameLocks {
     /// Locks the key name `name` within this process. The lock is case-insensitive, because some
     /// keystores are. Unrelated names may share a lock.
     pub async fn lock(&self, name: KeyName<'_>) -> MutexGuard<'_, ()> {
-        let hash = self.hasher.hash_one(name.as_str().to_ascii_lowercase());
+        self.lock_text(name.as_str()).await
+    }
+
+    /// Locks any stored name, like [`Self::lock`].
+    pub async fn lock_text(&self, name: &str) -> MutexGuard<'_, ()> {
+        let hash = self.hasher.hash_one(name.to_ascii_lowercase());
         let stripe = usize::try_from(hash % STRIPES as u64).unwrap_or(0);
         self.stripes[stripe].lock().await
     }

@@ -15,6 +15,7 @@ mod active;
 mod api;
 mod config;
 mod engine;
+mod kv_source;
 #[cfg(test)]
 mod live_tests;
 mod login;
@@ -23,6 +24,7 @@ mod path;
 mod progress;
 mod read;
 mod rights;
+mod source;
 #[cfg(test)]
 mod test_service;
 #[cfg(test)]
@@ -48,9 +50,11 @@ use keswick_keystore::{KeystoreGuarantees, PermissionCheck, StoreDescription, St
 use api::{Api, STORE, failed, refused};
 pub use config::{KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit};
 use engine::Engine;
+pub use kv_source::{KvMetadata, KvSettings, KvSource, KvVersionMetadata};
 use path::{KvVersion, Layout};
 use progress::Freshness;
 use read::{EntryState, StoredText, pruned_error, soft_deleted_error};
+pub use source::SourceEngine;
 use transit::{TransitKeyPaths, is_wrapped};
 pub use transit_source::{TransitKeyInfo, TransitSource};
 use wire::{Health, Names, Reply};

@@ -3,36 +3,18 @@
 use std::collections::BTreeMap;
 
 use http::Method;
-use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
-use keswick_http_client::{
-    ClientSettings, HttpClient, Redirects, RemoteError, RemoteResponse, Request, SecretText,
-    TlsOptions,
-};
-use keswick_keystore::quota::QuotaWaiter;
-use keswick_keystore::remote::IntoStoreError as _;
-use reqwest::Url;
+use keswick_http_client::{RemoteError, RemoteResponse, Request, SecretText};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::api::{STORE, in_namespace, refusal, with_token};
-use super::path::engine_path;
-use super::wire::{DecryptResponse, EncryptResponse, Names, Reply};
+use super::source::{SourceEngine, data};
+use super::wire::{DecryptResponse, EncryptResponse, Names};
 use crate::vault::rights::missing;
 
 /// A transit engine from which keys are copied.
-pub struct TransitSource {
-    client: HttpClient,
-    token: SecretString,
-    namespace: String,
-    /// Path of the engine, starting with `/v1/`.
-    engine: String,
-    quota: QuotaWaiter,
-    /// Called each time that a request waits for a rate limit.
-    pub on_wait: fn(),
-}
+pub struct TransitSource(pub SourceEngine);
 
 /// The settings of a transit key, which can be read without its backup.
 #[derive(Default, Deserialize)]
@@ -103,44 +85,13 @@ impl TransitKeyInfo {
 }
 
 impl TransitSource {
-    /// Creates a client for the engine at `mount`, without connecting. `namespace` may be empty.
-    ///
-    /// # Errors
-    ///
-    /// A message if the address, the mount or a TLS file is invalid.
-    pub fn new(
-        address: &str,
-        mount: &str,
-        namespace: &str,
-        token: SecretString,
-        tls: TlsOptions,
-    ) -> Result<Self, String> {
-        let address = Url::parse(address)
-            .ok()
-            .filter(|url| matches!(url.scheme(), "http" | "https"));
-        let address =
-            address.ok_or("the address must be a URL such as https://vault.example.org:8200")?;
-
-        let settings = ClientSettings {
-            tls,
-            redirects: Redirects::AnyHost,
-            ..ClientSettings::new(STORE, vec![address])
-        };
-
-        Ok(Self {
-            client: HttpClient::new(settings).map_err(|error| error.to_string())?,
-            token,
-            quota: QuotaWaiter::default(),
-            on_wait: || {},
-            namespace: namespace.to_owned(),
-            engine: engine_path(&[], mount, &[]).ok_or("the mount must not contain '..'")?,
-        })
-    }
-
     /// Returns the names of all keys. Fails with the status 404 if there are none.
     pub async fn names(&self) -> Result<Vec<String>, RemoteError> {
-        let request = Request::new(Method::GET, format!("{}/keys?list=true", self.engine));
-        let mut names = data::<Names>(&self.send(request, "list the keys").await?)?.keys;
+        let request = Request::new(
+            Method::GET,
+            format!("/v1/{}/keys?list=true", self.0.mount()),
+        );
+        let mut names = data::<Names>(&self.0.send(request, "list the keys").await?)?.keys;
 
         // The engine lists the folder of the key with which clients wrap their imports.
         names.retain(|name| name != "import/");
@@ -151,7 +102,8 @@ impl TransitSource {
     pub async fn info(&self, name: &str) -> Result<TransitKeyInfo, RemoteError> {
         data(
             &self
-                .send(self.request(Method::GET, &["keys", name]), "read the key")
+                .0
+                .send(self.0.request(Method::GET, &["keys", name]), "read the key")
                 .await?,
         )
     }
@@ -159,7 +111,7 @@ impl TransitSource {
     /// Checks that the token may make the key `name` exportable, read its backup, and prove the
     /// copy. Changes nothing.
     pub async fn check_rights(&self, name: &str, info: &TransitKeyInfo) -> Result<(), RemoteError> {
-        let mount = self.engine.trim_start_matches("/v1/");
+        let mount = self.0.mount();
         let mut needed = BTreeMap::from([
             (format!("{mount}/backup/{name}"), "read"),
             (format!("{mount}/keys/{name}/config"), "update"),
@@ -170,14 +122,17 @@ impl TransitSource {
 
         let request = Request::new(Method::POST, "/v1/sys/capabilities-self")
             .json(&json!({"paths": Vec::from_iter(needed.keys())}))?;
-        let granted: BTreeMap<String, Vec<String>> =
-            match self.send(request, "look up the token's capabilities").await {
-                // The token lacks the default policy.
-                Err(RemoteError::Refused { status: 403, .. }) => {
-                    return self.try_rights(name, info).await;
-                }
-                response => data(&response?)?,
-            };
+        let granted: BTreeMap<String, Vec<String>> = match self
+            .0
+            .send(request, "look up the token's capabilities")
+            .await
+        {
+            // The token lacks the default policy.
+            Err(RemoteError::Refused { status: 403, .. }) => {
+                return self.try_rights(name, info).await;
+            }
+            response => data(&response?)?,
+        };
 
         let lacking = needed.iter().find(|(path, right)| {
             granted
@@ -233,8 +188,9 @@ impl TransitSource {
         }
 
         let response = self
+            .0
             .send(
-                self.request(Method::GET, &["backup", name]),
+                self.0.request(Method::GET, &["backup", name]),
                 "read the backup",
             )
             .await?;
@@ -283,55 +239,14 @@ impl TransitSource {
         data::<DecryptResponse>(&self.put(&["decrypt", name], &body, "decrypt").await?).map(drop)
     }
 
-    fn request(&self, method: Method, segments: &[&str]) -> Request {
-        Request::new(
-            method,
-            self.engine.clone() + &Request::path_of(segments.iter().copied()),
-        )
-    }
-
     async fn put(
         &self,
         segments: &[&str],
         body: &Value,
         what: &str,
     ) -> Result<RemoteResponse, RemoteError> {
-        self.send(self.request(Method::PUT, segments).json(body)?, what)
+        self.0
+            .send(self.0.request(Method::PUT, segments).json(body)?, what)
             .await
     }
-
-    async fn send(&self, request: Request, what: &str) -> Result<RemoteResponse, RemoteError> {
-        let request = in_namespace(
-            request.response_bytes_max(REMOTE_LISTING_BYTES_MAX),
-            &self.namespace,
-        )?;
-        let request = with_token(request, self.token.expose())?;
-        let what = format!("failed to {what}");
-
-        // The outer error stands for a rate limit.
-        let attempt = || async {
-            match self.client.send(&request).await {
-                Ok(response) if response.status == 429 => {
-                    (self.on_wait)();
-                    Err(refusal(&response, &what).into_store(STORE))
-                }
-                Ok(response) if !(200..300).contains(&response.status) => {
-                    Ok(Err(refusal(&response, &what)))
-                }
-                result => Ok(result),
-            }
-        };
-
-        let result = self.quota.run(attempt).await;
-        result.map_err(|_| RemoteError::Refused {
-            what,
-            status: 429,
-            message: "the rate limit does not end".to_owned(),
-        })?
-    }
-}
-
-fn data<T: DeserializeOwned>(response: &RemoteResponse) -> Result<T, RemoteError> {
-    let data = response.json::<Reply<T>>()?.data;
-    data.ok_or_else(|| RemoteError::Malformed("the response has no data".to_owned()))
 }

@@ -10,6 +10,7 @@
 //! final.
 
 use keswick_base::limits::CLUSTER_RESPONSES_MAX;
+use keswick_base::secret_path::is_secret_name;
 
 use super::Batch;
 use crate::command::{Op, Proposal, RequestId};
@@ -203,6 +204,8 @@ fn must_remember_outcome(op: &Op) -> bool {
 /// would allow it by then.
 fn must_remember_rejection(proposal: &Proposal, rejection: Rejection) -> bool {
     let is_creation = proposal.op.key_created_by(proposal.request_id).is_some();
+    let is_secret_write =
+        matches!(&proposal.op, Op::AddVersion { name, .. } if is_secret_name(name));
     let is_change = matches!(
         proposal.op,
         Op::DeleteKey { .. }
@@ -231,5 +234,5 @@ fn must_remember_rejection(proposal: &Proposal, rejection: Rejection) -> bool {
 
     // After `WrongEpoch`, the node encrypts the key again and proposes it under the same request
     // ID.
-    (is_creation || is_change) && rejection != Rejection::WrongEpoch
+    (is_creation || is_secret_write || is_change) && rejection != Rejection::WrongEpoch
 }

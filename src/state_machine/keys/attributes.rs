@@ -210,7 +210,7 @@ impl Batch<'_> {
         key: RequestId,
         attributes: &KeyAttributes,
     ) -> Result<Outcome, Rejection> {
-        if !self.has_key(name, key) {
+        if !self.state.has_key(name, key) {
             return Err(Rejection::NotFound);
         }
         if self.state.attributes(name, key).is_some() {
@@ -242,7 +242,7 @@ impl Batch<'_> {
     /// Deletes the attributes of a key that is no longer stored, neither as a current nor as a
     /// removed key.
     pub(crate) fn drop_orphaned_attributes(&mut self, name: &str, key: RequestId) {
-        if !self.has_key(name, key) {
+        if !self.state.has_key(name, key) {
             // Ignore the error: most keys have no attributes.
             let _ = self.remove::<KeyAttributes>(&removed_id(name, key));
         }

@@ -3,11 +3,12 @@
 //!
 //! The records of one key must form one range of IDs. If the stem were always the name, the records
 //! of `a.1` would sort between those of `a`. A name with dots is therefore enclosed in tildes,
-//! which sort after all characters of names.
+//! which sort after all characters of names. So is the name of every KV secret.
 
 use std::fmt;
 
 use keswick_base::name::{has_dots, is_valid_key_name, is_valid_name};
+use keswick_base::secret_path::{is_secret_name, is_valid_secret_name};
 
 const TILDE: char = '~';
 
@@ -16,7 +17,7 @@ pub(crate) struct Stem<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Stem<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match has_dots(self.0) {
+        match has_dots(self.0) || is_secret_name(self.0) {
             true => write!(f, "{TILDE}{}{TILDE}", self.0),
             false => f.write_str(self.0),
         }
@@ -30,7 +31,18 @@ pub(crate) fn split_id(id: &str) -> Option<(&str, &str)> {
         return id.split_once('.').filter(|(name, _)| is_valid_name(name));
     };
     let (name, rest) = enclosed.split_once(TILDE)?;
-    (has_dots(name) && is_valid_key_name(name)).then_some((name, rest.strip_prefix('.')?))
+    let is_valid = (has_dots(name) && is_valid_key_name(name)) || is_valid_secret_name(name);
+    is_valid.then_some((name, rest.strip_prefix('.')?))
+}
+
+/// Returns whether a record ID, or a name without a suffix, belongs to a KV secret.
+pub(crate) fn is_id_of_secret(id: &str) -> bool {
+    is_secret_name(id.strip_prefix(TILDE).unwrap_or(id))
+}
+
+/// Returns the start of the record IDs of all KV secrets whose stored names start with `prefix`.
+pub fn first_secret_id(prefix: &str) -> String {
+    format!("{TILDE}{prefix}")
 }
 
 /// Returns the prefixes of the record IDs of all keys whose names start with `prefix`, in ascending

@@ -63,7 +63,7 @@ impl Batch<'_> {
     fn merge_key(&mut self, name: &str, merged: &MergedKey) -> Result<(), Rejection> {
         let id = merged.key().request_id;
         // The proposal was repeated after its response was lost.
-        if self.has_key(name, id) {
+        if self.state.has_key(name, id) {
             return Ok(());
         }
         if self.state.has_deleted(id) {
@@ -74,6 +74,9 @@ impl Batch<'_> {
         for (number, version) in &merged.versions {
             self.check_version(*number, version)?;
         }
+
+        let bytes = merged.sealed().map(|sealed| sealed.len()).sum();
+        self.check_secret_capacity(name, bytes)?;
 
         let key = |settings| WholeKey {
             record: merged.key().clone(),
@@ -131,7 +134,7 @@ impl Batch<'_> {
             return Err(Rejection::InvalidRecord);
         }
         self.check_version(number, record)?;
-        if !self.has_key(name, key) {
+        if !self.state.has_key(name, key) {
             return Err(Rejection::NotFound);
         }
 
@@ -143,6 +146,9 @@ impl Batch<'_> {
             false => deleted.map(|version| &version.0),
         };
 
+        if known.is_none() {
+            self.check_secret_capacity(name, record.sealed.len())?;
+        }
         match known {
             Some(known) if known.request_id == record.request_id => {}
             Some(_) => return Err(Rejection::Changed),
@@ -150,10 +156,5 @@ impl Batch<'_> {
             None => self.put(&removed_id, RemovedVersion(record.clone()))?,
         }
         Ok(Outcome::Done)
-    }
-
-    /// Returns whether the key `id` is stored under `name`, as the current key or as a removed key.
-    pub(crate) fn has_key(&self, name: &str, id: RequestId) -> bool {
-        self.check_key(name, id).is_ok() || self.state.removed_record(name, id).is_some()
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod essential;
 pub(crate) mod id_stem;
 pub(crate) mod merge;
 pub(crate) mod removed_keys;
+pub(crate) mod secrets;
 pub(crate) mod settings;
 pub(crate) mod uses;
 pub(crate) mod versions;

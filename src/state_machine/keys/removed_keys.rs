@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::apply::Batch;
 use crate::command::RequestId;
-use crate::keys::id_stem::{Stem, id_prefixes, split_id};
+use crate::keys::id_stem::{Stem, id_prefixes, is_id_of_secret, split_id};
 use crate::keys::settings::KeySettings;
 use crate::keys::versions::parse_number;
 use crate::keys::whole_key::{RemovedKey, WholeKey};
@@ -160,7 +160,7 @@ impl State {
     }
 
     /// Iterates over the names of the removed keys that start with `prefix`, in ID order and from
-    /// the name `start` on. A name is repeated for each of its removed keys.
+    /// the name `start` on. A name is repeated for each of its removed keys. Skips KV secrets.
     pub fn deleted_names(&self, prefix: &str, start: Option<&str>) -> impl Iterator<Item = &str> {
         let start = start.map_or_else(String::new, |name| removed_id(name, 0));
         let ids = id_prefixes(prefix).into_iter().flat_map(move |prefix| {
@@ -168,7 +168,8 @@ impl State {
             let found = self.deleted.range::<String, _>(first..);
             found.take_while(move |(id, _)| id.starts_with(&prefix))
         });
-        ids.filter_map(|(id, _)| Some(split_id(id)?.0))
+        ids.filter(|(id, _)| !is_id_of_secret(id))
+            .filter_map(|(id, _)| Some(split_id(id)?.0))
     }
 
     /// Returns all removed keys named `name`, each with its request ID.
@@ -211,7 +212,7 @@ impl State {
         &'a self,
         name: &str,
         key: RequestId,
-    ) -> impl Iterator<Item = (u32, &'a VersionRecord)> + use<'a> {
+    ) -> impl DoubleEndedIterator<Item = (u32, &'a VersionRecord)> + use<'a> {
         let first = Bound::Included(removed_version_id(name, key, FIRST_VERSION));
         let last = Bound::Included(removed_version_id(name, key, u32::MAX));
         let found = self.removed_versions.range::<String, _>((first, last));

@@ -15,6 +15,7 @@ use std::ops::Bound;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_VERSIONS_MAX;
+use keswick_base::secret_path::is_secret_name;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use serde::{Deserialize, Serialize};
 
@@ -171,6 +172,15 @@ impl Batch<'_> {
         number: u32,
         record: &VersionRecord,
     ) -> Result<Outcome, Rejection> {
+        // The proposal was repeated after its response was lost. After a rejection, the proposer
+        // would write the value a second time.
+        if self
+            .state
+            .has_removed_secret_version(request_id, name, key, number)
+        {
+            return Ok(Outcome::Done);
+        }
+
         self.check_key(name, key)?;
         if let Some(known) = self.state.version(name, number) {
             return match known.request_id == request_id {
@@ -196,6 +206,7 @@ impl Batch<'_> {
             return Err(Rejection::TooMany);
         }
         self.check_version(number, record)?;
+        self.check_secret_capacity(name, record.sealed.len())?;
 
         let record = VersionRecord {
             request_id,
@@ -253,6 +264,11 @@ impl Batch<'_> {
 
         let stage = self.state.stage(name, number).ok_or(Rejection::NotFound)?;
         let stage = match (change, stage) {
+            (VersionChange::Restore, VersionStage::Erased) => return Err(Rejection::NotFound),
+            _ if is_secret_name(name) => match change.stage_of_secret(self.state, stage) {
+                Some(stage) => stage,
+                None => return Ok(Outcome::Done),
+            },
             (_, VersionStage::Erased) => return Err(Rejection::NotFound),
             (VersionChange::Disable, VersionStage::Added | VersionStage::Used) => {
                 if number == self.state.encrypting_version(name) {

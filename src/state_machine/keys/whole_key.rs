@@ -19,7 +19,7 @@ use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
 use crate::keys::versions::version_id;
 use crate::outcome::Rejection;
-use crate::record::{KeyRecord, Sealed, VersionRecord, VersionStage};
+use crate::record::{KeyKind, KeyRecord, Sealed, VersionRecord, VersionStage};
 use crate::state::State;
 
 /// The current key and the removed keys that share a name.
@@ -96,6 +96,14 @@ impl WholeKey {
         used.map_or(FIRST_VERSION, |(number, _)| *number)
     }
 
+    /// Returns the number of the version that encrypts, or of the highest version of a KV secret.
+    pub fn active_version(&self) -> u32 {
+        match self.versions.last() {
+            Some((highest, _)) if self.record.kind == KeyKind::Secret => *highest,
+            _ => self.encrypting_version(),
+        }
+    }
+
     /// Returns whether the key fits into a keystore that stores only one value per name. `removed`
     /// are the removed keys with the same name.
     pub fn fits_one_value(&self, removed: &[RemovedKey]) -> bool {
@@ -115,7 +123,7 @@ impl WholeKey {
 
         let is_added = |key: &RemovedKey| key.stage.added_to() == Some(record.request_id);
         versions.is_empty()
-            && record.signing_type().is_none()
+            && !record.needs_cluster()
             && !is_disabled
             && !removed.iter().any(is_added)
             && attributes
@@ -192,11 +200,8 @@ impl State {
         let mut names = self.names_with_several_records();
         names.retain(|name| !self.named_keys(name).fits_one_value());
 
-        let signing = self
-            .keys
-            .iter()
-            .filter(|(_, key)| key.signing_type().is_some());
-        names.extend(signing.map(|(name, _)| name.as_str()));
+        let by_kind = self.keys.iter().filter(|(_, key)| key.needs_cluster());
+        names.extend(by_kind.map(|(name, _)| name.as_str()));
         names
     }
 
@@ -222,6 +227,7 @@ impl State {
             attributes,
             aliases: _,
             attribute_bytes: _,
+            secret_usage: _,
             essential: _,
             sites: _,
             admins: _,

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 const IMPORTED_FROM_VAULT: &str = "vault:";
 
+const SECRET: &str = "kv:";
+
 /// Start of the text for a signing key. The name of its type follows.
 const SIGNING_PREFIX: &str = "pair:";
 
@@ -20,6 +22,8 @@ pub enum KeyKind {
     ImportedFromVault,
     /// A signing key.
     Signing(SigningKeyType),
+    /// A KV secret.
+    Secret,
     /// Any other stored text. It counts as an ordinary encryption key, and is stored unchanged.
     Other(String),
 }
@@ -29,6 +33,7 @@ impl From<String> for KeyKind {
         match text.as_str() {
             "" => Self::Encryption,
             IMPORTED_FROM_VAULT => Self::ImportedFromVault,
+            SECRET => Self::Secret,
             other => match other
                 .strip_prefix(SIGNING_PREFIX)
                 .and_then(SigningKeyType::parse)
@@ -46,6 +51,7 @@ impl fmt::Display for KeyKind {
             Self::Encryption => Ok(()),
             Self::ImportedFromVault => f.write_str(IMPORTED_FROM_VAULT),
             Self::Signing(key_type) => write!(f, "{SIGNING_PREFIX}{}", key_type.as_str()),
+            Self::Secret => f.write_str(SECRET),
             Self::Other(text) => f.write_str(text),
         }
     }

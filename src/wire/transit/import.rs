@@ -19,14 +19,15 @@ use crate::request::InvalidBody;
 pub fn parse_mounts(body: &[u8]) -> Result<Vec<String>, serde_json::Error> {
     #[derive(Deserialize)]
     struct Mounts {
-        data: std::collections::BTreeMap<String, serde::de::IgnoredAny>,
+        data: std::collections::BTreeMap<String, serde_json::Value>,
     }
 
     let mounts: Mounts = serde_json::from_slice(body)?;
     Ok(mounts
         .data
-        .keys()
-        .map(|mount| mount.trim_end_matches('/').to_owned())
+        .iter()
+        .filter(|(_, engine)| engine["type"] == "transit")
+        .map(|(mount, _)| mount.trim_end_matches('/').to_owned())
         .collect())
 }
 

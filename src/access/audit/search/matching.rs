@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use keswick_wire::audit_search::{
     ADMIN_POLICY, Activity, ActivityCount, AuditQuery, RecordPeriod, SearchPart, admin_of_policy,
 };
+use keswick_wire::kv::{IMPORT_SECRET_PATH, PURGE_SECRET_PATH, RESTORE_SECRET_PATH, SecretRight};
 use memchr::memmem::Finder;
 use serde_json::Value;
 
@@ -18,6 +19,15 @@ const IDENTITY_PREFIX_MIN: usize = 8;
 
 /// Returns the name of the operation with the request path `path`.
 pub fn operation_of(path: &str) -> &str {
+    let mut secret_routes = SecretRight::ALL.map(SecretRight::path).into_iter().chain([
+        RESTORE_SECRET_PATH,
+        PURGE_SECRET_PATH,
+        IMPORT_SECRET_PATH,
+    ]);
+    let path = secret_routes
+        .find(|route| path.starts_with(route))
+        .unwrap_or(path);
+
     match path.strip_prefix("/v1/key/") {
         Some(rest) => rest.split('/').next().unwrap_or(rest),
         None => path

@@ -1,23 +1,18 @@
 //! Arguments of `kes key import-vault`.
 
-use std::path::PathBuf;
-
 use clap::Args;
 
 use crate::args::flags::ConnectionFlags;
+use crate::vault_source::SourceFlags;
 
 /// Arguments of `kes key import-vault`.
 #[derive(Args)]
 pub(crate) struct ImportVaultArgs {
-    /// Address of Vault or OpenBao
-    #[arg(long, value_name = "URL")]
-    pub(super) from: Option<String>,
+    #[command(flatten)]
+    pub(super) source: SourceFlags,
     /// Path of the transit engine; may be repeated
     #[arg(long, value_name = "PATH", default_value = "transit")]
     pub(super) mount: Vec<String>,
-    /// File with the token for the source; overrides VAULT_TOKEN
-    #[arg(long, value_name = "FILE")]
-    pub(super) token_file: Option<PathBuf>,
     /// Allow exports and plaintext backups of the keys at the source; this cannot be undone
     #[arg(long)]
     pub(super) make_exportable: bool,

@@ -4,56 +4,26 @@
 use std::sync::Once;
 
 use keswick_base::name::is_valid_key_name;
-use keswick_client::{Client, ClientError};
+use keswick_client::Client;
 use keswick_crypto::signing::SigningKeyType;
 use keswick_crypto::vault::{
     AcceptedLosses, BackupError, IMPORTED_VERSIONS_MAX, VaultBackup, VaultCipher, VaultKey,
     VaultVersions, check_signing_key,
 };
-use keswick_http_client::RemoteError;
 use keswick_providers::vault::{TransitKeyInfo, TransitSource};
 use keswick_wire::error::KEY_EXISTS;
 use keswick_wire::transit::BackupRequest;
 
 use super::args::ImportVaultArgs;
 use crate::terminal::output::{print_note, quote};
+use crate::vault_source::{CopyError, CopyResult};
 
 /// Plaintext and context of the ciphertexts that prove a copy.
 const TEST_MESSAGE: &[u8] = b"kes key import-vault";
 
-/// Why a key was not copied or not proven.
-pub(super) enum CopyError {
-    /// The problem concerns only this key.
-    Key(String),
-    /// The source or the cluster would fail for the other keys too.
-    Server(String),
-}
-
 impl From<BackupError> for CopyError {
     fn from(error: BackupError) -> Self {
-        Self::Key(error.to_string())
-    }
-}
-
-impl From<RemoteError> for CopyError {
-    fn from(error: RemoteError) -> Self {
-        // Vault reports many problems of a single key with the status 500.
-        match error.is_refusal() || matches!(error, RemoteError::Refused { status: 500, .. }) {
-            true => Self::Key(format!("source: {error}")),
-            false => Self::Server(format!("source: {error}")),
-        }
-    }
-}
-
-impl From<ClientError> for CopyError {
-    fn from(error: ClientError) -> Self {
-        match error.status() {
-            // An older server takes the request for the import of a single secret, and misses the
-            // cipher.
-            Some(406) => Self::Server("the server is too old to import keys from Vault".to_owned()),
-            _ if error.is_refusal() => Self::Key(format!("cluster: {error}")),
-            _ => Self::Server(format!("cluster: {error}")),
-        }
+        Self::Single(error.to_string())
     }
 }
 
@@ -67,7 +37,7 @@ pub(super) struct Copier<'a> {
 impl Copier<'_> {
     /// Copies the key `name`, or compares it with its earlier copy. Returns the result for the
     /// report, and what the key can do only at the source.
-    pub(super) async fn copy(&self, name: &str) -> Result<(&'static str, &'static str), CopyError> {
+    pub(super) async fn copy(&self, name: &str) -> CopyResult {
         let info = self.check_settings(name).await?;
         print_differences(name, &info);
 
@@ -78,7 +48,7 @@ impl Copier<'_> {
             Some(_) => "it only signs and verifies here; its HMACs do not move",
             None => "",
         };
-        Ok((self.copy_checked(name, info).await?, losses))
+        Ok((self.copy_checked(name, info).await?, losses.to_owned()))
     }
 
     fn accepted_losses(&self) -> AcceptedLosses {
@@ -101,7 +71,7 @@ impl Copier<'_> {
         {
             // Such a server may still import the encryption keys.
             Err(error) if signs && matches!(error.status(), Some(406 | 501)) => {
-                Err(CopyError::Key(match error.status() {
+                Err(CopyError::Single(match error.status() {
                     Some(406) => "the server is too old to import signing keys".to_owned(),
                     _ => format!("cluster: {error}"),
                 }))
@@ -119,11 +89,11 @@ impl Copier<'_> {
                 ..BackupRequest::default()
             };
             if is_copied(&settings).await? {
-                return Err(CopyError::Key(
+                return Err(CopyError::Single(
                     "cluster: another imported key has this name".to_owned(),
                 ));
             } else if !self.args.make_exportable {
-                return Err(CopyError::Key(
+                return Err(CopyError::Single(
                     "the key allows no backup; --make-exportable changes that permanently"
                         .to_owned(),
                 ));
@@ -166,7 +136,7 @@ impl Copier<'_> {
         }
 
         if signs && !is_copied(&request).await? {
-            return Err(CopyError::Key(
+            return Err(CopyError::Single(
                 "the key was removed from the cluster during the copy".to_owned(),
             ));
         }
@@ -182,7 +152,7 @@ impl Copier<'_> {
                 Err(error) if error.is_refusal() => error.to_string(),
                 Err(error) => return Err(error.into()),
             };
-            return Err(CopyError::Key(format!(
+            return Err(CopyError::Single(format!(
                 "the cluster has the key, but did not decrypt with version {version}: {problem}"
             )));
         }
@@ -193,7 +163,7 @@ impl Copier<'_> {
     /// Returns the settings of the key at the source. Fails if they or the name rule out a copy.
     async fn check_settings(&self, name: &str) -> Result<TransitKeyInfo, CopyError> {
         if !is_valid_key_name(name) {
-            return Err(CopyError::Key(
+            return Err(CopyError::Single(
                 "a name must have 1 to 80 letters, digits, '_', and inner '-' or '.'".to_owned(),
             ));
         }
@@ -221,7 +191,7 @@ impl Copier<'_> {
             Err(BackupError::Convergent.into())
         } else if info.auto_rotate_period > 0 {
             let hours = info.auto_rotate_period / 3600;
-            Err(CopyError::Key(format!(
+            Err(CopyError::Single(format!(
                 "the source still rotates the key every {hours}h; set its auto_rotate_period to 0"
             )))
         } else {
@@ -257,7 +227,7 @@ impl Copier<'_> {
             let ciphertext =
                 format.seal_test_message(version.key.bytes(), TEST_MESSAGE, TEST_MESSAGE);
             let ciphertext = ciphertext
-                .ok_or_else(|| CopyError::Key("failed to encrypt a test message".to_owned()))?;
+                .ok_or_else(|| CopyError::Single("failed to encrypt a test message".to_owned()))?;
             self.source
                 .check_decrypts(name, number, &ciphertext, TEST_MESSAGE)
                 .await?;
@@ -308,7 +278,7 @@ fn check_public_keys(key: &VaultKey, info: &TransitKeyInfo) -> Result<(), CopyEr
     for (&number, version) in versions.range(key.first_usable..) {
         if info.public_key(number).map(str::trim) != Some(version.public_key.to_vault_text().trim())
         {
-            return Err(CopyError::Key(format!(
+            return Err(CopyError::Single(format!(
                 "source: version {number} of the backup does not have the public key that the \
                  source shows"
             )));

@@ -7,30 +7,20 @@ pub(super) mod args;
 mod copy;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Once;
 
-use futures_util::{StreamExt as _, stream};
-use keswick_base::secret::SecretString;
-use keswick_base::text::printable::escape_for_display;
-use keswick_base::text::user_input::trim_input;
 use keswick_client::Client;
-use keswick_http_client::{RemoteError, Roots, TlsOptions};
+use keswick_http_client::RemoteError;
 use keswick_providers::vault::TransitSource;
 
 use self::args::ImportVaultArgs;
-use self::copy::{Copier, CopyError};
+use self::copy::Copier;
+use crate::connect;
 use crate::failure::Failure;
 use crate::glob::Glob;
-use crate::terminal::output::{Output, print_note, quote};
-use crate::{connect, files};
+use crate::terminal::output::{print_note, quote};
+use crate::vault_source::copy_all;
 
 const COMMAND: &str = "kes key import-vault";
-
-/// Number of keys that are copied at the same time.
-const CONCURRENT_KEYS: usize = 8;
-
-/// Result of a key that is missing from the cluster, differs there, or could not be checked.
-const FAILED: &str = "failed";
 
 /// Runs `kes key import-vault`.
 pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
@@ -41,16 +31,10 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
             .map(|mount| mount.trim().trim_matches('/')),
     );
 
-    // Don't fall back to `VAULT_ADDR`, which may already name the cluster when the command is
-    // repeated.
-    let address = args
-        .from
-        .as_ref()
-        .ok_or_else(|| Failure::usage(COMMAND, "no source specified; use --from"))?;
-    let token = read_token(args)?;
+    let source = args.source.read(COMMAND)?;
     let sources: Vec<_> = mounts
         .iter()
-        .map(|mount| open_source(address, mount, &token))
+        .map(|mount| source.open(mount).map(TransitSource))
         .collect::<Result<_, _>>()?;
 
     let cluster = &connect::connect(&args.connection)?.client;
@@ -70,64 +54,8 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
     let names = select_names(&copiers, args).await?;
     let copies = names
         .iter()
-        .map(async |(name, mount)| (name, copiers[mount].copy(name).await));
-    let mut copies = stream::iter(copies).buffered(CONCURRENT_KEYS).enumerate();
-
-    let output = Output::detect();
-    let mut counts = BTreeMap::<_, usize>::new();
-    while let Some((index, (name, copied))) = copies.next().await {
-        let (result, reason) = match copied {
-            Ok((result, losses)) => (result, losses.to_owned()),
-            Err(CopyError::Key(reason)) => (FAILED, reason),
-            Err(CopyError::Server(reason)) => {
-                return Err(Failure::Refused(format!(
-                    "stopped at the key {}: {reason}. The command can be repeated",
-                    quote(name)
-                )));
-            }
-        };
-        *counts.entry(result).or_default() += 1;
-
-        if args.json {
-            output.print_fields(&[("name", name), ("result", result), ("reason", &reason)])?;
-        } else {
-            let separator = if reason.is_empty() { "" } else { ": " };
-            let line = format!(
-                "[{}/{}] {name}: {result}{separator}{reason}",
-                index + 1,
-                names.len()
-            );
-            output.print(&format!("{}\n", escape_for_display(&line)))?;
-        }
-    }
-
-    if !args.json {
-        let totals = Vec::from_iter(
-            counts
-                .iter()
-                .map(|(result, count)| format!("{count} {result}")),
-        );
-        output.print(&format!("Keys: {}\n", totals.join(", ")))?;
-    }
-
-    match counts.contains_key(FAILED) {
-        true => Err(Failure::LeftOut),
-        false => Ok(()),
-    }
-}
-
-fn read_token(args: &ImportVaultArgs) -> Result<SecretString, Failure> {
-    let token = match &args.token_file {
-        Some(path) => Some(files::read_text(path)?),
-        None => variable("TOKEN").map(SecretString::new),
-    };
-    let token = token.ok_or_else(|| {
-        Failure::usage(
-            COMMAND,
-            "no token specified; set VAULT_TOKEN, or use --token-file",
-        )
-    })?;
-    Ok(SecretString::new(trim_input(token.expose()).to_owned()))
+        .map(|(name, mount)| (name.clone(), copiers[mount].copy(name)));
+    copy_all("Key", args.json, copies).await
 }
 
 /// Warns of mounts that only the command or only the cluster names.
@@ -150,45 +78,6 @@ async fn compare_mounts(cluster: &Client, copied: &BTreeSet<&str>) {
             quote(mount)
         ));
     }
-}
-
-fn open_source(address: &str, mount: &str, token: &SecretString) -> Result<TransitSource, Failure> {
-    let path = |name| variable(name).map(Into::into);
-    let tls = TlsOptions {
-        roots: path("CACERT").map_or(Roots::System, Roots::Only),
-        client_certificate: path("CLIENT_CERT").zip(path("CLIENT_KEY")),
-    };
-
-    let source = TransitSource::new(
-        address,
-        mount,
-        &variable("NAMESPACE").unwrap_or_default(),
-        SecretString::new(token.expose().to_owned()),
-        tls,
-    );
-    let mut source =
-        source.map_err(|problem| Failure::Refused(format!("invalid source: {problem}")))?;
-
-    source.on_wait = || {
-        static NOTE: Once = Once::new();
-        NOTE.call_once(|| {
-            print_note(
-                "the source limits the rate of requests; waiting whenever that is necessary",
-            );
-        });
-    };
-    Ok(source)
-}
-
-/// Returns the environment variable `BAO_<name>` or `VAULT_<name>`, or `None` if both are missing
-/// or empty.
-fn variable(name: &str) -> Option<String> {
-    let value = |prefix| {
-        std::env::var(format!("{prefix}_{name}"))
-            .ok()
-            .filter(|value| !value.is_empty())
-    };
-    value("BAO").or_else(|| value("VAULT"))
 }
 
 /// Returns the key names that match the patterns, each with its mount. Fails for a pattern without

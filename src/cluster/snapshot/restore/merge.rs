@@ -8,8 +8,10 @@ use std::sync::Arc;
 
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
 use keswick_base::limits::BATCH_BYTES_MAX;
+use keswick_base::secret_path::secret_path_of;
 use keswick_raft::{ClusterError, ProposeError, request_id};
 use keswick_state_machine::{Outcome, Proposal, Rejection, RestoreId, State};
+use keswick_wire::kv::IMPORT_SECRET_PATH;
 
 use super::loss::loss_since;
 use super::merge_plan::{MergeConflict, Plan, Step, plan};
@@ -262,9 +264,10 @@ impl RestoreCoordinator {
 
 /// Describes a merge into the keys named `key`, for the audit log.
 fn merge_of(key: &str) -> OwnChange<'_> {
+    let secret = secret_path_of(key);
     OwnChange {
-        route: "/v1/key/import/",
-        key,
+        route: secret.map_or("/v1/key/import/", |_| IMPORT_SECRET_PATH),
+        key: secret.unwrap_or(key),
         version: None,
         cause: "merge",
     }

@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_REMOVED_MAX;
 use keswick_base::secret::SecretBytes;
+use keswick_base::secret_path::is_secret_name;
 use keswick_crypto::any_key::AnyVersion;
+use keswick_crypto::secret_value::SecretValue;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_state_machine::level::{KEY_MERGES_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_state_machine::{
@@ -32,6 +34,13 @@ pub enum MergeConflict {
          in operate/backup.md"
     )]
     OtherKey,
+    /// The cluster has another KV secret under the same path, or other values under one version.
+    #[error(
+        "the cluster keeps its own KV secrets under the conflicting paths, and clients cannot read \
+         the other values of the snapshot; keep the snapshot, and see 'Two secrets with one path' \
+         in connect/kv.md"
+    )]
+    OtherSecret,
     /// Both sides have rotated a signing key, and have different key pairs under one number.
     #[error(
         "a signing key has other versions in the snapshot under the same numbers. After the merge \
@@ -184,6 +193,13 @@ pub(crate) fn plan(
         let parts = Vec::from_iter(entries.iter().filter(is_part));
         planner.merge_key(entry, &parts, &mut kept, &mut plan)?;
     }
+
+    // The remedies for two keys with one name don't work for secrets.
+    for conflict in [MergeConflict::OtherKey, MergeConflict::NotAdded] {
+        if is_secret_name(name) && plan.conflicts.remove(&conflict) {
+            plan.conflicts.insert(MergeConflict::OtherSecret);
+        }
+    }
     Ok(plan)
 }
 
@@ -306,7 +322,11 @@ impl Planner<'_> {
         entry: &Entry,
         own: &Entry,
     ) -> Result<Option<(Entry, Entry)>, SealError> {
-        if entry.key.versions.is_empty() || !self.has_same_first_version(&entry.key, &own.key)? {
+        // Clients read the versions of a secret by number, and could not reach those of another key.
+        if is_secret_name(self.name)
+            || entry.key.versions.is_empty()
+            || !self.has_same_first_version(&entry.key, &own.key)?
+        {
             return Ok(None);
         }
 
@@ -368,7 +388,8 @@ impl Planner<'_> {
             // versions. `CreateKey` has the key's ID as its request ID. If the cluster remembers a
             // rejection of that ID, use `MergeKeys` instead. A key from Vault needs `MergeKeys`
             // too, because its first version can't encrypt, and so does a merge after a takeover,
-            // which blocks `CreateKey` and `AddVersion`.
+            // which blocks `CreateKey` and `AddVersion`. A secret must have its highest version from
+            // the start.
             [
                 MergedKey {
                     record: MergedRecord::Current(record, settings),
@@ -376,6 +397,7 @@ impl Planner<'_> {
                 },
             ] if *settings == KeySettings::default()
                 && !record.is_imported()
+                && !is_secret_name(self.name)
                 && !self.cluster.awaits_merge()
                 && !self.cluster.has_rejected(record.request_id)
                 && versions.iter().all(|(number, _)| *number > FIRST_VERSION) =>
@@ -408,7 +430,7 @@ impl Planner<'_> {
     }
 
     /// Re-encrypts a snapshot key for the cluster. Includes only the first version and the version
-    /// used for encryption.
+    /// used for encryption, or the highest version of a secret.
     ///
     /// If the key was part of a newer key in the snapshot, the copy becomes part of the key
     /// `target`.
@@ -419,8 +441,8 @@ impl Planner<'_> {
         may_give_hmac: bool,
     ) -> Result<MergedKey, SealError> {
         let mut key = entry.key.clone();
-        let encrypting = entry.key.encrypting_version();
-        let is_needed = |number: u32| number == FIRST_VERSION || number == encrypting;
+        let active = entry.key.active_version();
+        let is_needed = |number: u32| number == FIRST_VERSION || number == active;
         key.versions.retain(|(number, _)| is_needed(*number));
         for (number, secret) in key.secrets_mut() {
             *secret = self.reseal(number, secret)?;
@@ -495,14 +517,22 @@ impl Planner<'_> {
             false => own.key.versions.last().map_or(0, |(number, _)| *number + 1),
         };
 
-        for (number, version) in later_versions(&entry.key) {
+        // Add the highest version of a secret first, so that no client takes another one for it.
+        let is_secret = is_secret_name(self.name);
+        let mut versions = Vec::from_iter(later_versions(&entry.key));
+        if is_secret {
+            versions.reverse();
+        }
+
+        let is_key_in_use = own.is_current() && !is_secret;
+        for (number, version) in versions {
             let name = self.name.to_owned();
             let Some(known) = own.key.version(number) else {
                 let mut record = version.clone();
                 record.stage = match self.to_cluster_stage(version.stage) {
                     // All members must have a version before it is used for encryption, so activate
                     // it in a later round.
-                    VersionStage::Used if own.is_current() && number > encrypting => {
+                    VersionStage::Used if is_key_in_use && number > encrypting => {
                         VersionStage::Added
                     }
                     stage => stage,
@@ -511,8 +541,7 @@ impl Planner<'_> {
                     record.sealed = self.reseal(number, &version.sealed)?;
                 }
 
-                let is_appended =
-                    own.is_current() && number >= next && !self.cluster.awaits_merge();
+                let is_appended = is_key_in_use && number >= next && !self.cluster.awaits_merge();
                 let op = match is_appended {
                     true => Op::AddVersion {
                         name,
@@ -635,8 +664,10 @@ impl Planner<'_> {
         for (number, version) in later_versions(key) {
             let is_same = match own.version(number) {
                 None => true,
-                Some(_) if version.sealed.is_empty() => true,
-                Some(known) if known.sealed.is_empty() => known.request_id == version.request_id,
+                Some(_) if version.sealed.is_empty() && !is_secret_name(self.name) => true,
+                Some(known) if known.sealed.is_empty() || version.sealed.is_empty() => {
+                    known.request_id == version.request_id
+                }
                 Some(known) => {
                     self.open(self.snapshot, number, &version.sealed)?
                         == self.open(self.cluster, number, &known.sealed)?
@@ -698,6 +729,10 @@ fn is_first_erased(key: &WholeKey) -> bool {
 
 /// Returns whether two first versions are valid, and belong to the same key.
 fn has_same_origin(value: &SecretBytes, other: &SecretBytes) -> bool {
+    if let [Some(one), Some(other)] = [value, other].map(|one| SecretValue::decode(one.expose())) {
+        return one.origin == other.origin;
+    }
+
     let decode = |value: &SecretBytes| AnyVersion::decode(value.expose()).ok();
     let versions = decode(value).zip(decode(other));
     versions.is_some_and(|(one, other)| one.has_same_origin(&other))

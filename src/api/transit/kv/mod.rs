@@ -1,0 +1,198 @@
+//! The part of Vault's KV API, version 2, with which storage systems keep their own keys.
+//!
+//! These clients replace a key after a 404, and NooBaa also after any error with certain words. Only
+//! [`SecretError::Absent`] and a deleted or destroyed version may therefore look like that.
+
+pub(super) mod route;
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use keswick_access::audit::Detail;
+use keswick_base::limits::SMALL_BODY_BYTES_MAX;
+use keswick_base::secret::SecretString;
+use keswick_base::secret_path::{InvalidSecretPath, is_valid_folder};
+use keswick_cluster::{SecretError, SecretVersionChange};
+use keswick_keys::offload_if_large;
+use keswick_wire::transit::kv::{
+    VersionMetadata, list_response, metadata_response, parse_version, parse_versions, parse_write,
+    read_response, write_response,
+};
+
+use self::route::KvOperation;
+use super::{invalid_request, no_content};
+use crate::context::Api;
+use crate::handlers::key::secret_reply;
+use crate::handlers::secrets::{secret_path, secrets};
+use crate::message::error::ApiError;
+use crate::message::incoming::{Body, parameter};
+use crate::message::reply::Reply;
+use crate::request::audited::run_audited;
+use crate::request::routed_request::RoutedRequest;
+
+/// Returns the maximum body size of `operation`, or 0 if it ignores its body.
+pub(super) fn body_bytes_max(operation: KvOperation) -> usize {
+    use KvOperation::{Delete, Destroy, Undelete, Write};
+
+    match operation {
+        Write | Delete | Undelete | Destroy => SMALL_BODY_BYTES_MAX,
+        _ => 0,
+    }
+}
+
+/// Serves an authorized request.
+pub(super) async fn serve(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    operation: KvOperation,
+    body: Body,
+) -> Result<Reply, ApiError> {
+    let change = match operation {
+        KvOperation::Read => return read(api, request).await,
+        KvOperation::ReadMetadata => return read_metadata(api, request).await,
+        KvOperation::List => return list(api, request).await,
+        KvOperation::Write => return Box::pin(write(api, request, body.complete()?)).await,
+        KvOperation::Remove => return Box::pin(remove(api, request)).await,
+        KvOperation::DeleteHighest | KvOperation::Delete => SecretVersionChange::Delete,
+        KvOperation::Undelete => SecretVersionChange::Undelete,
+        KvOperation::Destroy => SecretVersionChange::Destroy,
+    };
+
+    let numbers = match operation {
+        KvOperation::DeleteHighest => None,
+        _ => Some(parse_versions(&body.complete()?).map_err(invalid_request)?),
+    };
+    Box::pin(change_versions(api, request, numbers, change)).await
+}
+
+async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let path = secret_path(request)?;
+    let number = parameter(request.head.query, "version");
+    let number = parse_version(&number.into()).map_err(invalid_request)?;
+
+    let (version, json) = secrets(api)?.read(&path, number).await?;
+    if request.common.is_audited() {
+        let number = Detail::Text(version.number.to_string());
+        request.common.add_detail("version", number);
+    }
+
+    let json = json.as_ref().map(SecretString::expose);
+    let id = &request.common.info.trace.request;
+    Ok(Reply {
+        status: json.map_or(404, |_| 200),
+        ..secret_reply(read_response(id, &version, json))
+    })
+}
+
+async fn read_metadata(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let versions = secrets(api)?.versions(&secret_path(request)?).await?;
+    let id = &request.common.info.trace.request;
+    Ok(Reply::json(metadata_response(id, &versions)))
+}
+
+async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let path = request.resource().strip_suffix('/');
+    let path = path.filter(|path| is_valid_folder(path));
+    let folder = secrets(api)?.folder(path.ok_or(InvalidSecretPath)?).await?;
+
+    // The size of the folder is unknown, so always leave the connection's thread.
+    let id = request.common.info.trace.request;
+    let encode = move || folder.entries().map(|entries| list_response(&id, &entries));
+    Ok(Reply::json(offload_if_large(usize::MAX, encode).await??))
+}
+
+async fn write(api: &Api, request: &RoutedRequest<'_>, body: Bytes) -> Result<Reply, ApiError> {
+    let path = secret_path(request)?;
+    let secrets = secrets(api)?.clone();
+    let message = format!("KV secret '{path}' written");
+
+    let work = async move {
+        let write = parse_write(&body).map_err(invalid_request)?;
+        Ok::<_, ApiError>(secrets.write(&path, &write).await?)
+    };
+    let number = |version: &VersionMetadata| Some(version.number.to_string());
+    let version = api
+        .guard()
+        .run_audited_with_version(&request.common, |_| message, number, work)
+        .await?;
+
+    let id = &request.common.info.trace.request;
+    Ok(Reply::json(write_response(id, &version)))
+}
+
+async fn change_versions(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    numbers: Option<BTreeSet<u32>>,
+    change: SecretVersionChange,
+) -> Result<Reply, ApiError> {
+    let path = secret_path(request)?;
+    let secrets = secrets(api)?.clone();
+    let effect = match change {
+        SecretVersionChange::Delete => "deleted",
+        SecretVersionChange::Undelete => "undeleted",
+        SecretVersionChange::Destroy => "destroyed",
+    };
+    request.common.add_detail("effect", Detail::text(effect));
+
+    let subject = format!("KV secret '{path}'");
+    let message = move |changed: &Vec<u32>| format!("versions {changed:?} of {subject} {effect}");
+    let listed = |changed: &Vec<u32>| {
+        let numbers = Vec::from_iter(changed.iter().map(u32::to_string));
+        (!numbers.is_empty()).then(|| numbers.join(","))
+    };
+
+    let work =
+        async move { Ok::<_, ApiError>(secrets.change_versions(&path, numbers, change).await?) };
+    api.guard()
+        .run_audited_with_version(&request.common, message, listed, work)
+        .await?;
+    Ok(no_content())
+}
+
+async fn remove(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let path = secret_path(request)?;
+    let secrets = secrets(api)?.clone();
+    request.common.add_detail("effect", Detail::text("removed"));
+
+    let message = format!("KV secret '{path}' removed");
+    let work = async move { Ok(secrets.remove(&path).await?) };
+    run_audited(api, request, message, work).await?;
+    Ok(no_content())
+}
+
+/// Adapts the `status` and `text` that the transit API has for `error`.
+pub(super) fn status_and_text(
+    error: &ApiError,
+    status: u16,
+    text: &str,
+) -> (u16, Cow<'static, str>) {
+    let status = match (error, status) {
+        (ApiError::Secret(SecretError::Absent), _) => return (404, "".into()),
+        (_, 404) => 503,
+        (_, 413) => 400,
+        (_, status) => status,
+    };
+
+    // Messages of lower layers may have the words that NooBaa takes for a 404.
+    let text = text.replace("not found", "missing");
+    (status, text.replace("does not exist", "is missing").into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_proven_absence_looks_like_absence() {
+        let absent = ApiError::Secret(SecretError::Absent);
+        assert_eq!(status_and_text(&absent, 404, "text"), (404, "".into()));
+
+        let text = "file not found: the folder does not exist";
+        assert_eq!(
+            status_and_text(&ApiError::PolicyNotFound, 404, text),
+            (503, "file missing: the folder is missing".into())
+        );
+    }
+}

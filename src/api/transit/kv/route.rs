@@ -1,0 +1,91 @@
+//! Maps the paths below a KV mount to operations.
+
+use keswick_wire::kv::SecretRight;
+
+/// An operation of the KV API.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::transit) enum KvOperation {
+    Read,
+    ReadMetadata,
+    List,
+    Write,
+    DeleteHighest,
+    Delete,
+    Undelete,
+    Destroy,
+    Remove,
+}
+
+/// The routes: method, the segment after the mount, and operation.
+pub(in crate::transit) const KV_ROUTES: [(&str, &str, KvOperation); 9] = [
+    ("GET", "data", KvOperation::Read),
+    ("PUT", "data", KvOperation::Write),
+    ("DELETE", "data", KvOperation::DeleteHighest),
+    ("GET", "metadata", KvOperation::ReadMetadata),
+    ("LIST", "metadata", KvOperation::List),
+    ("DELETE", "metadata", KvOperation::Remove),
+    ("PUT", "delete", KvOperation::Delete),
+    ("PUT", "undelete", KvOperation::Undelete),
+    ("PUT", "destroy", KvOperation::Destroy),
+];
+
+impl KvOperation {
+    /// Returns the right that a client needs for this operation.
+    pub(in crate::transit) fn right(self) -> SecretRight {
+        match self {
+            Self::Read | Self::ReadMetadata => SecretRight::Read,
+            Self::List => SecretRight::List,
+            Self::Write => SecretRight::Write,
+            Self::DeleteHighest | Self::Delete | Self::Undelete | Self::Destroy | Self::Remove => {
+                SecretRight::Delete
+            }
+        }
+    }
+}
+
+/// The meaning of a request below a KV mount.
+#[derive(PartialEq, Eq, Debug)]
+pub(in crate::transit) enum KvMatch {
+    /// An operation and its `MOUNT/PATH`, which is not validated yet. A folder ends with a slash.
+    Route(KvOperation, String),
+    /// Vault has the path, but this API doesn't support the request.
+    Unsupported,
+    /// No route has the path.
+    Unknown,
+}
+
+/// Finds the route for the decoded path `below` a `mount`.
+pub(in crate::transit) fn find(method: &str, mount: &str, below: &str) -> KvMatch {
+    let (segment, path) = below.split_once('/').unwrap_or((below, ""));
+    let mut routes = KV_ROUTES.into_iter();
+    let Some((.., operation)) = routes.find(|route| (route.0, route.1) == (method, segment)) else {
+        return match is_kv_segment(segment) || below == "config" {
+            true => KvMatch::Unsupported,
+            false => KvMatch::Unknown,
+        };
+    };
+
+    let mut path = [mount, "/", path].concat();
+    if operation == KvOperation::List && !path.ends_with('/') {
+        path.push('/');
+    }
+    KvMatch::Route(operation, path)
+}
+
+/// Returns whether a route has this `segment` after its mount.
+pub(in crate::transit) fn is_kv_segment(segment: &str) -> bool {
+    KV_ROUTES.iter().any(|(_, known, _)| *known == segment)
+}
+
+/// Returns the one of `mounts` that `path` is or starts with, and the rest after its slash.
+pub(in crate::transit) fn split_mount<'a>(
+    mounts: &'a [String],
+    path: &'a str,
+) -> Option<(&'a str, &'a str)> {
+    mounts
+        .iter()
+        .find_map(|mount| match path.strip_prefix(mount)? {
+            "" => Some((&**mount, "")),
+            rest => Some((&**mount, rest.strip_prefix('/')?)),
+        })
+}

@@ -1,0 +1,70 @@
+//! The rules for KV secrets that `kes access grant --kv` writes.
+
+use keswick_base::secret_path::SecretPath;
+use keswick_base::text::user_input;
+use keswick_wire::kv::SecretRight;
+use keswick_wire::policy::PolicyResponse;
+
+use crate::terminal::output::{print_labeled_error, quote};
+
+/// Splits the values of `--kv` into patterns, or returns the message of a usage error.
+pub(super) fn patterns(lists: &[String]) -> Result<Vec<&str>, String> {
+    let patterns = lists.iter().flat_map(|list| user_input::split_list(list));
+    let patterns = Vec::from_iter(patterns.map(|pattern| pattern.trim_start_matches('/')));
+
+    match patterns.iter().find(|pattern| !is_valid_pattern(pattern)) {
+        Some(pattern) => Err(format!(
+            "{} is neither MOUNT/PATH nor MOUNT/ and the start of paths followed by '*'",
+            quote(pattern)
+        )),
+        None if patterns.is_empty() && !lists.is_empty() => Err("no secrets specified".to_owned()),
+        None => Ok(patterns),
+    }
+}
+
+fn is_valid_pattern(pattern: &str) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(start) => SecretPath::parse(&format!("{start}x")).is_ok(),
+        None => SecretPath::parse(pattern).is_ok(),
+    }
+}
+
+/// Returns the rules that allow everything on the secrets that match `patterns`.
+pub(super) fn rules(patterns: &[&str]) -> impl Iterator<Item = String> {
+    patterns
+        .iter()
+        .flat_map(|pattern| SecretRight::ALL.map(|right| [right.path(), pattern].concat()))
+}
+
+/// Returns the patterns of the secrets on which `policy` allows everything.
+pub(super) fn patterns_of(policy: &PolicyResponse) -> Vec<&str> {
+    let allow = &policy.allow.0;
+    let readable = allow
+        .iter()
+        .filter_map(|rule| rule.strip_prefix(SecretRight::Read.path()));
+    readable
+        .filter(|pattern| rules(&[pattern]).all(|rule| allow.contains(&rule)))
+        .collect()
+}
+
+/// Warns of `patterns` that probably match no request for one of the KV `mounts`.
+pub(super) fn warn_of_mistakes(patterns: &[&str], mounts: &[String]) {
+    for pattern in patterns {
+        let is_above = |mount: &String| {
+            let start = pattern.strip_suffix('*');
+            start.is_some_and(|start| mount.starts_with(start))
+        };
+        let below = mounts
+            .iter()
+            .find_map(|mount| pattern.strip_prefix(mount)?.strip_prefix('/'));
+
+        let problem = match below {
+            None if !mounts.iter().any(is_above) => "is not below a mount in 'transit.kv_mount'",
+            Some(path) if path.starts_with("data/") || path.starts_with("metadata/") => {
+                "looks like a rule of Vault; leave out 'data/' and 'metadata/' after the mount"
+            }
+            _ => continue,
+        };
+        print_labeled_error("WARNING:", &format!("{} {problem}", quote(pattern)));
+    }
+}

@@ -1,0 +1,218 @@
+//! `kes kv import-vault`, which copies secrets from a KV engine into a cluster.
+//!
+//! The command keeps no state: each secret is created in one step, and a repeated run compares the
+//! secrets that exist.
+
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::{ENCODED_BYTES_MAX, KEY_VERSIONS_MAX};
+use keswick_base::secret::SecretString;
+use keswick_base::secret_path::{InvalidSecretPath, SecretPath, is_valid_folder};
+use keswick_client::Client;
+use keswick_http_client::RemoteError;
+use keswick_providers::vault::{KvMetadata, KvSettings, KvSource, KvVersionMetadata};
+
+use super::args::KvImportArgs;
+use super::parse_prefix;
+use crate::args::positional::Arguments;
+use crate::connect;
+use crate::failure::{Failure, OrFailure as _};
+use crate::terminal::output::{print_labeled_error, quote};
+use crate::vault_source::{CopyError, CopyResult, copy_all};
+
+const COMMAND: &str = "kes kv import-vault";
+
+/// Runs `kes kv import-vault`.
+pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new(COMMAND, &args.common.rest);
+    let prefix = parse_prefix(arguments.optional());
+    arguments.finish()?;
+    let mount = match &args.mount[..] {
+        [mount] if is_valid_folder(mount.trim_matches('/')) => mount.trim_matches('/'),
+        _ => return Err(arguments.usage("specify one mount, such as '--mount secret'")),
+    };
+
+    let source = KvSource(args.source.read(COMMAND)?.open(mount)?);
+    let checked = source.check_version().await;
+    checked.map_err(|error| Failure::Refused(format!("source: {error}")))?;
+
+    let cluster = connect::connect(&args.common.connection)?.client;
+    let served = cluster.kv_mounts().await.or_failure("cluster: ")?;
+    if !served.iter().any(|served| served == mount) {
+        let warning = format!("clients need '{mount}' in 'transit.kv_mount' of all nodes");
+        print_labeled_error("WARNING:", &warning);
+    }
+
+    // Ignore the error: the token may lack the right, and the settings are never copied.
+    if let Ok(settings) = source.settings().await {
+        warn_of_settings(mount, &settings);
+    }
+
+    let copier = Copier {
+        source,
+        cluster,
+        mount,
+        args,
+    };
+    let paths = copier.paths(prefix).await?;
+    let copies = paths
+        .iter()
+        .map(|path| (format!("{mount}/{path}"), copier.copy(path)));
+    copy_all("Secret", args.common.json, copies).await
+}
+
+/// The two sides of a copy, and its options.
+struct Copier<'a> {
+    source: KvSource,
+    cluster: Client,
+    mount: &'a str,
+    args: &'a KvImportArgs,
+}
+
+impl Copier<'_> {
+    /// Returns the sorted paths below the mount that start with `prefix`. A folder that can't be
+    /// copied is returned instead of its secrets.
+    async fn paths(&self, prefix: &str) -> Result<Vec<String>, Failure> {
+        let top = prefix.trim_end_matches(|char| char != '/');
+        let mut folders = vec![top.to_owned()];
+        let mut paths = Vec::new();
+
+        while let Some(folder) = folders.pop() {
+            let entries = match self.list(&folder).await {
+                Ok(entries) => entries,
+                Err(CopyError::Single(_)) => {
+                    paths.push(folder);
+                    continue;
+                }
+                Err(CopyError::Server(reason)) => return Err(Failure::Refused(reason)),
+            };
+
+            let found = entries.iter().map(|entry| format!("{folder}{entry}"));
+            for path in found.filter(|path| path.starts_with(prefix)) {
+                match path.ends_with('/') && path != folder {
+                    true => folders.push(path),
+                    false => paths.push(path),
+                }
+            }
+        }
+
+        if paths.is_empty() {
+            let start = quote(&format!("{}/{prefix}", self.mount));
+            let problem = format!("the source has no secrets that start with {start}");
+            return Err(Failure::Refused(problem));
+        }
+        paths.sort();
+        Ok(paths)
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<String>, CopyError> {
+        // Check that the folder can have a valid secret. That also bounds the depth.
+        SecretPath::parse(&format!("{}/{folder}x", self.mount))?;
+        Ok(self.source.list(folder).await?)
+    }
+
+    /// Copies the secret at `path` below the mount, or compares it with its earlier copy.
+    async fn copy(&self, path: &str) -> CopyResult {
+        if path.is_empty() || path.ends_with('/') {
+            self.list(path).await?;
+        }
+
+        let target = SecretPath::parse(&format!("{}/{path}", self.mount))?;
+        let metadata = self.source.metadata(path).await?;
+        warn_of_settings(&target.to_string(), &metadata.settings);
+        if metadata.current_version == 0 {
+            return Ok(("skipped", "it has no version".to_owned()));
+        }
+
+        let versions = self.read_versions(path, &metadata).await?;
+        let versions = Vec::from_iter(
+            versions
+                .iter()
+                .map(|(time, json)| (*time, json.as_ref().map(SecretString::expose))),
+        );
+
+        let is_dry_run = self.args.dry_run;
+        let existed = self.cluster.import_secret(&target, &versions, is_dry_run);
+        let result = match (existed.await?, is_dry_run) {
+            (true, _) => "already copied",
+            (false, true) => "would be copied",
+            (false, false) => "copied",
+        };
+
+        let all = versions.len();
+        let remark = match versions.iter().filter(|(_, json)| json.is_none()).count() {
+            0 => String::new(),
+            count => format!("{count} of {all} versions are not readable at the source"),
+        };
+        Ok((result, remark))
+    }
+
+    /// Returns the creation time of each version, and its JSON unless it is destroyed or dropped.
+    async fn read_versions(
+        &self,
+        path: &str,
+        metadata: &KvMetadata,
+    ) -> Result<Vec<(Timestamp, Option<SecretString>)>, CopyError> {
+        let refused = |reason: &str| CopyError::Single(reason.to_owned());
+        if metadata.current_version > KEY_VERSIONS_MAX {
+            return Err(refused(&format!("it has over {KEY_VERSIONS_MAX} versions")));
+        }
+
+        let mut versions = Vec::new();
+        let mut bytes = 0;
+        for number in 1..=metadata.current_version {
+            let version = metadata.versions.get(&number);
+            let time = version.map_or(&metadata.created_time, |version| &version.created_time);
+            let time = Timestamp::parse_rfc3339(time);
+            let time = time.ok_or_else(|| refused("source: invalid creation time"))?;
+
+            let json = match version.filter(|version| !version.destroyed) {
+                Some(version) => self.read(path, number, version).await?,
+                None => None,
+            };
+
+            bytes += json.as_ref().map_or(0, |json| json.expose().len());
+            if bytes > ENCODED_BYTES_MAX {
+                return Err(refused("its versions exceed the 1 MB of one import"));
+            }
+            versions.push((time, json));
+        }
+
+        Ok(versions)
+    }
+
+    /// Reads a version that is not destroyed. Returns `None` if it is deleted and may be skipped.
+    async fn read(
+        &self,
+        path: &str,
+        number: u32,
+        version: &KvVersionMetadata,
+    ) -> Result<Option<SecretString>, CopyError> {
+        // The time of the deletion may be in the future, so try to read the version in any case.
+        match self.source.read(path, number).await {
+            Err(RemoteError::Refused { status: 404, .. }) if !version.deletion_time.is_empty() => {}
+            json => return Ok(Some(json?)),
+        }
+
+        match self.args.skip_deleted {
+            true => Ok(None),
+            false => Err(CopyError::Single(format!(
+                "version {number} is deleted; undelete it at the source, or give it up with \
+                 --skip-deleted"
+            ))),
+        }
+    }
+}
+
+impl From<InvalidSecretPath> for CopyError {
+    fn from(error: InvalidSecretPath) -> Self {
+        Self::Single(error.to_string())
+    }
+}
+
+/// Warns if the mount or secret at `path` has settings. The cluster has none of them.
+fn warn_of_settings(path: &str, settings: &KvSettings) {
+    let names = settings.changed().join(", ");
+    if !names.is_empty() {
+        print_labeled_error("WARNING:", &format!("{path}: not copied: {names}"));
+    }
+}

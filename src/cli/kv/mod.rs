@@ -1,0 +1,187 @@
+//! `kes kv`: the admin's commands for the secrets of storage systems. None prints a value.
+
+pub(crate) mod args;
+mod import_vault;
+
+use keswick_base::secret_path::SecretPath;
+use keswick_client::Client;
+use keswick_wire::kv::{ListedSecret, ListingKind, SecretTargetRequest};
+use serde_json::{Value, json};
+
+use self::args::{KvCommand, KvListArgs, KvPurgeArgs, KvTargetArgs};
+use crate::args::positional::Arguments;
+use crate::connect;
+use crate::failure::{Failure, OrFailure as _};
+use crate::key::lifecycle::{confirm_purge, format_hours, report_purge};
+use crate::terminal::output::{Output, print_note, quote, report_change, table};
+use crate::terminal::time::format_in_server_zone;
+
+/// Runs a command under `kes kv`.
+pub(crate) async fn run(command: &KvCommand) -> Result<(), Failure> {
+    match command {
+        KvCommand::Ls(args) => list(args).await,
+        KvCommand::Restore(args) => restore(args).await,
+        KvCommand::Purge(args) => purge(args).await,
+        KvCommand::ImportVault(args) => import_vault::run(args).await,
+    }
+}
+
+/// Returns the prefix that the user means, who may have written it like a rule or a stored name.
+fn parse_prefix(text: Option<&str>) -> &str {
+    let text = text.unwrap_or_default();
+    text.trim_start_matches('/').trim_end_matches('*')
+}
+
+async fn list(args: &KvListArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes kv ls", &args.common.rest);
+    let prefix = parse_prefix(arguments.optional());
+    arguments.finish()?;
+
+    let client = connect::connect(&args.common.connection)?.client;
+    let kinds: &[_] = match args.deleted {
+        true => &[ListingKind::Removed, ListingKind::Destroyed],
+        false => &[ListingKind::Current],
+    };
+    let mut secrets = Vec::new();
+    for kind in kinds {
+        let listed = client.list_secrets(*kind, prefix).await;
+        secrets.extend(listed.or_failure("failed to list secrets: ")?.secrets);
+    }
+    secrets.sort_by_cached_key(|one| (one.path.clone(), one.written_at.clone()));
+
+    let output = Output::detect();
+    match (args.common.json, secrets.is_empty(), args.deleted) {
+        (true, ..) => output.print_json(&secrets, false),
+        (_, true, _) => Ok(()),
+        (.., true) => output.print(&restorable_table(&secrets)),
+        (.., false) => {
+            let header = ["Secret", "Version", "State", "Written"];
+            output.print(&table(header, secrets.iter().map(columns)))
+        }
+    }
+}
+
+fn columns(secret: &ListedSecret) -> [String; 4] {
+    [
+        secret.path.clone(),
+        secret.version.to_string(),
+        secret.state.clone(),
+        format_in_server_zone(&secret.written_at),
+    ]
+}
+
+fn restorable_table(secrets: &[ListedSecret]) -> String {
+    let rows = secrets.iter().map(|secret| {
+        let [path, version, state, written] = columns(secret);
+        let kept = secret.purge_in_hours.map(format_hours).unwrap_or_default();
+        let id = secret.id.clone().unwrap_or_default();
+        [path, version, state, written, kept, id]
+    });
+
+    let header = ["Secret", "Version", "State", "Written", "Kept for", "ID"];
+    table(header, rows)
+}
+
+async fn restore(args: &KvTargetArgs) -> Result<(), Failure> {
+    let target = Target::find("restore", args).await?;
+    let restored = target.client.restore_secret(&target.path, &target.request);
+    restored.await.or_failure(&target.context)?;
+
+    let mut result = target.fields();
+    result["state"] = args.version.map_or("restored", |_| "deleted").into();
+    let line = format!("Restored {}", target.description);
+    report_change(args.common.json, &line, &result)?;
+
+    if let Some(number) = args.version {
+        print_note(&format!(
+            "the version is deleted now; clients can read it after 'bao kv undelete \
+             -versions={number} {}'",
+            target.path
+        ));
+    }
+    Ok(())
+}
+
+async fn purge(args: &KvPurgeArgs) -> Result<(), Failure> {
+    let target = Target::find("purge", &args.target).await?;
+    if !args.question.yes && !confirm_purge(&target.description).await? {
+        return Ok(());
+    }
+
+    let purged = target.client.purge_secret(&target.path, &target.request);
+    let pending = purged.await.or_failure(&target.context)?;
+
+    let json = args.target.common.json;
+    report_purge(json, &target.description, target.fields(), &pending)
+}
+
+/// A removed secret or a destroyed version that a command is about to change.
+struct Target {
+    client: Client,
+    path: SecretPath,
+    request: SecretTargetRequest,
+    description: String,
+    /// Start of all error messages.
+    context: String,
+}
+
+impl Target {
+    /// Finds the target of the command `kes kv <verb>`.
+    async fn find(verb: &str, args: &KvTargetArgs) -> Result<Self, Failure> {
+        let mut arguments = Arguments::new(&format!("kes kv {verb}"), &args.common.rest);
+        let text = arguments.required("secret")?.trim_start_matches('/');
+        let path = SecretPath::parse(text).map_err(|error| arguments.usage(error.to_string()))?;
+        arguments.finish()?;
+
+        let description = match args.version {
+            Some(number) => format!("version {number} of secret {}", quote(text)),
+            None => format!("the removed secret {}", quote(text)),
+        };
+        let context = format!("failed to {verb} {description}: ");
+
+        let client = connect::connect(&args.common.connection)?.client;
+        let id = match args.version {
+            Some(_) => None,
+            None => Some(removed_id(&client, text, args.id.as_deref(), &context).await?),
+        };
+
+        let version = args.version;
+        Ok(Self {
+            client,
+            path,
+            request: SecretTargetRequest { id, version },
+            description,
+            context,
+        })
+    }
+
+    /// Returns the fields by which the JSON output names the target.
+    fn fields(&self) -> Value {
+        let SecretTargetRequest { id, version } = &self.request;
+        json!({ "path": self.path.to_string(), "id": id, "version": version })
+    }
+}
+
+/// Returns the ID of the only removed secret that has `path`, and whose ID starts with `start`.
+async fn removed_id(
+    client: &Client,
+    path: &str,
+    start: Option<&str>,
+    context: &str,
+) -> Result<String, Failure> {
+    let listed = client.list_secrets(ListingKind::Removed, path).await;
+    let mut found = listed.or_failure(context)?.secrets;
+    let has_id = |id: &String| id.starts_with(start.unwrap_or_default());
+    found.retain(|secret| secret.path == path && secret.id.as_ref().is_some_and(has_id));
+    found.sort_by_cached_key(|secret| secret.written_at.clone());
+
+    let problem = match &found[..] {
+        [ListedSecret { id: Some(id), .. }] => return Ok(id.clone()),
+        [] => "there is none; see 'kes kv ls --deleted', and use --version for a destroyed version",
+        several => &format!(
+            "several have this path; choose one with --id:\n{}",
+            restorable_table(several).trim_end()
+        ),
+    };
+    Err(Failure::Refused(format!("{context}{problem}")))
+}

@@ -1,0 +1,187 @@
+//! What the two `import-vault` commands share: the connection to the source, and the report.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Once;
+
+use clap::Args;
+use futures_util::{StreamExt as _, stream};
+use keswick_base::secret::SecretString;
+use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::user_input::trim_input;
+use keswick_client::ClientError;
+use keswick_http_client::{RemoteError, Roots, TlsOptions};
+use keswick_providers::vault::SourceEngine;
+
+use crate::failure::Failure;
+use crate::files;
+use crate::terminal::output::{Output, print_note, quote};
+
+/// Number of keys or secrets that are copied at the same time.
+const CONCURRENT_COPIES: usize = 8;
+
+/// Result of a key or secret that the cluster lacks, that differs, or that could not be checked.
+const FAILED: &str = "failed";
+
+/// The flags that name the source.
+#[derive(Args)]
+pub(crate) struct SourceFlags {
+    /// Address of Vault or OpenBao
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    /// File with the token for the source; overrides VAULT_TOKEN
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+}
+
+impl SourceFlags {
+    /// Reads the address and the token for `command`.
+    pub(crate) fn read(&self, command: &str) -> Result<Source<'_>, Failure> {
+        let usage = |message| Failure::usage(command, message);
+
+        // Don't fall back to `VAULT_ADDR`, which may already name the cluster when the command is
+        // repeated.
+        let address = self.from.as_ref();
+        let address = address.ok_or_else(|| usage("no source specified; use --from"))?;
+
+        let token = match &self.token_file {
+            Some(path) => Some(files::read_text(path)?),
+            None => variable("TOKEN").map(SecretString::new),
+        };
+        let token = token
+            .ok_or_else(|| usage("no token specified; set VAULT_TOKEN, or use --token-file"))?;
+
+        let token = SecretString::new(trim_input(token.expose()).to_owned());
+        Ok(Source { address, token })
+    }
+}
+
+/// A server of Vault or OpenBao, and the token for it.
+pub(crate) struct Source<'a> {
+    address: &'a str,
+    token: SecretString,
+}
+
+impl Source<'_> {
+    /// Returns a client for the engine at `mount`, without connecting.
+    pub(crate) fn open(&self, mount: &str) -> Result<SourceEngine, Failure> {
+        let path = |name| variable(name).map(Into::into);
+        let tls = TlsOptions {
+            roots: path("CACERT").map_or(Roots::System, Roots::Only),
+            client_certificate: path("CLIENT_CERT").zip(path("CLIENT_KEY")),
+        };
+
+        let source = SourceEngine::new(
+            self.address,
+            mount,
+            &variable("NAMESPACE").unwrap_or_default(),
+            self.token.clone(),
+            tls,
+        );
+        let mut source =
+            source.map_err(|problem| Failure::Refused(format!("invalid source: {problem}")))?;
+
+        source.on_wait = || {
+            static NOTE: Once = Once::new();
+            NOTE.call_once(|| {
+                print_note(
+                    "the source limits the rate of requests; waiting whenever that is necessary",
+                );
+            });
+        };
+        Ok(source)
+    }
+}
+
+/// Returns the environment variable `BAO_<name>` or `VAULT_<name>`, or `None` if both are missing
+/// or empty.
+fn variable(name: &str) -> Option<String> {
+    let value = |prefix| {
+        std::env::var(format!("{prefix}_{name}"))
+            .ok()
+            .filter(|value| !value.is_empty())
+    };
+    value("BAO").or_else(|| value("VAULT"))
+}
+
+/// Why a key or secret was not copied or not proven.
+pub(crate) enum CopyError {
+    /// The problem concerns only this key or secret.
+    Single(String),
+    /// The source or the cluster would fail for all others too.
+    Server(String),
+}
+
+impl From<RemoteError> for CopyError {
+    fn from(error: RemoteError) -> Self {
+        // Vault reports many problems of a single key with the status 500.
+        match error.is_refusal() || matches!(error, RemoteError::Refused { status: 500, .. }) {
+            true => Self::Single(format!("source: {error}")),
+            false => Self::Server(format!("source: {error}")),
+        }
+    }
+}
+
+impl From<ClientError> for CopyError {
+    fn from(error: ClientError) -> Self {
+        match error.status() {
+            // An older server takes the request for the import of a single secret, and misses the
+            // cipher.
+            Some(406) => Self::Server("the server is too old to import keys from Vault".to_owned()),
+            _ if error.is_refusal() => Self::Single(format!("cluster: {error}")),
+            _ => Self::Server(format!("cluster: {error}")),
+        }
+    }
+}
+
+/// The result of one copy for the report, and a remark that may be empty.
+pub(crate) type CopyResult = Result<(&'static str, String), CopyError>;
+
+/// Runs the named `copies`, and reports each result. `noun` says what they copy.
+pub(crate) async fn copy_all(
+    noun: &str,
+    json: bool,
+    copies: impl ExactSizeIterator<Item = (String, impl Future<Output = CopyResult>)>,
+) -> Result<(), Failure> {
+    let total = copies.len();
+    let copies = copies.map(async |(name, copy)| (name, copy.await));
+    let mut copies = stream::iter(copies).buffered(CONCURRENT_COPIES).enumerate();
+
+    let output = Output::detect();
+    let mut counts = BTreeMap::<_, usize>::new();
+    while let Some((index, (name, copied))) = copies.next().await {
+        let (result, reason) = match copied {
+            Ok(done) => done,
+            Err(CopyError::Single(reason)) => (FAILED, reason),
+            Err(CopyError::Server(reason)) => {
+                return Err(Failure::Refused(format!(
+                    "stopped at the {} {}: {reason}. The command can be repeated",
+                    noun.to_lowercase(),
+                    quote(&name)
+                )));
+            }
+        };
+        *counts.entry(result).or_default() += 1;
+
+        if json {
+            output.print_fields(&[("name", &name), ("result", result), ("reason", &reason)])?;
+        } else {
+            let separator = if reason.is_empty() { "" } else { ": " };
+            let number = index + 1;
+            let line = format!("[{number}/{total}] {name}: {result}{separator}{reason}");
+            output.print(&format!("{}\n", escape_for_display(&line)))?;
+        }
+    }
+
+    if !json {
+        let totals = counts
+            .iter()
+            .map(|(result, count)| format!("{count} {result}"));
+        output.print(&format!("{noun}s: {}\n", Vec::from_iter(totals).join(", ")))?;
+    }
+
+    match counts.contains_key(FAILED) {
+        true => Err(Failure::LeftOut),
+        false => Ok(()),
+    }
+}

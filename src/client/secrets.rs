@@ -1,0 +1,100 @@
+//! The admin's requests about KV secrets. A valid path needs no percent-encoding.
+
+use keswick_base::secret_path::SecretPath;
+use keswick_wire::go_json::to_go_json;
+use keswick_wire::key::parse_key_purge;
+use keswick_wire::kv::{
+    DRY_RUN, IMPORT_SECRET_PATH, ImportedVersion, LIST_SECRETS_PATH, ListingKind,
+    PURGE_SECRET_PATH, RESTORE_SECRET_PATH, SecretImportRequest, SecretImportResponse, SecretList,
+    SecretTargetRequest,
+};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::Method;
+
+use crate::transport::Call;
+use crate::{Client, ClientError, RESPONSE_BYTES_MAX};
+
+impl Client {
+    /// Lists all secrets of a `kind` whose `MOUNT/PATH` starts with `prefix`.
+    pub async fn list_secrets(
+        &self,
+        kind: ListingKind,
+        prefix: &str,
+    ) -> Result<SecretList, ClientError> {
+        let mut all = self.secrets_page(kind, prefix, "").await?;
+        while !all.continue_at.is_empty() {
+            let page = self.secrets_page(kind, prefix, &all.continue_at).await?;
+            all.secrets.extend(page.secrets);
+            all.continue_at = page.continue_at;
+        }
+        Ok(all)
+    }
+
+    /// Returns the KV mounts of one node. Fails if the cluster can't store secrets.
+    pub async fn kv_mounts(&self) -> Result<Vec<String>, ClientError> {
+        // No path starts with a slash, so the page is empty.
+        let page = self.secrets_page(ListingKind::Current, "/", "").await?;
+        Ok(page.mounts)
+    }
+
+    async fn secrets_page(
+        &self,
+        kind: ListingKind,
+        prefix: &str,
+        continue_at: &str,
+    ) -> Result<SecretList, ClientError> {
+        let path = format!(
+            "{LIST_SECRETS_PATH}?kind={}&prefix={}&continue_at={}",
+            kind.as_str(),
+            utf8_percent_encode(prefix, NON_ALPHANUMERIC),
+            utf8_percent_encode(continue_at, NON_ALPHANUMERIC)
+        );
+        let parse = |body: &[u8]| serde_json::from_slice(body);
+        self.get(&path, RESPONSE_BYTES_MAX, parse).await
+    }
+
+    /// Restores a removed secret, or turns a destroyed version into a deleted one.
+    pub async fn restore_secret(
+        &self,
+        path: &SecretPath,
+        target: &SecretTargetRequest,
+    ) -> Result<(), ClientError> {
+        let call = call(RESTORE_SECRET_PATH, path, to_go_json(target));
+        self.send_expecting_success(call).await
+    }
+
+    /// Erases a removed secret or a destroyed version. Returns the names of the nodes whose disks
+    /// may still have it.
+    pub async fn purge_secret(
+        &self,
+        path: &SecretPath,
+        target: &SecretTargetRequest,
+    ) -> Result<Vec<String>, ClientError> {
+        let call = call(PURGE_SECRET_PATH, path, to_go_json(target));
+        let purged = self.send_and_parse(&call, RESPONSE_BYTES_MAX, parse_key_purge);
+        Ok(purged.await?.pending)
+    }
+
+    /// Creates a secret with `versions`, unless this is a dry run. Returns whether it already
+    /// existed with the same versions.
+    pub async fn import_secret(
+        &self,
+        path: &SecretPath,
+        versions: &[ImportedVersion<'_>],
+        is_dry_run: bool,
+    ) -> Result<bool, ClientError> {
+        let body = SecretImportRequest::encode(versions);
+        let mut call = call(IMPORT_SECRET_PATH, path, body);
+        if is_dry_run {
+            call.path = format!("{}?{DRY_RUN}", call.path);
+        }
+
+        let parse = |body: &[u8]| serde_json::from_slice::<SecretImportResponse>(body);
+        let response = self.send_and_parse(&call, RESPONSE_BYTES_MAX, parse);
+        Ok(response.await?.existed)
+    }
+}
+
+fn call(route: &str, path: &SecretPath, body: Vec<u8>) -> Call {
+    Call::new(Method::POST, format!("{route}{path}")).with_body(body)
+}

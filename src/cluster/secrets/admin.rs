@@ -1,0 +1,210 @@
+//! Lists, restores and purges secrets for the admin.
+
+use keswick_base::secret_path::{SecretPath, secret_path_of};
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::command::Deleted;
+use keswick_raft::{ProposeError, request_id};
+use keswick_state_machine::{
+    Op, Rejection, RemovedKeyRecord, RemovedStage, RequestId, State, VersionChange, VersionStage,
+    first_secret_id, removed_id, version_id,
+};
+use keswick_wire::kv::{ListedSecret, ListingKind, SecretList};
+
+use super::read::metadata_of;
+use super::{SecretError, SecretStore};
+use crate::replica::Replica;
+
+/// Number of records that one page of a listing examines.
+const PAGE_RECORDS: usize = 1000;
+
+impl<R: Replica> SecretStore<R> {
+    /// Returns a page of the secrets whose `MOUNT/PATH` starts with `prefix`. `continue_at` comes
+    /// from the previous page, and is empty for the first one.
+    ///
+    /// # Errors
+    ///
+    /// [`SecretError`] if the cluster is unavailable.
+    pub async fn list(
+        &self,
+        kind: ListingKind,
+        prefix: &str,
+        continue_at: &str,
+    ) -> Result<SecretList, SecretError> {
+        let prefix = &*format!("/{prefix}");
+        let first_id = first_secret_id(prefix);
+        let first_id = continue_at.max(&first_id);
+
+        self.with_current_state(|state| {
+            Ok(match kind {
+                ListingKind::Current => {
+                    let found = state.keys_from(continue_at.max(prefix)).map(|(name, _)| {
+                        let highest = state.latest_version(name).unwrap_or(FIRST_VERSION);
+                        (name, name.to_owned(), listed_version(state, name, highest))
+                    });
+                    page(prefix, found)
+                }
+                ListingKind::Removed => {
+                    let found = state.removed_keys_from(first_id).map(|(name, id, record)| {
+                        let listed = listed_removal(state, name, record);
+                        (name, removed_id(name, id), listed)
+                    });
+                    page(prefix, found)
+                }
+                ListingKind::Destroyed => {
+                    let found = state.versions_from(first_id).map(|(name, number, _)| {
+                        let listed = listed_version(state, name, number);
+                        let listed = listed.filter(|listed| listed.purge_in_hours.is_some());
+                        (name, version_id(name, number), listed)
+                    });
+                    page(prefix, found)
+                }
+            })
+        })
+        .await
+    }
+
+    /// Restores a removed secret, or turns a destroyed version into a deleted one.
+    ///
+    /// # Errors
+    ///
+    /// [`SecretError`] if `target` can't be restored, or if the cluster is unavailable.
+    pub async fn restore(&self, path: &SecretPath, target: Deleted) -> Result<(), SecretError> {
+        let name = path.stored_name().to_owned();
+        let op = match self.find_restorable(&name, target).await? {
+            (key, None) => Op::RestoreKey { name, key },
+            (key, Some(number)) => Op::ChangeVersion {
+                name,
+                key,
+                number,
+                change: VersionChange::Restore,
+            },
+        };
+
+        match self.0.raft.propose(request_id()?, op).await {
+            Ok(_) => Ok(()),
+            Err(ProposeError::Rejected(Rejection::Exists)) => Err(SecretError::Conflict(
+                "another secret has this path now; see 'Two secrets with one path' in \
+                 connect/kv.md"
+                    .to_owned(),
+            )),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Erases a removed secret or a destroyed version. Returns the names of the nodes whose disks
+    /// may still have it.
+    ///
+    /// # Errors
+    ///
+    /// [`SecretError`] if `target` is not restorable, or if the cluster is unavailable.
+    pub async fn purge(
+        &self,
+        path: &SecretPath,
+        target: Deleted,
+    ) -> Result<Vec<String>, SecretError> {
+        let name = path.stored_name();
+        let found = self.find_restorable(name, target).await?;
+
+        // Unlike with keys, an unreachable member is no obstacle, because it serves no secrets.
+        let objection = self.0.raft.check_objections().await;
+        objection.map_err(|objection| SecretError::Conflict(objection.to_string()))?;
+
+        let op = match found {
+            (key, Some(number)) => self.0.version_purge_op(name, key, number, true)?,
+            (key, None) => Op::PurgeKey {
+                name: name.to_owned(),
+                key,
+                wipes: true,
+            },
+        };
+        self.0.propose_change(op).await?;
+        Ok(self.0.raft.until_wiped().await)
+    }
+
+    /// Checks that `target` can still be restored. Returns the ID of its secret, and its number if
+    /// it is a version.
+    async fn find_restorable(
+        &self,
+        name: &str,
+        target: Deleted,
+    ) -> Result<(RequestId, Option<u32>), SecretError> {
+        self.with_current_state(|state| {
+            self.check_complete(state)?;
+            let number = match target {
+                Deleted::Key(id) if state.removed_record(name, id).is_some() => {
+                    return Ok((id, None));
+                }
+                Deleted::Version(number) => number,
+                Deleted::Key(_) | Deleted::AddedVersion(..) => return Err(SecretError::Absent),
+            };
+
+            let found = state.key(name).zip(state.stage(name, number));
+            let (secret, stage) = found.ok_or(SecretError::Absent)?;
+            let problem = match stage {
+                VersionStage::Removed { .. } => return Ok((secret.request_id, Some(number))),
+                VersionStage::Erased => "the version is already erased",
+                VersionStage::Disabled => "the version is only deleted; a client can undelete it",
+                VersionStage::Added | VersionStage::Used => "the version is not destroyed",
+            };
+            Err(SecretError::Conflict(problem.to_owned()))
+        })
+        .await
+    }
+}
+
+/// Builds a page from the first `records` whose names start with `prefix`. Each has its name, its
+/// ID, and its entry unless the listing omits it.
+fn page<'a>(
+    prefix: &str,
+    records: impl Iterator<Item = (&'a str, String, Option<ListedSecret>)>,
+) -> SecretList {
+    let mut records = records
+        .take_while(|(name, ..)| name.starts_with(prefix))
+        .fuse();
+    let examined = records.by_ref().take(PAGE_RECORDS);
+    let secrets = examined.filter_map(|(.., listed)| listed).collect();
+
+    SecretList {
+        secrets,
+        continue_at: records.next().map(|(_, id, _)| id).unwrap_or_default(),
+        mounts: Vec::new(),
+    }
+}
+
+/// Describes a version of a current secret. Returns `None` if `name` belongs to a key.
+fn listed_version(state: &State, name: &str, number: u32) -> Option<ListedSecret> {
+    let version = metadata_of(state, name, number).ok()?;
+    Some(ListedSecret {
+        path: secret_path_of(name)?.to_owned(),
+        version: number,
+        state: version.status.as_str().to_owned(),
+        written_at: version.created_at.to_rfc3339(),
+        id: None,
+        purge_in_hours: match state.stage(name, number)? {
+            VersionStage::Removed { until } => Some(until.saturating_sub(state.hours())),
+            _ => None,
+        },
+    })
+}
+
+/// Describes a removed secret. Returns `None` if `name` belongs to a key.
+fn listed_removal(state: &State, name: &str, record: &RemovedKeyRecord) -> Option<ListedSecret> {
+    let RemovedStage::Kept { until } = record.stage else {
+        return None;
+    };
+
+    let id = record.key.request_id;
+    let (version, written_at) = match state.removed_versions_of(name, id).next_back() {
+        Some((number, version)) if number > FIRST_VERSION => (number, version.created_at),
+        _ => (FIRST_VERSION, record.key.created_at),
+    };
+
+    Some(ListedSecret {
+        path: secret_path_of(name)?.to_owned(),
+        version,
+        state: "removed".to_owned(),
+        written_at: written_at.to_rfc3339(),
+        id: Some(format!("{id:032x}")),
+        purge_in_hours: Some(until.saturating_sub(state.hours())),
+    })
+}

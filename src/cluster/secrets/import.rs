@@ -1,0 +1,160 @@
+//! Stores a secret from Vault with all its versions in one log entry, or compares it with its copy.
+
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::ENCODED_BYTES_MAX;
+use keswick_base::secret_path::SecretPath;
+use keswick_crypto::secret_value::SecretValue;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_raft::{ClusterError, ProposeError, request_id};
+use keswick_state_machine::{
+    KeySettings, MergedKey, MergedRecord, Op, Rejection, RequestId, Sealed, State, VersionRecord,
+    VersionStage,
+};
+use keswick_wire::kv::ImportedVersion;
+use keswick_wire::transit::kv::VersionStatus;
+
+use super::read::metadata_of;
+use super::write::secret_record;
+use super::{SecretError, SecretStore, check_limits};
+use crate::keys::keystore::SEAL_ATTEMPTS_MAX;
+use crate::keys::versions::seal_version;
+use crate::replica::Replica;
+
+/// Maximum estimated size of the operation. The rest of a log entry is left for its own fields.
+const IMPORT_BYTES_MAX: usize = ENCODED_BYTES_MAX - (16 << 10);
+
+impl<R: Replica> SecretStore<R> {
+    /// Creates a secret with `versions`, which start at version 1. Returns `true` if the secret
+    /// already exists with the same versions. A dry run makes the checks and creates nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`SecretError`] if another secret has the path, if a limit is exceeded, or if the cluster is
+    /// unavailable.
+    pub async fn import(
+        &self,
+        path: &SecretPath,
+        versions: &[ImportedVersion<'_>],
+        is_dry_run: bool,
+    ) -> Result<bool, SecretError> {
+        let name = path.stored_name();
+        for _ in 0..SEAL_ATTEMPTS_MAX {
+            let id = request_id()?;
+            let planned = self.with_current_state(|state| {
+                self.check_complete(state)?;
+                match state.key(name) {
+                    Some(_) => self.compare(state, name, versions).map(|()| None),
+                    None => self.import_op(state, id, name, versions).map(Some),
+                }
+            });
+
+            let op = match planned.await? {
+                None => return Ok(true),
+                Some(_) if is_dry_run => return Ok(false),
+                Some(op) => op,
+            };
+            match self.0.raft.propose(id, op).await {
+                Ok(_) => return Ok(false),
+                Err(ProposeError::Rejected(Rejection::Exists | Rejection::WrongEpoch)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+
+        Err(ClusterError::TimedOut.into())
+    }
+
+    fn import_op(
+        &self,
+        state: &State,
+        id: RequestId,
+        name: &str,
+        versions: &[ImportedVersion<'_>],
+    ) -> Result<Op, SecretError> {
+        let seal = |number, (time, json): ImportedVersion<'_>| {
+            let value = SecretValue {
+                origin: origin_of(time),
+                json: json.unwrap_or_default(),
+            };
+            seal_version(&self.0.seals, state, name, number, &value.encode())
+        };
+
+        let mut records = Vec::new();
+        for (number, &(created_at, json)) in (FIRST_VERSION..).zip(versions) {
+            check_limits(number, json.unwrap_or_default())?;
+            let (stage, sealed) = match json {
+                None => (VersionStage::Erased, Sealed::default()),
+                // A readable first version has no version record.
+                Some(_) if number == FIRST_VERSION => continue,
+                Some(_) => (VersionStage::Used, seal(number, (created_at, json))?),
+            };
+
+            let record = VersionRecord {
+                request_id: RequestId::from_be_bytes(origin_of(created_at)),
+                stage,
+                sealed,
+                created_at,
+            };
+            records.push((number, record));
+        }
+
+        let first = versions.first().copied();
+        let first = first.ok_or_else(|| SecretError::Limit("a secret needs a version".into()))?;
+        let record = secret_record(id, seal(FIRST_VERSION, first)?, first.0);
+        let op = Op::MergeKeys {
+            name: name.to_owned(),
+            keys: vec![MergedKey {
+                record: MergedRecord::Current(record, KeySettings::default()),
+                versions: records,
+            }],
+        };
+
+        match op.size_hint() <= IMPORT_BYTES_MAX {
+            true => Ok(op),
+            false => Err(SecretError::Limit(
+                "all versions together exceed the 1 MB of one import".to_owned(),
+            )),
+        }
+    }
+
+    /// Checks that a client gets the same from each version of the secret `name` and of the source.
+    fn compare(
+        &self,
+        state: &State,
+        name: &str,
+        source: &[ImportedVersion<'_>],
+    ) -> Result<(), SecretError> {
+        let conflict = |text| Err(SecretError::Conflict(text));
+        let highest = state.latest_version(name).unwrap_or(0);
+
+        for (number, (_, json)) in (FIRST_VERSION..=highest).zip(source) {
+            let status = metadata_of(state, name, number)?.status;
+            let is_readable = status == VersionStatus::Readable;
+
+            match json {
+                Some(json) if is_readable && self.open(state, name, number)?.expose() != *json => {
+                    return conflict(format!("version {number} has another value"));
+                }
+                _ if json.is_some() != is_readable => {
+                    let status = status.as_str();
+                    return conflict(format!(
+                        "version {number} is {status}, unlike at the source"
+                    ));
+                }
+                _ => {}
+            }
+        }
+
+        match source.len() {
+            count if count == highest as usize => Ok(()),
+            count => conflict(format!(
+                "the highest version is {highest}, but {count} at the source"
+            )),
+        }
+    }
+}
+
+/// Derives the identity of an imported version from its creation time. A merge then recognizes two
+/// imports of one secret as equal.
+fn origin_of(time: Timestamp) -> [u8; 16] {
+    ((i128::from(time.seconds) << 32) | i128::from(time.nanos)).to_be_bytes()
+}

@@ -1,0 +1,181 @@
+//! The KV secrets of storage systems. Start with [`SecretStore`], then read `read.rs`.
+//!
+//! These clients replace a key that seems to be absent, and write back what they have read. Every
+//! call therefore waits for a read barrier, until this node has applied everything that the leader
+//! has committed. Nothing is cached.
+
+mod admin;
+mod import;
+mod read;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use keswick_base::limits::{
+    CLUSTER_KEYS_MAX, CLUSTER_SECRET_BYTES_MAX, CLUSTER_VERSIONS_MAX, KEY_VERSIONS_MAX,
+    MANY_SECRET_VERSIONS, SECRET_VALUE_BYTES_MAX,
+};
+use keswick_base::secret_path::secret_path_of;
+use keswick_keystore::StoreError;
+use keswick_keystore::versions::unsupported;
+use keswick_raft::{ClusterError, ProposeError, RaftHandle};
+use keswick_state_machine::level::SECRETS_LEVEL;
+use keswick_state_machine::{Rejection, State};
+use keswick_wire::transit::kv::CAS_MISMATCH;
+
+pub use self::write::SecretVersionChange;
+use crate::error::{CLUSTER_STORE, awaits_merge, failed, propose_error, unavailable};
+use crate::keys::keystore::RaftKeyStore;
+use crate::keys::versions::require_level;
+use crate::replica::Replica;
+use crate::root_key::seals::SealError;
+
+/// Why a call for a secret has failed. No message contains a value.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretError {
+    /// It is proven that there is no such secret, version or folder.
+    #[error("no such secret or version")]
+    Absent,
+    /// The highest version is not the one that the client expects.
+    #[error("{CAS_MISMATCH}")]
+    CasMismatch,
+    /// The request exceeds a limit, and has changed nothing.
+    #[error("{0}")]
+    Limit(String),
+    /// The state of the secret doesn't allow the admin's change.
+    #[error("{0}")]
+    Conflict(String),
+    /// The cluster can't serve the call. This never means that a secret is absent.
+    #[error(transparent)]
+    Store(StoreError),
+}
+
+impl SecretError {
+    /// Returns the error of a server that has no keys of its own, and therefore no secrets.
+    pub fn unsupported() -> Self {
+        let reason = "KV secrets need a cluster that stores its own keys and is not migrating them";
+        unsupported(CLUSTER_STORE, reason.to_owned()).into()
+    }
+}
+
+impl From<StoreError> for SecretError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            // The code for keys also reports a lost race in these ways.
+            StoreError::NotFound | StoreError::Exists => ClusterError::TimedOut.into(),
+            error => Self::Store(error),
+        }
+    }
+}
+
+impl From<ClusterError> for SecretError {
+    fn from(error: ClusterError) -> Self {
+        Self::Store(unavailable(error))
+    }
+}
+
+impl From<SealError> for SecretError {
+    fn from(error: SealError) -> Self {
+        Self::Store(failed(error))
+    }
+}
+
+impl From<ProposeError> for SecretError {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::Rejected(Rejection::TooMany) => Self::Limit(format!(
+                "the cluster has reached a limit: {} MiB of secrets, {CLUSTER_KEYS_MAX} keys and \
+                 secrets, or {CLUSTER_VERSIONS_MAX} versions; see 'kes kv ls --deleted' and 'kes \
+                 kv purge'",
+                CLUSTER_SECRET_BYTES_MAX >> 20
+            )),
+            error => propose_error(error).into(),
+        }
+    }
+}
+
+/// Reads and changes secrets. It has no way to name a key. Clones share their state.
+#[derive(Clone)]
+pub struct SecretStore<R: Replica = RaftHandle>(pub(crate) RaftKeyStore<R>);
+
+impl<R: Replica> SecretStore<R> {
+    /// Catches up with the leader, and then calls `read` like [`Self::with_state`].
+    async fn with_current_state<T>(
+        &self,
+        read: impl FnOnce(&State) -> Result<T, SecretError>,
+    ) -> Result<T, SecretError> {
+        self.0.raft.until_first_level().await?;
+        self.0.raft.read_barrier().await?;
+        self.with_state(read)
+    }
+
+    /// Calls `read` with this node's state, if that state can serve secrets.
+    fn with_state<T>(
+        &self,
+        read: impl FnOnce(&State) -> Result<T, SecretError>,
+    ) -> Result<T, SecretError> {
+        self.0.raft.with_state(|state| {
+            if state.cluster_id().is_none() {
+                return Err(ClusterError::NotMember.into());
+            }
+            if state.restore_in_progress().is_some() {
+                return Err(ClusterError::Restoring.into());
+            }
+            if state.keys_elsewhere() {
+                return Err(SecretError::unsupported());
+            }
+
+            require_level(state, SECRETS_LEVEL)?;
+            read(state)
+        })
+    }
+
+    /// Checks that no other site or cluster can have changes that `state` lacks.
+    fn check_complete(&self, state: &State) -> Result<(), SecretError> {
+        if state.awaits_merge() {
+            return Err(awaits_merge().into());
+        }
+
+        let duplicate = self.0.raft.duplicate_cluster_error();
+        duplicate.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    /// Returns the error for something that the current `state` lacks.
+    fn absence(&self, state: &State) -> SecretError {
+        let doubt = self.check_complete(state).err();
+        doubt.unwrap_or(SecretError::Absent)
+    }
+}
+
+/// Checks that a secret can have a version with this `number` and value.
+fn check_limits(number: u32, json: &str) -> Result<(), SecretError> {
+    if json.len() > SECRET_VALUE_BYTES_MAX {
+        return Err(SecretError::Limit(format!(
+            "a value can have at most {SECRET_VALUE_BYTES_MAX} bytes of JSON"
+        )));
+    }
+    if number > KEY_VERSIONS_MAX {
+        return Err(SecretError::Limit(format!(
+            "a secret can have at most {KEY_VERSIONS_MAX} versions, and none is ever dropped"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns a warning if the secrets use 80 % of a limit, and otherwise `None`.
+pub(crate) fn secret_limit_warning(state: &State) -> Option<String> {
+    let usage = state.secret_usage();
+    if usage.bytes >= CLUSTER_SECRET_BYTES_MAX / 5 * 4 {
+        return Some(format!(
+            "the KV secrets use {} of at most {} MiB",
+            usage.bytes >> 20,
+            CLUSTER_SECRET_BYTES_MAX >> 20
+        ));
+    }
+
+    let path = secret_path_of(usage.with_many_versions.first()?)?;
+    Some(format!(
+        "the KV secret '{path}' has reached {MANY_SECRET_VERSIONS} of at most {KEY_VERSIONS_MAX} \
+         versions"
+    ))
+}

@@ -1,0 +1,188 @@
+//! Reads the values, metadata and folders of secrets.
+
+use keswick_base::secret::SecretString;
+use keswick_base::secret_path::SecretPath;
+use keswick_crypto::secret_value::SecretValue;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::unavailable::Unconfirmed;
+use keswick_state_machine::{State, VersionStage};
+use keswick_wire::transit::kv::{VersionMetadata, VersionStatus};
+
+use super::{SecretError, SecretStore};
+use crate::error::{cluster_unavailable, failed};
+use crate::keys::versions::open_version;
+use crate::replica::Replica;
+
+/// Maximum size of the entries of a folder in a response.
+const LISTING_BYTES_MAX: usize = 32 << 20;
+
+/// A folder with at least one secret, as it was when it was looked up.
+pub struct SecretFolder {
+    state: State,
+    /// Start of the stored names in the folder. It ends with a slash.
+    prefix: String,
+}
+
+impl SecretFolder {
+    /// Returns the sorted names of the secrets and subfolders. A subfolder ends with a slash, and
+    /// costs one lookup whatever its size. Call this on a thread that may block.
+    ///
+    /// # Errors
+    ///
+    /// [`SecretError::Limit`] if the names are too many for one response.
+    pub fn entries(&self) -> Result<Vec<&str>, SecretError> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut names = self.state.key_names_from(self.prefix.clone());
+
+        while let Some(below) = names
+            .next()
+            .and_then(|name| name.strip_prefix(&self.prefix))
+        {
+            let entry = below.split_inclusive('/').next().unwrap_or(below);
+            entries.push(entry);
+
+            bytes += entry.len() + 3;
+            if bytes > LISTING_BYTES_MAX {
+                let text = "the names in this folder exceed 32 MiB; use 'kes kv ls'";
+                return Err(SecretError::Limit(text.to_owned()));
+            }
+
+            // Skip the rest of a subfolder: `0` is the character after the slash.
+            if let Some(folder) = entry.strip_suffix('/') {
+                let after = format!("{}{folder}0", self.prefix);
+                names = self.state.key_names_from(after);
+            }
+        }
+
+        Ok(entries)
+    }
+}
+
+impl<R: Replica> SecretStore<R> {
+    /// Reads version `number` of a secret, or its highest version if `number` is 0. The value is
+    /// `None` if that version is deleted or destroyed.
+    ///
+    /// # Errors
+    ///
+    /// [`SecretError`] if the version is absent, or if the cluster is unavailable.
+    pub async fn read(
+        &self,
+        path: &SecretPath,
+        number: u32,
+    ) -> Result<(VersionMetadata, Option<SecretString>), SecretError> {
+        let name = path.stored_name();
+        self.with_current_state(|state| {
+            let highest = state.latest_version(name);
+            let number = match highest.filter(|highest| number <= *highest) {
+                None => return Err(self.absence(state)),
+                Some(highest) if number == 0 => highest,
+                Some(_) => number,
+            };
+
+            let version = metadata_of(state, name, number)?;
+            match version.status {
+                VersionStatus::Readable => Ok((version, Some(self.open(state, name, number)?))),
+                _ => self.check_complete(state).map(|()| (version, None)),
+            }
+        })
+        .await
+    }
+
+    /// Returns the metadata of all versions of a secret, in ascending order.
+    ///
+    /// # Errors
+    ///
+    /// [`SecretError`] if the secret is absent, or if the cluster is unavailable.
+    pub async fn versions(&self, path: &SecretPath) -> Result<Vec<VersionMetadata>, SecretError> {
+        let name = path.stored_name();
+        self.with_current_state(|state| {
+            let highest = state.latest_version(name);
+            let numbers = FIRST_VERSION..=highest.ok_or_else(|| self.absence(state))?;
+            numbers
+                .map(|number| metadata_of(state, name, number))
+                .collect()
+        })
+        .await
+    }
+
+    /// Looks up a mount or a folder. `path` has no final slash.
+    ///
+    /// # Errors
+    ///
+    /// [`SecretError`] if the folder has no secret, or if the cluster is unavailable.
+    pub async fn folder(&self, path: &str) -> Result<SecretFolder, SecretError> {
+        let prefix = format!("/{path}/");
+        self.with_current_state(|state| {
+            let first = state.key_names_from(prefix.clone()).next();
+            if !first.is_some_and(|name| name.starts_with(&prefix)) {
+                return Err(self.absence(state));
+            }
+
+            let state = state.clone();
+            Ok(SecretFolder { state, prefix })
+        })
+        .await
+    }
+
+    /// Decrypts a version that exists and is not erased.
+    pub(super) fn open(
+        &self,
+        state: &State,
+        name: &str,
+        number: u32,
+    ) -> Result<SecretString, SecretError> {
+        let invalid = || failed("the stored version of a secret is not valid");
+        let sealed = match number {
+            FIRST_VERSION => state.key(name).and_then(|key| Some(&key.latest()?.sealed)),
+            _ => state.version(name, number).map(|version| &version.sealed),
+        };
+
+        let sealed = sealed.ok_or_else(invalid)?;
+        let stored = open_version(&self.0.seals, state, name, number, sealed)?;
+        let value = SecretValue::decode(stored.expose()).ok_or_else(invalid)?;
+        Ok(SecretString::new(value.json.to_owned()))
+    }
+}
+
+/// Describes a version whose `number` is not above the highest one of the secret `name`.
+pub(super) fn metadata_of(
+    state: &State,
+    name: &str,
+    number: u32,
+) -> Result<VersionMetadata, SecretError> {
+    let created_at = match number {
+        FIRST_VERSION => state.key(name).map(|key| key.created_at),
+        _ => state.version(name, number).map(|found| found.created_at),
+    };
+
+    let status = match stage_of(state, name, number)? {
+        VersionStage::Added | VersionStage::Used => VersionStatus::Readable,
+        VersionStage::Disabled => VersionStatus::Deleted,
+        VersionStage::Removed { .. } | VersionStage::Erased => VersionStatus::Destroyed,
+    };
+    Ok(VersionMetadata {
+        number,
+        created_at: created_at.ok_or_else(|| unmerged_version(number))?,
+        status,
+    })
+}
+
+/// Returns the stage of a version whose `number` is not above the highest one of the secret `name`.
+pub(super) fn stage_of(
+    state: &State,
+    name: &str,
+    number: u32,
+) -> Result<VersionStage, SecretError> {
+    let stage = state.stage(name, number);
+    stage.ok_or_else(|| unmerged_version(number))
+}
+
+/// Returns the retryable error for a gap in the versions of a secret. Only a merge leaves gaps.
+fn unmerged_version(number: u32) -> SecretError {
+    let reason = format!(
+        "version {number} of the secret awaits a merge; if 'kes cluster snapshot merge' was \
+         interrupted, repeat it"
+    );
+    cluster_unavailable(Unconfirmed(reason)).into()
+}

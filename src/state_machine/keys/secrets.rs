@@ -1,0 +1,138 @@
+//! The rules for KV secrets. A secret has the records of a key, under a name that no key can have
+//! ([`keswick_base::secret_path`]). Secrets require feature level 6.
+
+use keswick_base::limits::{CLUSTER_SECRET_BYTES_MAX, MANY_SECRET_VERSIONS};
+use keswick_base::secret_path::is_secret_name;
+use rpds::RedBlackTreeSetSync;
+
+use crate::apply::Batch;
+use crate::command::{Op, RequestId};
+use crate::keys::id_stem::is_id_of_secret;
+use crate::keys::merge::MergedRecord;
+use crate::keys::removed_keys::removed_version_id;
+use crate::keys::versions::{VersionChange, parse_version_id};
+use crate::outcome::Rejection;
+use crate::record::{KeyKind, KeyRecord, RecordKind, VersionStage};
+use crate::state::{Record, State};
+
+/// How much of their limits the secrets use. Derived from the records.
+#[derive(Clone, PartialEq, Eq, Default)]
+pub struct SecretUsage {
+    /// Number of current secrets.
+    pub count: usize,
+    /// Encrypted size of all versions of the current and the removed secrets.
+    pub bytes: usize,
+    /// Names of the current secrets that have at least [`MANY_SECRET_VERSIONS`].
+    pub with_many_versions: RedBlackTreeSetSync<String>,
+}
+
+impl State {
+    /// Returns how much of their limits the secrets use.
+    pub fn secret_usage(&self) -> &SecretUsage {
+        &self.secret_usage
+    }
+
+    /// Returns whether the request `id` has added a version to a secret that is removed now.
+    pub(crate) fn has_removed_secret_version(
+        &self,
+        id: RequestId,
+        name: &str,
+        key: RequestId,
+        number: u32,
+    ) -> bool {
+        let version = self
+            .removed_versions
+            .get(&removed_version_id(name, key, number));
+        is_secret_name(name) && version.is_some_and(|version| version.0.request_id == id)
+    }
+}
+
+/// Updates the [`SecretUsage`] before the record `id` is set to `new`, or removed if that is `None`.
+/// `size` returns the encrypted size of a record.
+pub(crate) fn update_usage<T: Record>(
+    state: &mut State,
+    id: &str,
+    new: Option<&T>,
+    size: fn(&T) -> usize,
+) {
+    if !is_id_of_secret(id) {
+        return;
+    }
+
+    let old = T::map(state).get(id).map(size);
+    let usage = &mut state.secret_usage;
+    usage.bytes = usage.bytes - old.unwrap_or(0) + new.map_or(0, size);
+
+    if T::KIND == RecordKind::Key {
+        usage.count = usage.count - usize::from(old.is_some()) + usize::from(new.is_some());
+    }
+
+    if T::KIND == RecordKind::Version
+        && let Some((name, MANY_SECRET_VERSIONS)) = parse_version_id(id)
+    {
+        usage.with_many_versions = match new {
+            Some(_) => usage.with_many_versions.insert(name.to_owned()),
+            None => usage.with_many_versions.remove(name),
+        };
+    }
+}
+
+/// Checks that `op` neither turns a key into a secret or the reverse, nor gives a secret what only
+/// keys have.
+pub(crate) fn check_separation(op: &Op) -> Result<(), Rejection> {
+    let fits = |name, key: &KeyRecord| is_secret_name(name) == (key.kind == KeyKind::Secret);
+
+    let is_valid = match op {
+        Op::CreateKey { name, record } | Op::LoadKey { name, record, .. } => fits(name, record),
+        Op::LoadRemovedKey { name, deleted, .. } => fits(name, &deleted.key),
+        Op::MergeKeys { name, keys } => keys.iter().all(|key| {
+            let is_part = matches!(
+                &key.record,
+                MergedRecord::Removed(removed) if removed.stage.added_to().is_some()
+            );
+            fits(name, key.key()) && !(is_part && is_secret_name(name))
+        }),
+        Op::RestoreKeyAs { name, to, .. } | Op::RestoreKeyGroupAs { name, to, .. } => {
+            !is_secret_name(name) && !is_secret_name(to)
+        }
+        Op::AddRemovedKey { name, .. }
+        | Op::RestoreKeyDisabled { name, .. }
+        | Op::EditKey { name, .. }
+        | Op::LoadAttributes { name, .. }
+        | Op::MergeAttributes { name, .. }
+        | Op::ChangeAlias {
+            to: Some((name, _)),
+            ..
+        } => !is_secret_name(name),
+        _ => true,
+    };
+    is_valid.then_some(()).ok_or(Rejection::InvalidName)
+}
+
+impl VersionChange {
+    /// Returns the stage of a secret's version after this change, or `None` if it keeps its `stage`.
+    /// Unlike with keys, the highest version can be disabled, and any version can be removed.
+    pub fn stage_of_secret(self, state: &State, stage: VersionStage) -> Option<VersionStage> {
+        use VersionStage::{Added, Disabled, Removed, Used};
+
+        match (self, stage) {
+            (Self::Disable, Added | Used) | (Self::Restore, Removed { .. }) => Some(Disabled),
+            (Self::Enable, Disabled) => Some(Used),
+            (Self::Remove(hours), Added | Used | Disabled) => Some(Removed {
+                until: state.hour_after(hours),
+            }),
+            _ => None,
+        }
+    }
+}
+
+impl Batch<'_> {
+    /// Checks that the secrets can grow by `bytes`, if `name` belongs to a secret.
+    pub(crate) fn check_secret_capacity(&self, name: &str, bytes: usize) -> Result<(), Rejection> {
+        let total = self.state.secret_usage.bytes + bytes;
+        match is_secret_name(name) && total > CLUSTER_SECRET_BYTES_MAX {
+            true => Err(Rejection::TooMany),
+            false => Ok(()),
+        }
+    }
+}
