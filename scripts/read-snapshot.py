@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Lists the keys of a Keswick snapshot, decrypts their ciphertexts, and exports them, without a server.
+"""Lists and exports the keys and KV secrets of a Keswick snapshot, and decrypts ciphertexts, without a server.
 
 Needs Python 3.9 and the package `cryptography`. The manual's page reference/formats.md specifies the formats.
 """
@@ -56,6 +56,7 @@ class Version:
     hmac_key: bytes = b""
     algorithm: str = ""  # Cipher of a key from Vault, or key type of a signing key.
     derivation: str = ""  # Empty unless the version is from Vault.
+    value: bytes = b""  # JSON object of a KV secret.
 
 
 @dataclass
@@ -210,8 +211,21 @@ def parse_stored_key(stored: bytes, stage: str) -> Version:
     return version
 
 
+def is_kv(name: str) -> bool:
+    return name.startswith("/")
+
+
+def parse_version(name: str, stored: bytes, stage: str) -> Version:
+    if not is_kv(name):
+        return parse_stored_key(stored, stage)
+    reader = Reader(stored)
+    known(reader.number(), [1], "format of a KV secret")
+    reader.take(16)  # Origin, which only merges need.
+    return Version(stage, "kv", value=reader.read())
+
+
 def stem(name: str) -> str:
-    return f"~{name}~" if "." in name else name
+    return f"~{name}~" if "." in name or is_kv(name) else name
 
 
 class Snapshot:
@@ -269,7 +283,7 @@ class Snapshot:
     def read_key(self, name: str, value: Reader) -> Key:
         key = Key(name, f"{value.integer():032x}")
         require((value.integer(), value.integer()) == (1, 1), "a key record must have exactly version 1")
-        key.versions[1] = parse_stored_key(self.unseal(value.blob(), b"key", name), "used")
+        key.versions[1] = parse_version(name, self.unseal(value.blob(), b"key", name), "used")
         value.skip_integers(2)  # Creation time.
         value.blob()  # Type, which the stored key also has.
         return key
@@ -288,7 +302,7 @@ class Snapshot:
         if number == 1 or stage == "erased":
             key.versions.setdefault(number, Version(stage)).stage = stage
         else:
-            key.versions[number] = parse_stored_key(self.unseal(sealed, b"key version", f"{stem(key.name)}.{number:08x}"), stage)
+            key.versions[number] = parse_version(key.name, self.unseal(sealed, b"key version", f"{stem(key.name)}.{number:08x}"), stage)
 
     def unseal(self, sealed: bytes, label: bytes, binding: str) -> bytes:
         known(sealed[0], [1], "format of a sealed version")
@@ -311,6 +325,8 @@ def load_keys(path: str, root_key_path: str) -> list[Key]:
 
 def keys_named(keys: list[Key], name: str | None) -> list[Key]:
     found = [key for key in keys if key.name == name]
+    if not found and name and "/" in name:
+        raise Error(f"the snapshot has no KV secret {name!r}: give its name as /MOUNT/PATH, as 'list' shows it")
     if not found:
         raise Error(f"the snapshot has no key {name!r}" if name else "this ciphertext does not name its key: add --key NAME")
     return found
@@ -449,6 +465,9 @@ def export_command(keys: list[Key], options: argparse.Namespace) -> None:
         raise Error(f"{what} has no HMAC key")
     if not options.hmac and version.stage == "erased":
         raise Error(f"{what} is erased")
+    if version.type == "kv":
+        write_secret(options.output, [version.value, b"\n"])
+        return
     secret = version.secret[:16] if version.algorithm == "aes128-gcm96" else version.secret
     text = base64.b64encode(version.hmac_key if options.hmac else secret).decode()
     if version.type == "signing" and not options.hmac:
@@ -467,7 +486,7 @@ def argument_parser() -> argparse.ArgumentParser:
     parser.add_argument("snapshot", help="file from 'kes cluster snapshot save'")
     parser.add_argument("root_key", help="file with the plain root key")
     commands = parser.add_subparsers(dest="command", required=True)
-    commands.add_parser("list", help="print one line for each key version").set_defaults(run=list_command)
+    commands.add_parser("list", help="print one line for each version of a key or KV secret").set_defaults(run=list_command)
 
     command = commands.add_parser("decrypt", help="decrypt a ciphertext of any API, or an encrypted file")
     command.add_argument("input", help="file with one ciphertext (binary, base64, JSON or vault:vN:...), or from 'kes file encrypt'")
@@ -480,8 +499,8 @@ def argument_parser() -> argparse.ArgumentParser:
     command.add_argument("--associated-data", type=from_base64, metavar="BASE64", help="associated_data of Vault transit")
     command.set_defaults(run=decrypt_command, context=b"", associated_data=b"")
 
-    command = commands.add_parser("export", help="write the secret of a key version in base64, or its private key as PEM")
-    command.add_argument("name", help="name of the key")
+    command = commands.add_parser("export", help="write the secret of a key version in base64, its private key as PEM, or a KV secret as JSON")
+    command.add_argument("name", help="name of the key, or /MOUNT/PATH of the KV secret")
     command.add_argument("version", type=int, help="version number, starting at 1")
     command.add_argument("output", help="new file for the secret")
     command.add_argument("--id", help="ID from 'list', if several keys have the name")

@@ -58,6 +58,8 @@ def verify_store(node: Node, store: Json) -> int:
         count += verify_imports(node, store["imports"])
     for key, expected in store.get("signing", {}).items():
         verify_signing_key(node, key, expected)
+    if "kv" in store:
+        verify_kv_secrets(node, store["kv"])
     return count
 
 
@@ -106,7 +108,10 @@ def verify_state(node: Node, key: str, expected: Json) -> int:
 
 
 def undo_states(node: Node, store: Json) -> None:
-    """Restores and enables the removed and disabled keys and versions, and checks that they work again."""
+    """Restores and enables the removed and disabled keys, KV secrets and versions, and checks that they work again."""
+    # Start with the current secrets, because a restored secret may replace one.
+    for secret in sorted(store.get("kv", []), key=lambda secret: bool(secret["removed_id"])):
+        restore_kv_secret(node, secret)
     for key, expected in store.get("states", {}).items():
         match key.partition("-")[2]:
             case "disabled":
@@ -164,3 +169,39 @@ def verify_signing_key(node: Node, key: str, expected: Json) -> None:
     for signature in [*expected["signatures"], new]:
         response = node.call(f"PUT /v1/transit/verify/{key}", {**stored.SIGN_REQUEST, "signature": signature})
         node.require(response["data"]["valid"], f"{key} rejects its own signature")
+
+
+def verify_kv_secrets(node: Node, secrets: list[Json]) -> None:
+    removed = {f"{stored.KV_MOUNT}/{secret['path']}": secret["removed_id"] for secret in secrets if secret["removed_id"]}
+    node.require(stored.removed_kv_ids(node) == removed, "the removed KV secrets have changed")
+    current = {f"{stored.KV_MOUNT}/{secret['path']}": secret for secret in secrets if not secret["removed_id"]}
+    listed = {secret["path"]: secret["version"] for secret in node.call("GET /v1/cluster/kv/list")["secrets"]}
+    node.require(listed == {path: len(secret["versions"]) for path, secret in current.items()}, f"wrong KV secrets: {listed}")
+    for secret in current.values():
+        for number, version in enumerate(secret["versions"], 1):
+            verify_kv_version(node, secret["path"], number, version)
+
+
+def verify_kv_version(node: Node, path: str, number: int, expected: Json) -> None:
+    outcome = node.send(f"GET /v1/{stored.KV_MOUNT}/data/{path}?version={number}")
+    if expected["state"] == "readable":
+        matches = outcome.ok and expected["json"].encode() in outcome.body
+    else:
+        found = (outcome.status, outcome.get("data", "data"), outcome.get("data", "metadata", "destroyed"))
+        matches = found == (404, None, expected["state"] != "deleted")
+    node.require(matches, f"the {expected['state']} version {number} of {path} gives {outcome.status} {outcome.body[:400]!r}")
+
+
+def restore_kv_secret(node: Node, secret: Json) -> None:
+    """Restores and undeletes a secret and its versions, and checks that only the purged versions stay unreadable."""
+    path = secret["path"]
+    restore = f"POST /v1/cluster/kv/restore/{stored.KV_MOUNT}/{path}"
+    if secret["removed_id"]:
+        node.call(f"DELETE /v1/{stored.KV_MOUNT}/metadata/{path}")
+        node.call(restore, {"id": secret["removed_id"]})
+    for number, version in enumerate(secret["versions"], 1):
+        verify_kv_version(node, path, number, version)
+        if version["state"] in ("destroyed", "purged"):
+            node.send(restore, {"version": number})
+        node.call(f"PUT /v1/{stored.KV_MOUNT}/undelete/{path}", {"versions": [number]})
+        verify_kv_version(node, path, number, version if version["state"] == "purged" else version | {"state": "readable"})

@@ -28,6 +28,11 @@ ROTATION_HOURS = 2160
 DESCRIPTION, TAG_VALUE = "Büro", "billing"
 AWS_CONTEXT = {"a": "b"}
 TRANSIT_PLAINTEXT, TRANSIT_CONTEXT = "ZG90cw==", "YQ=="
+KV_MOUNT = "secret"
+
+KV_RELEASE = (0, 7)
+# Limits of MOUNT/PATH and of a value.
+KV_PATH_BYTES, KV_VALUE_BYTES = 200, 15360
 
 
 def make(program: Program, directory: Path) -> str:
@@ -47,6 +52,8 @@ def make(program: Program, directory: Path) -> str:
             "imports": {"imported": import_from_vault(second), "file": encrypt_file(second)},
             "signing": {f"signer-{kind}": create_signing_key(second, f"signer-{kind}", kind) for kind in SIGNING_TYPES},
         }
+        if program.release >= KV_RELEASE:
+            stores["cluster"]["kv"] = create_kv_secrets(second)
         first.command("cluster snapshot save backup.kes")
     version = program.output(directory, "--version").split()[1]
     (directory / "expect.json").write_text(json.dumps({"version": version, "stores": stores}, indent=1))
@@ -66,11 +73,11 @@ def configure(program: Program, directory: Path) -> None:
     admin = re.findall(r"[0-9a-f]{64}", program.output(directory, "identity of admin.crt"))[0]
     common = {"version": "v1", "admin": {"identity": admin}, "tls": {"key": "server.key", "cert": "server.crt"}}
     for name, port in PORTS.items():
-        config = {**common, "address": f"127.0.0.1:{port}", **settings(name)}
+        config = {**common, "address": f"127.0.0.1:{port}", **settings(program, name)}
         (directory / f"{name}.yml").write_text(json.dumps(config, indent=2))
 
 
-def settings(name: str) -> dict[str, Json]:
+def settings(program: Program, name: str) -> dict[str, Json]:
     if name == "fs":
         audit = {"mode": "required", "file": {"path": "audit/audit.jsonl", "rotate": {"size": "64KiB"}}}
         return {"keystore": {"fs": {"path": "keys-fs"}}, "audit": audit}
@@ -85,7 +92,8 @@ def settings(name: str) -> dict[str, Json]:
         "root_key": {"file": "root.key"},
         "members": members,
     }
-    return {"cluster": cluster, "transit": {"enabled": True}, "aws_kms": {"enabled": True}}
+    kv = {"kv_mount": KV_MOUNT} if program.release >= KV_RELEASE else {}
+    return {"cluster": cluster, "transit": {"enabled": True, **kv}, "aws_kms": {"enabled": True}}
 
 
 def use_key(node: Node, key: str) -> list[list[str]]:
@@ -222,3 +230,38 @@ def create_signing_key(node: Node, key: str, kind: str) -> dict[str, Json]:
 
 def public_keys(node: Node, key: str) -> Json:
     return node.call(f"GET /v1/transit/export/public-key/{key}")["data"]["keys"]
+
+
+def create_kv_secrets(node: Node) -> list[Json]:
+    """Creates KV secrets in every state and at the limits. The longest path has both a removed and a current secret."""
+    states = ["purged", "readable", "deleted", "destroyed", "purged", "readable"]
+    longest = "-_.@:=+/".ljust(KV_PATH_BYTES - len(f"{KV_MOUNT}/"), "x")
+    return [
+        create_kv_secret(node, "versions", ["readable"] * 12),
+        create_kv_secret(node, "versions/states", states),
+        *(create_kv_secret(node, state, [state]) for state in ("deleted", "destroyed", "purged")),
+        create_kv_secret(node, "removed", states, removed=True),
+        *(create_kv_secret(node, longest, ["readable"] * 2, KV_VALUE_BYTES, removed=removed) for removed in (True, False)),
+    ]
+
+
+def create_kv_secret(node: Node, path: str, states: list[str], size: int = 100, *, removed: bool = False) -> dict[str, Json]:
+    """Writes a version of `size` bytes for each state. Returns their JSON as sent, and the ID of a removed secret."""
+    versions = []
+    for number, state in enumerate(states, 1):
+        # A server that parses and encodes the value would change the order, the escape or the number.
+        data = {"text": "Büro", "number": 2**70 + 1, "key": os.urandom(8).hex(), "padding": ""}
+        data["padding"] = "x" * (size - len(json.dumps(data)))
+        node.call(f"PUT /v1/{KV_MOUNT}/data/{path}", {"data": data})
+        if state != "readable":
+            node.call(f"PUT /v1/{KV_MOUNT}/{'delete' if state == 'deleted' else 'destroy'}/{path}", {"versions": [number]})
+        if state == "purged":
+            node.call(f"POST /v1/cluster/kv/purge/{KV_MOUNT}/{path}", {"version": number})
+        versions.append({"state": state, "json": json.dumps(data)})
+    if removed:
+        node.call(f"DELETE /v1/{KV_MOUNT}/metadata/{path}")
+    return {"path": path, "versions": versions, "removed_id": removed_kv_ids(node)[f"{KV_MOUNT}/{path}"] if removed else None}
+
+
+def removed_kv_ids(node: Node) -> dict[str, str]:
+    return {secret["path"]: secret["id"] for secret in node.call("GET /v1/cluster/kv/list?kind=removed")["secrets"]}

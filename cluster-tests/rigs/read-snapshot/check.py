@@ -1,6 +1,6 @@
 """Checks scripts/read-snapshot.py with archives from `released.py make`: python check.py DATA...
 
-Needs a version of `cryptography` that has ML-DSA. The checks of bad input use the last archive, which must have signing keys.
+Needs a version of `cryptography` that has ML-DSA. The last archive must have signing keys and KV secrets.
 """
 
 import hashlib
@@ -104,6 +104,27 @@ def check_archive() -> str:
     return f"ciphertexts: {len(cases)}, files: {int('imports' in recorded)}, secrets: {len(recorded['keys'])}, private keys: {len(pairs)}"
 
 
+def check_kv_secrets() -> str:
+    secrets = json.loads(Path("expect.json").read_bytes())["stores"]["cluster"].get("kv", [])
+    stages = {"readable": "used", "deleted": "disabled", "destroyed": "removed", "purged": "erased"}
+    rows = [line.split("\t") for line in run("backup.kes root.key list").splitlines() if line.startswith("/")]
+    require(len(rows) == sum(len(secret["versions"]) for secret in secrets), "wrong number of KV versions")
+    keys = program["load_keys"]("backup.kes", "root.key")
+    for secret in secrets:
+        name, state = f"/secret/{secret['path']}", "removed" if secret["removed_id"] else "enabled"
+        (key,) = (key for key in keys if (key.name, key.state) == (name, state))
+        require(secret["removed_id"] in (None, key.id), f"wrong ID of {name}")
+        for number, version in enumerate(secret["versions"], 1):
+            what, arguments = f"version {number} of {name}", f"export --id {key.id} {name} {number}"
+            require([name, key.id, state, str(number), stages[version["state"]]] in (row[:5] for row in rows), f"the list lacks {what}")
+            if version["state"] == "purged":
+                require(not key.versions[number].value, f"the snapshot still has the purged {what}")
+                run(f"backup.kes root.key {arguments} out", "is erased")
+            else:
+                require(call(keys, *arguments.split()).decode() == version["json"] + "\n", f"wrong value in {what}")
+    return f"KV versions: {len(rows)}"
+
+
 def decrypt_with(secret: bytes, ciphertext: str, context: str) -> bytes:
     key = program["Key"]("key", "", versions={1: program["Version"]("used", secret=secret)})
     return bytes(program["decrypt"]([key], "key", b64decode(ciphertext), b64decode(context)))
@@ -159,6 +180,8 @@ def check_bad_input() -> str:
         (b"keep", "backup.kes root.key export signer-ed25519 1 bad", "already exists"),
         (b"", "backup.kes root.key export cluster-0 1 link", "already exists"),
         (b"", "backup.kes root.key export cluster-added 1 out", "--id"),
+        (b"", "backup.kes root.key export secret/versions 1 out", "/MOUNT/PATH"),
+        (b"", "backup.kes root.key export --hmac /secret/versions 1 out", "no HMAC key"),
     ]
     os.symlink("absent", "link")
     for data, line, error in cases:
@@ -177,7 +200,7 @@ def main(archives: list[Path]) -> None:
             os.chdir(tempfile.mkdtemp(dir=work))
             with tarfile.open(path) as archive:
                 archive.extractall(filter="data")
-            print(f"{path.parent.name}/{path.name}: {check_archive()}")
+            print(f"{path.parent.name}/{path.name}: {check_archive()}, {check_kv_secrets()}")
         print(check_minio_kes())
         print(check_bad_input())
 
