@@ -18,4 +18,8 @@ INTENDED = {
         "Ceph, which sends no User-Agent, deletes a key only after a response without a body.",
     r"^(09c3ae0|fb68d24) directory: kes key create unused after its removal at a terminal: gives 1 .*exists":
         "`kes key rm` asks before it makes data unreadable. --force skips the question.",
+    r"^(09c3ae0|fb68d24|ab43c20|cce8162|2b1b834) unserved: \w+ \S+/(data|metadata|(un)?delete|destroy|mounts)\b.* token.*: gives 400":
+        "A KV client takes 404 as proof that its secret is absent, and replaces its key.",
+    r"^(fb68d24|ab43c20|cce8162|2b1b834) unserved: GET /v1/sys/\S*mounts(/transit\S*)? with .*, transit on: gives 200":
+        "These routes describe each known mount, because KV clients read the version of their engine there.",
 }

@@ -21,13 +21,17 @@ def all_routes(listing: Outcome) -> list[str]:
     """Returns a regular expression for each route. `listing` is the response of a cluster to `/v1/api`."""
     routes = [f"{route['method']} {route['path']}{'.*' if route['path'].endswith('/') else ''}" for route in listing.json()]
     routes.append("GET /v1/live")
-    if f" ROUTES: [Route; {len(routes)}]" not in (API_SOURCES / "route/table.rs").read_text():
+    source = (API_SOURCES / "route/table.rs").read_text()
+    # The table also has a row for each right of the KV API. Only policies use their paths.
+    if f" ROUTES: [Route; {len(routes) + source.count('secret_route(SecretRight::')}]" not in source:
         raise ValueError("/v1/api doesn't list all routes of route/table.rs: add the missing ones here")
     string = r'"([^"]*)",\s*'
     routes += [f"{method} /v1/{path}" for method, path in table("transit/route.rs", "SERVER_ROUTES", string * 2)]
     for method, before, after in table("transit/route.rs", "KEY_ROUTES", string * 3):
         routes.append(f"{method} /v1/transit/{before}[^/]+{after}")
     routes += [f"{method} /v1/transit/{path}" for method, path in table("transit/route.rs", "MOUNT_ROUTES", string * 2)]
+    routes += [f"{method} /v1/secret/{segment}/.+" for method, segment in table("transit/kv/route.rs", "KV_ROUTES", string * 2)]
+    routes += [f"GET /v1/sys/{path}" for path in ("mounts/secret", "mounts/secret/tune", "internal/ui/mounts/secret")]
     return routes + [name for (name,) in table("aws/call.rs", "OPERATIONS", string)]
 
 

@@ -8,6 +8,7 @@ import cases_aws
 import cases_cluster
 import cases_commands
 import cases_kes
+import cases_kv
 import cases_signing
 import cases_transit
 import cases_upgrade
@@ -101,6 +102,8 @@ SCENARIOS = [
     Scenario(separate_ports, since=(0, 3)),
     Scenario(commands),
     Scenario(cases_signing.signatures, since=(0, 6)),
+    Scenario(cases_kv.secrets, since=(0, 7)),
+    Scenario(cases_kv.unserved),
     Scenario(cases_cluster.members),
     Scenario(cases_cluster.roles_and_essential_keys, since=(0, 5)),
     Scenario(cases_cluster.snapshots),
