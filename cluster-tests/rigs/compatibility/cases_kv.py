@@ -31,7 +31,7 @@ def requests(client: Client) -> None:
     for path in ("metadata", "metadata/app", "metadata/app/"):
         client.vault(f"LIST /v1/secret/{path}")
     for action in ("delete", "undelete", "destroy"):
-        for body in (*variants({"versions": [1]}), {"versions": ["1"]}):
+        for body in variants({"versions": [1, "1"]}):
             client.vault(f"PUT /v1/secret/{action}/app/0", body)
     for path in ("data/app/0", "metadata/app/1", "data/absent", "metadata/absent"):
         client.vault(f"DELETE /v1/secret/{path}")
