@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Tests the Vault transit API with the object gateway of a small Ceph cluster, also while the gateway's node fails.
-# Usage: cluster-tests/rigs/clients/ceph.sh KES CLIENTS sse-s3|sse-kms
+# Tests the Vault transit API or the KV API with the object gateway of a small Ceph cluster, also while the gateway's node fails.
+# Usage: cluster-tests/rigs/clients/ceph.sh KES CLIENTS sse-s3|sse-kms|kv
 # Needs only the part `ceph` of install.sh.
 set -euo pipefail
 # shellcheck source=cluster-tests/rigs/clients/steps.sh
 . "$(dirname "$0")/steps.sh"
 
 mode=${3:-}
-[[ $mode == sse-s3 || $mode == sse-kms ]] || fail "name a mode: sse-s3 or sse-kms"
+[[ $mode == sse-s3 || $mode == sse-kms || $mode == kv ]] || fail "name a mode: sse-s3, sse-kms or kv"
+[ "$mode" != kv ] || enable_kv secret
 ceph=$clients/ceph/wrappers libraries=$clients/ceph/usr/lib/$(uname -m)-linux-gnu
 run_ceph() { client "$ceph/$1" --conf "$work/ceph.conf" "${@:2}"; }
 start_ceph() { daemon "$1" "$ceph/$1" --conf "$work/ceph.conf" -d "${@:2}"; }
@@ -70,6 +71,7 @@ reconnect() {
     cp "$SSL_CERT_FILE" kes-ca.pem
     sed -n "/^rgw crypt/{s|https://kes.example.org:7373|$KES_SERVER|; s|/etc/ceph|$work|; p}" \
         "$checkout/src/docs/connect/vault-transit.md" | cat base.conf - >ceph.conf
+    [ "$mode" != kv ] || sed -i '/^rgw crypt sse s3/d; s|/v1/transit$|/v1/secret/data/ceph|; s/engine = transit$/engine = kv/' ceph.conf
     start_ceph radosgw -n client.rgw
     retry 120 s3 GET ''
 }
@@ -102,13 +104,20 @@ set_default_encryption() { # BUCKET ALGORITHM [KEY]
         </ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>"
 }
 
+# Stores a random key for the kv engine, as the admin.
+create_secret() { # NAME
+    client curl --silent --show-error --fail --cacert "$SSL_CERT_FILE" --header "X-Vault-Token: $KES_API_KEY" \
+        --data "{\"options\": {\"cas\": 0}, \"data\": {\"key\": \"$(openssl rand -base64 32)\"}}" \
+        "$KES_SERVER/v1/secret/data/ceph/$1" >/dev/null
+}
+
 # Creates a bucket with default encryption, stores an object in several parts, and sets `key` to the name of its key.
 create_bucket() { # NAME
     local algorithm=AES256 kms_key=''
     s3 PUT "$1"
-    if [ "$mode" = sse-kms ]; then
+    if [ "$mode" != sse-s3 ]; then
         key=$1 algorithm=aws:kms kms_key=$1
-        "$kes" key create "$key"
+        if [ "$mode" = kv ]; then create_secret "$key"; else "$kes" key create "$key"; fi
     else
         key=$(run_ceph radosgw-admin bucket stats --bucket "$1" | jq -er .id)
     fi
@@ -117,7 +126,7 @@ create_bucket() { # NAME
     upload_in_parts "$1/large" part-*
     s3 GET "$1/large" | cmp large
     prints "^x-amz-server-side-encryption: $algorithm" s3 HEAD "$1/large" --head
-    prints "^Name *$key" "$kes" key info "$key"
+    [ "$mode" = kv ] || prints "^Name *$key" "$kes" key info "$key"
 }
 
 # Prints the number of bytes that have arrived at the API port of the gateway's node, and that the node has not read.
@@ -147,6 +156,29 @@ kill_node_during_requests() {
     for request in "${requests[@]}"; do wait "$request"; done
 }
 
+# Replaces `common_steps` for the kv engine. The gateway always reads the highest version, so its secrets must not be rotated.
+kv_steps() {
+    step "a policy for one secret"
+    "$kes" access grant gateway --kv "secret/ceph/$key*" >/dev/null
+    find_leader
+    reconnect "$follower" "$(cat gateway-access/apikey)"
+    encrypt "$key" old
+    rejects "$denied" encrypt "$other" denied
+    rejects "$denied" decrypt "$other" large
+
+    step "no request fails when the leader is killed"
+    kill_node "$leader"
+    decrypts "$key" old
+    encrypt "$key" new
+    create_bucket "$key-2"
+
+    step "a restart of all nodes"
+    start_cluster
+    for name in old new; do decrypts orders $name; done
+    s3 GET "$key/large" | cmp large
+    key=orders
+}
+
 step "tutorial"
 head -c 10000000 /dev/urandom >large
 split --bytes 8M large part-
@@ -169,7 +201,8 @@ for round in 1 2 3; do
 done
 
 disabled="InvalidArgument.*Failed to retrieve the actual key"
-common_steps "$key" "$other" "AccessDenied.*Failed to retrieve the actual key" generate decrypt
+denied="AccessDenied.*Failed to retrieve the actual key"
+if [ "$mode" = kv ]; then kv_steps; else common_steps "$key" "$other" "$denied" generate decrypt; fi
 
 if [ "$mode" = sse-s3 ]; then
     step "with the policy of the manual, the gateway creates a key and deletes it with its bucket"
@@ -183,7 +216,9 @@ else
     step "a missing key"
     reconnect 2
     set_default_encryption orders aws:kms missing
-    rejects "$disabled" encrypt "$key" missing
+    # A missing secret gives 404, which the gateway passes on.
+    if [ "$mode" = kv ]; then code=NoSuchKey; else code=InvalidArgument; fi
+    rejects "$code.*Failed to retrieve the actual key" encrypt "$key" missing
 fi
 check_gateway_runs
 echo "Ceph $version has passed with $mode"

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Installs the clients that all.sh tests, in the versions of versions.sh and requirements.txt.
 # Usage: cluster-tests/rigs/clients/install.sh CLIENTS [PART]...
-# CLIENTS is the target folder. PART is programs, opentofu, spring, mongodb, kube-apiserver, apiserver-library or ceph; the default is all.
-# Needs micromamba, Maven and Go. The part ceph needs only apt and debian-archive-keyring.
+# CLIENTS is the target folder. PART is programs, opentofu, spring, mongodb, kube-apiserver, apiserver-library, ceph or mariadb; the default is all.
+# Needs micromamba, Maven and Go. The parts ceph and mariadb need only apt and debian-archive-keyring.
 set -euo pipefail
 clients=$(realpath -m "${1:?name a folder for the clients}")
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --caches --write "$clients" bash "$0" "$@"
@@ -27,38 +27,62 @@ build_apiserver_library() { # VERSION
     go -C "$module" build -buildvcs=false -gcflags='all=-N -l -dwarf=false' -ldflags=-w -o kubernetes .
 }
 
-# Unpacks Debian's packages of Ceph and its libraries, and writes a wrapper for each program to ROOT/wrappers.
-# Keeps a complete installation of the same Debian release. Delete ROOT to get newer packages.
-install_ceph() { # ROOT
-    local root=$1 keyring=/usr/share/keyrings/debian-archive-keyring.gpg apt mirror package libraries loader program
-    ! grep -qsx "$debian_release" "$root/installed" || return 0
-    [ -e $keyring ] || { echo "$keyring is missing: install debian-archive-keyring" >&2 && exit 1; }
+# Unpacks packages and their libraries into ROOT, without running their scripts, so no service starts.
+# SOURCE is a line of a sources.list, or empty for the package sources of this machine.
+unpack_packages() { # ROOT SOURCE PACKAGE...
+    local root=$1 apt package
     rm -rf --one-file-system "$root"
     mkdir -p "$root"/{apt/{lists,archives}/partial,wrappers}
-    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
-    echo "deb [signed-by=$keyring] ${mirror:-http://deb.debian.org/debian} $debian_release main" >"$root/apt/sources.list"
     # With an empty list of installed packages, apt downloads all dependencies, including the C library.
     : >"$root/apt/status"
-    apt=(apt-get -qq -o Dir::State="$root/apt" -o Dir::State::status="$root/apt/status" -o Dir::Cache="$root/apt"
-        -o Dir::Etc::sourcelist="$root/apt/sources.list" -o Dir::Etc::sourceparts=- -o Acquire::Languages=none)
+    apt=(apt-get -qq -o Dir::State="$root/apt" -o Dir::State::status="$root/apt/status" -o Dir::Cache="$root/apt" -o Acquire::Languages=none)
+    if [ -n "$2" ]; then
+        echo "$2" >"$root/apt/sources.list"
+        apt+=(-o Dir::Etc::sourcelist="$root/apt/sources.list" -o Dir::Etc::sourceparts=-)
+    fi
     "${apt[@]}" update --error-on=any
-    "${apt[@]}" install --download-only --no-install-recommends ceph-mon ceph-osd radosgw
-    for package in "$root"/apt/archives/{lib,zlib,ceph,radosgw,openssl}*.deb; do dpkg-deb --extract "$package" "$root"; done
-    rm -r "$root/apt"
-
-    libraries=$root/usr/lib/$(uname -m)-linux-gnu
-    loader=("$libraries"/ld-linux*.so.*)
-    for program in ceph-mon ceph-osd monmaptool radosgw radosgw-admin; do
-        printf '#!/bin/bash\nexec %q --library-path %q %q "$@"\n' "${loader[0]}" "$libraries:$libraries/ceph" "$root/usr/bin/$program" \
-            >"$root/wrappers/$program"
-        chmod +x "$root/wrappers/$program"
+    "${apt[@]}" install --download-only --no-install-recommends "${@:3}"
+    for package in "$root"/apt/archives/*.deb; do
+        case ${package##*/} in lib* | zlib* | openssl* | ceph* | radosgw* | mariadb*) dpkg-deb --extract "$package" "$root" ;; esac
     done
+    rm -r "$root/apt"
+}
+
+# Writes scripts to ROOT/wrappers that run programs with the libraries in ROOT. Each PROGRAM is a path below ROOT/usr.
+write_wrappers() { # ROOT PROGRAM...
+    local root=$1 folder loader program
+    folder=lib/$(uname -m)-linux-gnu
+    loader=$(find "$root" -type f -path "*/$folder/ld-linux*.so.*")
+    for program in "${@:2}"; do
+        printf '#!/bin/bash\nexec %q --library-path %q %q "$@"\n' "$loader" "$root/$folder:$root/usr/$folder:$root/usr/$folder/ceph" \
+            "$root/usr/$program" >"$root/wrappers/${program##*/}"
+    done
+    chmod +x "$root"/wrappers/*
+}
+
+# Installs the MariaDB of this machine's distribution. Keeps a complete installation. Delete ROOT to get newer packages.
+install_mariadb() { # ROOT
+    [ ! -e "$1/installed" ] || return 0
+    unpack_packages "$1" '' mariadb-plugin-hashicorp-key-management
+    write_wrappers "$1" sbin/mariadbd bin/mariadb
+    "$1/wrappers/mariadbd" --no-defaults --version
+    touch "$1/installed"
+}
+
+# Installs Debian's Ceph. Keeps a complete installation of the same Debian release. Delete ROOT to get newer packages.
+install_ceph() { # ROOT
+    local root=$1 keyring=/usr/share/keyrings/debian-archive-keyring.gpg mirror
+    ! grep -qsx "$debian_release" "$root/installed" || return 0
+    [ -e $keyring ] || { echo "$keyring is missing: install debian-archive-keyring" >&2 && exit 1; }
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+    unpack_packages "$root" "deb [signed-by=$keyring] ${mirror:-http://deb.debian.org/debian} $debian_release main" ceph-mon ceph-osd radosgw
+    write_wrappers "$root" bin/{ceph-mon,ceph-osd,monmaptool,radosgw,radosgw-admin}
     "$root/wrappers/radosgw" --version
     echo "$debian_release" >"$root/installed"
 }
 
 parts=("${@:2}")
-[ $# -gt 1 ] || parts=(programs opentofu spring mongodb kube-apiserver apiserver-library ceph)
+[ $# -gt 1 ] || parts=(programs opentofu spring mongodb kube-apiserver apiserver-library ceph mariadb)
 for part in "${parts[@]}"; do
     echo "== $part"
     case $part in
@@ -82,6 +106,7 @@ for part in "${parts[@]}"; do
         for version in "${apiserver_library_versions[@]}"; do build_apiserver_library "$version"; done
         ;;
     ceph) install_ceph "$clients/ceph" ;;
+    mariadb) install_mariadb "$clients/mariadb" ;;
     *) echo "no such part: $part" >&2 && exit 2 ;;
     esac
 done

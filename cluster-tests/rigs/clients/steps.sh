@@ -53,6 +53,21 @@ kill_first_node() {
 }
 create_unused_key() { KES_SERVER=$second "$kes" key create "unused-$SRANDOM"; }
 
+# Restarts the nodes with a KV mount.
+enable_kv() { # MOUNT
+    DEV_CLUSTER_CONFIG=$'transit:\n  enabled: true\n  kv_mount: '$1$'\naws_kms:\n  enabled: true\n'
+    start_cluster
+    wait_for prints '^ *Level *[6-9]' "$kes" cluster status
+}
+
+# Sets `leader` and `follower` to the numbers of two nodes.
+find_leader() {
+    leader=$(wait_for leader_number)
+    # shellcheck disable=SC2034 # The caller uses it.
+    follower=$((leader % 3 + 1))
+}
+leader_number() { grep -oP '^ *Leader +node\K\d' <<<"$("$kes" cluster status)"; }
+
 # Prints a new API key, whose policy allows only the given operations with one key. An OPERATION may also be a full path.
 api_key_for() { # KEY OPERATION...
     local new identity rule rules=''
