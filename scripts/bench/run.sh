@@ -5,6 +5,7 @@
 #                      [--plain | --against PROGRAM] [--check]
 #     scripts/bench/run.sh cluster [--rounds N] [--seconds S] [--failovers N] [--keys N]
 #     scripts/bench/run.sh openbao [--rounds N] [--seconds S] [--failovers N] [--against PROGRAM] [--chart FILE | --only LIST]
+#     scripts/bench/run.sh kv [--rounds N] [--seconds S]
 #     scripts/bench/run.sh s3 [--rounds N] [--seconds S] [--failures N]
 #     scripts/bench/run.sh soak [--minutes N]
 #
@@ -12,6 +13,7 @@
 # `--against PROGRAM` compares with another build of the server instead, to show the cost of a change.
 # `cluster` measures a three-node cluster on this machine (about three minutes).
 # `openbao` compares that cluster with three OpenBao nodes, which also use Raft (about ten minutes).
+# `kv` compares reads of KV secrets with OpenBao, and measures listings (about four minutes). It needs wrk.
 # `s3` measures at the S3 endpoint of a real MinIO (about five minutes). It needs root, wrk and micromamba.
 # `soak` puts a cluster under load for 15 minutes. It fails if a node's resource usage grows, a request fails, the
 # leader changes or an error is logged.
@@ -19,7 +21,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 target=${CARGO_TARGET_DIR:-target}
-if [ "${1-}" = openbao ]; then
+if [ "${1-}" = openbao ] || [ "${1-}" = kv ]; then
     . cluster-tests/rigs/keystores/servers.sh
 fi
 
@@ -31,6 +33,9 @@ echo "Machine: $(uname -sr), $(nproc) processors," \
     "load average $(cut -d ' ' -f 1 /proc/loadavg)"
 echo "Revision: $(git describe --always --dirty 2>/dev/null || echo unknown)"
 
+if [ "${1-}" = kv ]; then
+    exec scripts/testing/isolate.sh --loopback scripts/bench/kv.py "$target/release/kes" "$KES_TEST_OPENBAO" "${@:2}"
+fi
 if [ "${1-}" = s3 ]; then
     . cluster-tests/rigs/object-store/install.sh
     exec scripts/testing/isolate.sh --loopback cluster-tests/rigs/object-store/benchmark.py "$target/release/kes" "$minio" "$mc" "${@:2}"
