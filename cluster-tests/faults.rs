@@ -14,6 +14,7 @@ mod mishap_rounds;
 mod operator;
 mod rounds;
 mod scenarios;
+mod secret_load;
 mod test_cluster;
 
 use test_cluster::Keystore;

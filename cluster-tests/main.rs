@@ -26,6 +26,7 @@ mod faults;
 mod harness;
 mod keys;
 mod keystores;
+mod kv;
 mod logins;
 mod manual;
 mod monitoring;

@@ -3,6 +3,7 @@
 mod cluster;
 mod getting_started;
 mod key_shares;
+mod kv;
 mod reader;
 mod server;
 mod shares_and_services;
@@ -120,6 +121,7 @@ fn every_command_of_the_manual_works() {
         scope.spawn(|| {
             key_shares::follow(&manual);
             vault::follow(&manual);
+            kv::follow(&manual);
         });
     });
     let overwriting = manual.overwriting_blocks();

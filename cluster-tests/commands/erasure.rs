@@ -6,6 +6,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
 use super::new_cluster::{DIRECTORY, NewCluster};
+use crate::harness::api_settings::KV_API;
+use crate::harness::clients::kv::KvClient;
+use crate::harness::clients::transit::Client;
 use crate::harness::files::files_below;
 use crate::harness::server::Server;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
@@ -130,6 +133,42 @@ fn purged_keys_and_versions_are_erased_and_removed_keys_are_kept() {
         "for step in disable rm purge; do kes key version $step k 2; done",
     );
     cluster.succeeds("kes key rm k; kes cluster erase | grep 'versions of k can'; kes key restore k; kes key dek k");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn purged_and_expired_secrets_are_erased() {
+    for (hour_ms, command) in [("3600000", "kes kv purge"), ("60", ":")] {
+        let cluster = NewCluster::init(1);
+        cluster.run.set_variable("KES_TEST_HOUR_MS", hour_ms);
+        cluster.succeeds(&format!(r#"printf '{KV_API}' >>"$1/node1/config.yml""#));
+        let servers = start(&cluster, 1, "1h");
+        let scanner = Scanner::new(&cluster);
+        let token = cluster
+            .succeeds(r#"cat "$1/admin.apikey""#)
+            .trim()
+            .to_owned();
+        let kv = KvClient(Client {
+            token,
+            ..Client::admin(servers[0].port)
+        });
+
+        kv.put("gone", &["1"]).await;
+        kv.put("kept", &["1", "2", "3"]).await;
+        let is_stored = |version| !scanner.files_with(version).is_empty();
+        let erased = ["/secret/gone", "~/secret/kept~.00000002"];
+        assert!(erased.into_iter().all(is_stored));
+
+        kv.remove("gone").await;
+        kv.change("destroy", "kept", &[2]).await;
+        cluster.succeeds(&format!(
+            "{command} secret/gone; {command} --version 2 secret/kept"
+        ));
+        wait_for(command, WAIT_TIMEOUT, || {
+            (!erased.into_iter().any(is_stored)).then_some(())
+        });
+        cluster.succeeds("kes cluster status --wait");
+        assert_eq!(kv.versions("kept").await, ["1", "404", "3"]);
+    }
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! Tests takeovers during which nodes return, or the operator forgets a step. Each test follows the advice of `kes diagnose`.
 
 use super::sites::{assert_takeover_refused, take_over, voters};
+use crate::harness::api_settings::KV_API;
 use crate::harness::certs::api_key;
 use crate::harness::clients::keys::{assert_decrypts, encrypt};
+use crate::harness::clients::kv::KvClient;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::cluster_setups::add_second_site;
 use crate::harness::diagnose::until_finding;
@@ -380,4 +382,54 @@ async fn a_snapshot_with_lost_keys_prevents_the_end_of_a_takeover() {
             && String::from_utf8_lossy(&ended.stderr).contains("node1 was not compared"),
         "{ended:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn no_secret_is_absent_or_changes_until_the_takeover_has_ended() {
+    let mut cluster = Cluster::prepare(1);
+    cluster.append_config_section(KV_API);
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    let mut cluster = with_second_site(cluster, 1, KV_API).await;
+    let [first, second] = [0, 1].map(|index| KvClient::admin(&cluster.nodes[index]));
+
+    second.put("a", &["1", "2"]).await;
+    second.change("delete", "a", &[1]).await;
+    second.put("rescued", &["1"]).await;
+    second.remove("rescued").await;
+    cluster.nodes[1].stop();
+    cluster.nodes[0].kes_ok("kv restore secret/rescued");
+    first.put("a", &["3"]).await;
+    first.put("new/b", &["1"]).await;
+    lose_first_site(&mut cluster, &["--force"]).await;
+
+    assert_eq!(second.versions("a").await, ["503", "2", "503"]);
+    for line in [
+        "GET data/new/b",
+        "LIST metadata/new",
+        "POST data/a",
+        "DELETE data/a",
+        "DELETE metadata/new/b",
+    ] {
+        assert_eq!(second.status(line).await, 503, "{line}");
+    }
+
+    let report = rejoin(&mut cluster, 0);
+    let node = &cluster.nodes[1];
+    assert!(
+        report.contains("KV secret secret/rescued: in use in the old data"),
+        "{report}"
+    );
+    node.kes_ok(report.split_once("run: kes ").expect("a command").1.trim());
+    assert!(
+        node.kes_error("cluster site end-takeover --yes")
+            .contains("After a takeover")
+    );
+    node.kes_ok("kv restore secret/rescued");
+    node.kes_ok("cluster site end-takeover --yes");
+
+    assert_eq!(second.get("rescued").await, "1");
+    assert_eq!(second.versions("a").await, ["404", "2", "3"]);
+    assert_eq!(second.get("new/b").await, "1");
 }

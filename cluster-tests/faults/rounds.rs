@@ -6,6 +6,7 @@ use super::fault::{Fault, pick_victim};
 use super::mishap::DiskOrMembershipFault;
 use super::mishap_rounds;
 use super::operator::RoundStatistics;
+use super::secret_load::SecretLoad;
 use super::test_cluster::{Keystore, NODES, TestCluster};
 use crate::harness::history::{Call, CallResponse, OperationCounts};
 use crate::harness::machine::proxy::LinkMode;
@@ -152,6 +153,7 @@ async fn run_round(
     let load = Load::start(&endpoints, &format!("r{round}"), CLIENTS, rng);
     load.until_created(CREATES, WAIT_TIMEOUT).await;
     let is_quiet = rng.chance(25);
+    let secrets = (!is_quiet).then(|| SecretLoad::start(&endpoints, round));
     if is_quiet {
         story.push("quiet".to_owned());
         load.set_paused(true);
@@ -187,6 +189,9 @@ async fn run_round(
     // Check that the cluster serves again.
     load.until_created(CREATES, WAIT_TIMEOUT).await;
     let outcome = load.stop().await;
+    if let Some(secrets) = secrets {
+        secrets.check(&endpoints).await;
+    }
     outcome.check(&endpoints, WAIT_TIMEOUT).await;
     stage.assert_no_panic();
     outcome.history.operation_counts()

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::harness::api_settings::OTHER_APIS;
+use crate::harness::api_settings::{AWS_KMS_API, KV_API};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::ClientSettings;
 use crate::harness::machine::faulty_disk::{self, DiskFault};
@@ -88,7 +88,7 @@ impl TestCluster {
         let network = cluster.route_through_proxies(rng);
         match keystore {
             Keystore::External => cluster.mount_directory(),
-            Keystore::Cluster => cluster.append_config_section(OTHER_APIS),
+            Keystore::Cluster => cluster.append_config_section(&[AWS_KMS_API, KV_API].concat()),
         }
         let runs: Vec<_> = cluster.nodes.iter().map(|node| &*node.run).collect();
         faulty_disk::preload_library(&runs);

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use keswick_access::Access;
 use keswick_api::{Route, kes_routes};
 use keswick_wire::{
-    audit_search, aws_secrets, cluster, diagnosis, identity, key, log, log_level, policy, reload,
-    signing, status,
+    audit_search, aws_secrets, cluster, diagnosis, identity, key, kv, log, log_level, policy,
+    reload, signing, status,
 };
 use schemars::Schema;
 use schemars::generate::SchemaSettings;
@@ -55,6 +55,9 @@ struct RouteText {
     summary: String,
     description: Option<String>,
     flag: Option<(String, String)>,
+    /// Descriptions of the query parameters that are texts.
+    #[serde(default)]
+    query: BTreeMap<String, String>,
     request: Option<String>,
     #[serde(default)]
     is_request_optional: bool,
@@ -177,8 +180,16 @@ fn operation(source: &Source, group: &Group, text: &RouteText, route: &Route) ->
         let (schema, description) = (json!({"type": "string"}), &source.parameters[name]);
         json!({"name": name, "in": "path", "required": true, "description": description, "schema": schema})
     });
-    let in_query = text.flag.iter().map(|(name, description)| {
-        json!({"name": name, "in": "query", "description": description, "schema": {"type": "boolean"}})
+    let flag = text
+        .flag
+        .iter()
+        .map(|(name, description)| (name, description, "boolean"));
+    let texts = text
+        .query
+        .iter()
+        .map(|(name, description)| (name, description, "string"));
+    let in_query = flag.chain(texts).map(|(name, description, kind)| {
+        json!({"name": name, "in": "query", "description": description, "schema": {"type": kind}})
     });
     let parameters = Vec::from_iter(in_path.chain(in_query));
     if !parameters.is_empty() {
@@ -222,6 +233,7 @@ fn derived_schemas() -> Map<String, Value> {
         aws_secrets::AwsSecretsRequest, cluster::JoinRequest, cluster::MemberChangeRequest,
         key::KeyEditRequest, key::KeyVersionChangeRequest, key::RestoreOrPurgeRequest,
         key::RotationScheduleRequest, log_level::ModuleLevelOverride, audit_search::AuditQuery,
+        kv::SecretImportRequest<'_>, kv::SecretTargetRequest,
         signing::CreateSigningKeyRequest, signing::SignatureRequest,
     );
     requests.extend(schemas!(settings.for_serialize();
@@ -233,6 +245,7 @@ fn derived_schemas() -> Map<String, Value> {
         key::KeyPurgeResponse, key::KeyRotationResponse, log::AuditEvent, log::ErrorEvent,
         log_level::LogLevels, policy::PolicyDescription, policy::PolicyList, policy::PolicyResponse,
         reload::ReloadReport, status::ApiRoute, status::StatusResponse, status::VersionResponse,
+        kv::SecretImportResponse, kv::SecretList,
         audit_search::SearchPart, signing::SignResponse, signing::VerifyResponse,
     ));
     requests

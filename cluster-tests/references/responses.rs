@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::openapi::{JSON_LINES, describe, entries, operations, resolve};
+use crate::harness::api_settings::KV_API;
 use crate::harness::certs::{encode_base64, identity};
+use crate::harness::clients::kv::KvClient;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Request, Response};
 use crate::harness::server::free_port;
@@ -350,6 +352,7 @@ async fn real_responses_fit_the_description() {
     }
     cluster.remove_predefined_keys();
     cluster.append_config_section("api:\n  /v1/live:\n    skip_auth: true\n");
+    cluster.append_config_section(KV_API);
     cluster.start_all();
     let [first, second, third] = &cluster.nodes[..] else {
         panic!("three nodes")
@@ -423,6 +426,15 @@ async fn real_responses_fit_the_description() {
     admin.fails("removeMember missing", 404).await;
     admin.ok("removeMember node3").await;
     waiting.ok("leaveCluster").await;
+    let secret = json!({"versions": [{"created_at": "2027-01-01T00:00:00Z", "data": {"v": 1}}]});
+    admin.expect("importSecret secret/a", secret, 200).await;
+    admin.ok("listSecrets").await;
+    for id in ["restoreSecret secret/a", "purgeSecret secret/a"] {
+        admin.expect(id, json!({"version": 1}), 409).await;
+        admin.expect(id, json!({"id": "1"}), 404).await;
+        KvClient::admin(first).change("destroy", "a", &[1]).await;
+        admin.expect(id, json!({"version": 1}), 200).await;
+    }
     admin.ok("eraseDeletedKeys").await;
     admin.ok("reload").await;
     first.run.write("server.yml", "{");

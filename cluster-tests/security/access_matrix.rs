@@ -8,7 +8,7 @@ use keswick_api::{FrontEnd, ListedRoute, all_routes};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::harness::api_settings::OTHER_APIS;
+use crate::harness::api_settings::{AWS_KMS_API, KV_API};
 use crate::harness::certs::{api_key, encode_base64, identity};
 use crate::harness::clients::aws::AwsClient;
 use crate::harness::clients::requests::{post, send_ok};
@@ -46,7 +46,7 @@ fn needs_quorum(route: &ListedRoute) -> bool {
         (FrontEnd::Kes | FrontEnd::Transit, "/v1/key/create/" | "/v1/key/import/") => false,
         // `ScheduleKeyDeletion` is rejected, because the keystore could not restore the key.
         (FrontEnd::Aws, "/v1/key/delete/") => false,
-        (_, path) => NEED_QUORUM.contains(&path),
+        (_, path) => NEED_QUORUM.contains(&path) || path.starts_with("/v1/kv/"),
     }
 }
 
@@ -143,6 +143,7 @@ fn body_for(route: &ListedRoute) -> Value {
         (_, "/v1/key/hmac/") => json!({"message": "aGk="}),
         (_, "/v1/policy/write/") => json!({"allow": ["/v1/status"]}),
         (_, "/v1/policy/assign/") => json!({"identity": "a".repeat(64)}),
+        (_, "/v1/kv/write/" | "/v1/kv/delete/") => json!({"data": {}, "versions": [1]}),
         _ => json!({}),
     }
 }
@@ -189,7 +190,7 @@ async fn start(has_external_keystore: bool) -> Cluster {
     if has_external_keystore {
         cluster.share_directory();
     }
-    cluster.append_config_section(OTHER_APIS);
+    cluster.append_config_section(&[AWS_KMS_API, KV_API].concat());
     let allowed = String::from_iter(rules("*").iter().map(|rule| format!("    - {rule}\n")));
     for node in &mut cluster.nodes {
         node.replace_in_config("    - /*\n", &allowed);

@@ -36,6 +36,11 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
     let cluster = cluster_with_transit().await;
     let (node, bao) = (&cluster.nodes[0], start_source(&cluster.nodes[0]));
     assert_import(node, &bao, "", 1, &["no keys at the mount"]);
+
+    // The source now lists the folder `import/`, which is no key.
+    bao.root_request("GET", "transit/wrapping_key", &Value::Null);
+    assert_import(node, &bao, "", 0, &[]);
+
     let keys = [
         (
             "a.b",
@@ -455,4 +460,29 @@ async fn keys_that_were_imported_into_the_source_or_exported_from_it_are_explain
         "Keys: 2 copied, 1 failed",
     ];
     assert_import(node, &bao, "--make-exportable", 3, &texts);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn a_key_without_a_private_key_is_not_made_exportable() {
+    let cluster = cluster_with_transit().await;
+    let (node, bao) = (&cluster.nodes[0], start_source(&cluster.nodes[0]));
+    for kind in ["ecdsa-p256", "ed25519"] {
+        node.kes_ok(&format!("key create --type {kind} own-{kind}"));
+        let public_key = node.kes_ok(&format!("key public own-{kind}"));
+        bao.put(
+            &format!("transit/keys/{kind}/import"),
+            &json!({"type": kind, "public_key": public_key}),
+        );
+
+        assert_import(
+            node,
+            &bao,
+            &format!("--make-exportable {kind}"),
+            3,
+            &["no private key"],
+        );
+        let key = bao.root_request("GET", &format!("transit/keys/{kind}"), &Value::Null);
+        assert_eq!(key["data"]["exportable"], false);
+    }
 }

@@ -48,7 +48,8 @@ impl fmt::Display for SecretPath {
     }
 }
 
-/// Returns `MOUNT/PATH` if the stored `name` belongs to a secret, and `None` if it belongs to a key.
+/// Returns `MOUNT/PATH` if the stored `name` belongs to a secret, and `None` if it belongs to a
+/// key.
 pub fn secret_path_of(name: &str) -> Option<&str> {
     name.strip_prefix('/')
 }

@@ -158,6 +158,30 @@ fn resolve_mount(text: &str) -> Result<&str, ConfigError> {
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_kv_mount_overlaps_with_no_other_path() {
+        let resolve = |list: &str| {
+            let texts = Vec::from_iter(list.split(',').map(str::to_owned));
+            let mounts = resolve_kv_mounts(&texts, &["a/transit"].into());
+            mounts.ok().map(|mounts| mounts.join(","))
+        };
+
+        assert_eq!(resolve("/kv/,kv,a/kv,kv2").as_deref(), Some("a/kv,kv,kv2"));
+        assert_eq!(resolve("").as_deref(), Some(""));
+        for list in [
+            "/",
+            "sys",
+            "key/x",
+            "a",
+            "a/transit",
+            "a/transit/x",
+            "kv,kv/x",
+            "k v",
+        ] {
+            assert_eq!(resolve(list), None, "{list}");
+        }
+    }
+
     fn mount(mount: &str) -> Result<String, String> {
         let file = RawTransitConfig {
             enabled: true,

@@ -161,7 +161,8 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
         Kind::Handshake => "see 'KesTlsHandshakeFailures' in repair/alerts.md",
         Kind::InvalidBody => "correct the client; the error log has the paths of its requests",
         Kind::UnservedRequest => {
-            "correct the client; see 'Differences from Vault' in connect/vault-transit.md"
+            "correct the client or the node; see 'Differences from Vault' in \
+             connect/vault-transit.md, or 'Requests' in connect/kv.md"
         }
         Kind::Other => "read the error log; see repair/messages.md",
     }

@@ -3,6 +3,7 @@
 pub(crate) mod aws;
 pub(crate) mod frames;
 pub(crate) mod keys;
+pub(crate) mod kv;
 pub(crate) mod load;
 pub(crate) mod migration_load;
 pub(crate) mod requests;

@@ -10,7 +10,7 @@ cd "$(dirname "$0")/../../.."
 
 runs=(bao-{cli,kv} hvac{,-kv} mariadb aws-cli encryption-sdk mongodb ansible-{vault,aws} {sops,tink,terraform}\ {transit,aws} ceph\ {sse-s3,sse-kms,kv})
 for version in "${kube_apiserver_versions[@]}" "${apiserver_library_versions[@]}"; do runs+=("kubernetes $version"); done
-runs+=("login ${kube_apiserver_versions[-1]}" spring opentofu two-mounts)
+runs+=("login ${kube_apiserver_versions[-1]}" spring opentofu two-mounts rustfs\ {transit,kv2} go-clients)
 
 passed=0 failed=0
 for run in "${runs[@]}"; do

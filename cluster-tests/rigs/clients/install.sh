@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Installs the clients that all.sh tests, in the versions of versions.sh and requirements.txt.
 # Usage: cluster-tests/rigs/clients/install.sh CLIENTS [PART]...
-# CLIENTS is the target folder. PART is programs, opentofu, spring, mongodb, kube-apiserver, apiserver-library, ceph or mariadb; the default is all.
-# Needs micromamba, Maven and Go. The parts ceph and mariadb need only apt and debian-archive-keyring.
+# CLIENTS is the target folder. PART is programs, opentofu, spring, mongodb, kube-apiserver, apiserver-library, ceph,
+# mariadb, rustfs or go-clients; the default is all.
+# Needs micromamba, Maven, Go and cargo. The parts ceph and mariadb need only apt and debian-archive-keyring.
 set -euo pipefail
 clients=$(realpath -m "${1:?name a folder for the clients}")
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --caches --write "$clients" bash "$0" "$@"
@@ -82,7 +83,7 @@ install_ceph() { # ROOT
 }
 
 parts=("${@:2}")
-[ $# -gt 1 ] || parts=(programs opentofu spring mongodb kube-apiserver apiserver-library ceph mariadb)
+[ $# -gt 1 ] || parts=(programs opentofu spring mongodb kube-apiserver apiserver-library ceph mariadb rustfs go-clients)
 for part in "${parts[@]}"; do
     echo "== $part"
     case $part in
@@ -106,6 +107,11 @@ for part in "${parts[@]}"; do
         for version in "${apiserver_library_versions[@]}"; do build_apiserver_library "$version"; done
         ;;
     ceph) install_ceph "$clients/ceph" ;;
+    rustfs)
+        cargo build --locked --ignore-rust-version --manifest-path cluster-tests/rigs/clients/rustfs/Cargo.toml --target-dir "$clients/rustfs"
+        install "$clients/rustfs/debug/rustfs-client" "$clients"
+        ;;
+    go-clients) go -C cluster-tests/rigs/clients/go-clients build -buildvcs=false -ldflags=-w -o "$clients/go-clients" . ;;
     mariadb) install_mariadb "$clients/mariadb" ;;
     *) echo "no such part: $part" >&2 && exit 2 ;;
     esac

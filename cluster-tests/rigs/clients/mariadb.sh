@@ -8,6 +8,9 @@ set -euo pipefail
 program=$(realpath "$3")
 # shellcheck source=cluster-tests/rigs/clients/steps.sh
 . "$(dirname "$0")/steps.sh"
+# shellcheck source=cluster-tests/rigs/common/manual-blocks.sh
+. "$here/../common/manual-blocks.sh"
+: "${KES_ISOLATED:?}"
 
 mariadb=$clients/mariadb source=http://127.0.0.1:8200 balancer=https://127.0.0.1:7373 year_ms=31536000000
 # The key server of MariaDB and of `bao`.
@@ -80,27 +83,14 @@ read_tables() {
     for table in $(seq $tables); do prints '^1000$' read_table "$table"; done
 }
 
-# Starts an HAProxy that repeats failed reads at another node. Passing TLS through is not enough: after one failed read
+# Starts the manual's HAProxy, which repeats failed reads at another node. Passing TLS through is not enough: after one failed read
 # of a key version, MariaDB reports the table as corrupted until it restarts.
 start_haproxy() {
     cat nodes/server.{crt,key} >kms.pem
-    cat >haproxy.cfg <<END
-listen kms
-    bind ${balancer#https://} ssl crt $work/kms.pem
-    mode http
-    timeout connect 1s
-    timeout client 130s
-    timeout server 5s
-    retry-on all-retryable-errors
-    http-request disable-l7-retry unless METH_GET
-    option redispatch 1
-    option httpchk
-    http-check send meth GET uri /v1/sys/health ver HTTP/1.1 hdr Host localhost
-    default-server check ssl ca-file $SSL_CERT_FILE inter 1s
-    server node1 127.0.0.1:$first
-    server node2 127.0.0.1:$((first + 10))
-    server node3 127.0.0.1:$((first + 20))
-END
+    commands "$checkout/src/docs/connect/kv.md" MariaDB haproxy | sed "
+        s/node1.example.org:7373/127.0.0.1:$first/; s/node2.example.org:7373/127.0.0.1:$((first + 10))/
+        s/node3.example.org:7373/127.0.0.1:$((first + 20))/; s/kms.example.org/localhost/
+        s|/etc/haproxy/servers.crt|$SSL_CERT_FILE|; s|/etc/haproxy/|$work/|" >haproxy.cfg
     daemon haproxy haproxy -db -n 100 -f haproxy.cfg
     wait_for is_listening "${balancer##*:}"
 }

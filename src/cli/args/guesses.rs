@@ -59,9 +59,11 @@ pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {
             let found = paths.iter().filter(|path| {
                 path.starts_with(&format!("{parent} ")) && path.ends_with(&format!(" {name}"))
             });
-            // Keep one command of each top-level group, which is the shortest.
+            // Keep one command of each top-level group, which is the shortest. Few users have KV
+            // secrets, so that group comes last.
             let mut found = Vec::from_iter(found.map(String::as_str));
             found.dedup_by_key(|path| path.split(' ').nth(1));
+            found.sort_by_key(|path| path.starts_with("kes kv "));
             found.truncate(2);
             (!found.is_empty()).then(|| found.join("' or '"))
         })

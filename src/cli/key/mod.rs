@@ -6,7 +6,8 @@ mod create;
 mod encryption;
 mod import;
 mod import_vault;
-pub(crate) mod lifecycle;
+mod lifecycle;
+pub(crate) mod removed_keys;
 mod signing;
 mod uses;
 
@@ -48,8 +49,8 @@ pub(crate) async fn run(command: &KeyCommand) -> Result<(), Failure> {
         KeyCommand::Enable(args) => lifecycle::set_enabled(true, args).await,
         KeyCommand::Edit(args) => attributes::edit(args).await,
         KeyCommand::Version { command } => lifecycle::change_version(command).await,
-        KeyCommand::Restore(args) => lifecycle::restore(args).await,
-        KeyCommand::Purge(args) => lifecycle::purge(args).await,
+        KeyCommand::Restore(args) => removed_keys::restore(args).await,
+        KeyCommand::Purge(args) => removed_keys::purge(args).await,
     }
 }
 
@@ -124,7 +125,7 @@ async fn list(args: &KeyListArgs) -> Result<(), Failure> {
     let pattern = ls::pattern("kes key ls", &args.list.rest)?.unwrap_or("*");
     let client = connect::connect(&args.list.connection)?.client;
     if args.deleted {
-        return lifecycle::list_deleted(&client, pattern, &args.list).await;
+        return removed_keys::list_deleted(&client, pattern, &args.list).await;
     }
 
     let names = ls::fetch("failed to list keys: ", client.list_keys(pattern)).await?;

@@ -5,15 +5,17 @@ mod import_vault;
 
 use keswick_base::secret_path::SecretPath;
 use keswick_client::Client;
-use keswick_wire::kv::{ListedSecret, ListingKind, SecretTargetRequest};
+use keswick_wire::kv::{ListedSecret, ListingKind, SecretList, SecretTargetRequest};
 use serde_json::{Value, json};
 
 use self::args::{KvCommand, KvListArgs, KvPurgeArgs, KvTargetArgs};
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
-use crate::key::lifecycle::{confirm_purge, format_hours, report_purge};
-use crate::terminal::output::{Output, print_note, quote, report_change, table};
+use crate::key::removed_keys::{confirm_purge, format_hours, report_purge};
+use crate::terminal::output::{
+    Output, print_labeled_error, print_note, quote, report_change, table,
+};
 use crate::terminal::time::format_in_server_zone;
 
 /// Runs a command under `kes kv`.
@@ -45,7 +47,9 @@ async fn list(args: &KvListArgs) -> Result<(), Failure> {
     let mut secrets = Vec::new();
     for kind in kinds {
         let listed = client.list_secrets(*kind, prefix).await;
-        secrets.extend(listed.or_failure("failed to list secrets: ")?.secrets);
+        let listed = listed.or_failure("failed to list secrets: ")?;
+        warn_if_unserved(&listed);
+        secrets.extend(listed.secrets);
     }
     secrets.sort_by_cached_key(|one| (one.path.clone(), one.written_at.clone()));
 
@@ -58,6 +62,18 @@ async fn list(args: &KvListArgs) -> Result<(), Failure> {
             let header = ["Secret", "Version", "State", "Written"];
             output.print(&table(header, secrets.iter().map(columns)))
         }
+    }
+}
+
+/// Warns of the first listed secret whose mount the responding node doesn't serve.
+fn warn_if_unserved(listed: &SecretList) {
+    let folders = Vec::from_iter(listed.mounts.iter().map(|mount| format!("{mount}/")));
+    let is_served = |path: &str| folders.iter().any(|folder| path.starts_with(folder));
+
+    if let Some(secret) = listed.secrets.iter().find(|one| !is_served(&one.path)) {
+        let path = quote(&secret.path);
+        let warning = format!("clients cannot read {path}: its mount is not in 'transit.kv_mount'");
+        print_labeled_error("WARNING:", &warning);
     }
 }
 

@@ -81,8 +81,17 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
         .await
         .or_failure(&context)?;
 
-    for rule in ineffective_rules(&Policy::new(policy.allow.0, policy.deny.0)) {
+    let policy = Policy::new(policy.allow.0, policy.deny.0);
+    for rule in ineffective_rules(&policy) {
         print_labeled_error("WARNING:", &rule.to_string());
+    }
+
+    if policy.has_secret_rules()
+        && let Ok(stored) = client.get_policy(name).await
+        && stored.kv_rules_inactive
+    {
+        let warning = "the KV rules grant nothing; repeat this command after 'kes cluster upgrade'";
+        print_labeled_error("WARNING:", warning);
     }
 
     let line = format!("Stored policy {}", quote(name));

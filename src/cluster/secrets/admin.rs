@@ -63,7 +63,8 @@ impl<R: Replica> SecretStore<R> {
         .await
     }
 
-    /// Restores a removed secret, or turns a destroyed version into a deleted one.
+    /// Restores a removed secret, or turns a destroyed version into a deleted one. Unlike other
+    /// changes, this works before a takeover ends, so that clients never get 404 for the secret.
     ///
     /// # Errors
     ///
@@ -104,6 +105,7 @@ impl<R: Replica> SecretStore<R> {
     ) -> Result<Vec<String>, SecretError> {
         let name = path.stored_name();
         let found = self.find_restorable(name, target).await?;
+        self.with_state(|state| self.check_complete(state))?;
 
         // Unlike with keys, an unreachable member is no obstacle, because it serves no secrets.
         let objection = self.0.raft.check_objections().await;
@@ -129,17 +131,16 @@ impl<R: Replica> SecretStore<R> {
         target: Deleted,
     ) -> Result<(RequestId, Option<u32>), SecretError> {
         self.with_current_state(|state| {
-            self.check_complete(state)?;
             let number = match target {
                 Deleted::Key(id) if state.removed_record(name, id).is_some() => {
                     return Ok((id, None));
                 }
                 Deleted::Version(number) => number,
-                Deleted::Key(_) | Deleted::AddedVersion(..) => return Err(SecretError::Absent),
+                Deleted::Key(_) | Deleted::AddedVersion(..) => return Err(self.absence(state)),
             };
 
             let found = state.key(name).zip(state.stage(name, number));
-            let (secret, stage) = found.ok_or(SecretError::Absent)?;
+            let (secret, stage) = found.ok_or_else(|| self.absence(state))?;
             let problem = match stage {
                 VersionStage::Removed { .. } => return Ok((secret.request_id, Some(number))),
                 VersionStage::Erased => "the version is already erased",

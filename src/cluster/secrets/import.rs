@@ -125,6 +125,12 @@ impl<R: Replica> SecretStore<R> {
     ) -> Result<(), SecretError> {
         let conflict = |text| Err(SecretError::Conflict(text));
         let highest = state.latest_version(name).unwrap_or(0);
+        let count = source.len();
+        if count != highest as usize {
+            return conflict(format!(
+                "the highest version is {highest}, but {count} at the source"
+            ));
+        }
 
         for (number, (_, json)) in (FIRST_VERSION..=highest).zip(source) {
             let status = metadata_of(state, name, number)?.status;
@@ -144,12 +150,7 @@ impl<R: Replica> SecretStore<R> {
             }
         }
 
-        match source.len() {
-            count if count == highest as usize => Ok(()),
-            count => conflict(format!(
-                "the highest version is {highest}, but {count} at the source"
-            )),
-        }
+        Ok(())
     }
 }
 

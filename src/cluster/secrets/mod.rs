@@ -13,7 +13,7 @@ mod write;
 
 use keswick_base::limits::{
     CLUSTER_KEYS_MAX, CLUSTER_SECRET_BYTES_MAX, CLUSTER_VERSIONS_MAX, KEY_VERSIONS_MAX,
-    MANY_SECRET_VERSIONS, SECRET_VALUE_BYTES_MAX,
+    SECRET_VALUE_BYTES_MAX,
 };
 use keswick_base::secret_path::secret_path_of;
 use keswick_keystore::StoreError;
@@ -23,6 +23,7 @@ use keswick_state_machine::level::SECRETS_LEVEL;
 use keswick_state_machine::{Rejection, State};
 use keswick_wire::transit::kv::CAS_MISMATCH;
 
+pub(crate) use self::read::status_of;
 pub use self::write::SecretVersionChange;
 use crate::error::{CLUSTER_STORE, awaits_merge, failed, propose_error, unavailable};
 use crate::keys::keystore::RaftKeyStore;
@@ -173,9 +174,10 @@ pub(crate) fn secret_limit_warning(state: &State) -> Option<String> {
         ));
     }
 
-    let path = secret_path_of(usage.with_many_versions.first()?)?;
+    let names = usage.with_many_versions.iter();
+    let counted = names.filter_map(|name| state.latest_version(name).zip(secret_path_of(name)));
+    let (count, path) = counted.max()?;
     Some(format!(
-        "the KV secret '{path}' has reached {MANY_SECRET_VERSIONS} of at most {KEY_VERSIONS_MAX} \
-         versions"
+        "the KV secret '{path}' has {count} of at most {KEY_VERSIONS_MAX} versions"
     ))
 }

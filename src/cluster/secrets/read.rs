@@ -13,9 +13,6 @@ use crate::error::{cluster_unavailable, failed};
 use crate::keys::versions::open_version;
 use crate::replica::Replica;
 
-/// Maximum size of the entries of a folder in a response.
-const LISTING_BYTES_MAX: usize = 32 << 20;
-
 /// A folder with at least one secret, as it was when it was looked up.
 pub struct SecretFolder {
     state: State,
@@ -26,36 +23,20 @@ pub struct SecretFolder {
 impl SecretFolder {
     /// Returns the sorted names of the secrets and subfolders. A subfolder ends with a slash, and
     /// costs one lookup whatever its size. Call this on a thread that may block.
-    ///
-    /// # Errors
-    ///
-    /// [`SecretError::Limit`] if the names are too many for one response.
-    pub fn entries(&self) -> Result<Vec<&str>, SecretError> {
-        let mut entries = Vec::new();
-        let mut bytes = 0;
+    pub fn entries(&self) -> impl Iterator<Item = &str> {
         let mut names = self.state.key_names_from(self.prefix.clone());
+        std::iter::from_fn(move || {
+            let below = names.next()?.strip_prefix(&self.prefix)?;
+            let Some((folder, _)) = below.split_once('/') else {
+                return Some(below);
+            };
 
-        while let Some(below) = names
-            .next()
-            .and_then(|name| name.strip_prefix(&self.prefix))
-        {
-            let entry = below.split_inclusive('/').next().unwrap_or(below);
-            entries.push(entry);
-
-            bytes += entry.len() + 3;
-            if bytes > LISTING_BYTES_MAX {
-                let text = "the names in this folder exceed 32 MiB; use 'kes kv ls'";
-                return Err(SecretError::Limit(text.to_owned()));
-            }
-
-            // Skip the rest of a subfolder: `0` is the character after the slash.
-            if let Some(folder) = entry.strip_suffix('/') {
-                let after = format!("{}{folder}0", self.prefix);
-                names = self.state.key_names_from(after);
-            }
-        }
-
-        Ok(entries)
+            // Skip the rest of the subfolder: `0` is the character after the slash.
+            names = self
+                .state
+                .key_names_from(format!("{}{folder}0", self.prefix));
+            below.get(..=folder.len())
+        })
     }
 }
 
@@ -156,16 +137,20 @@ pub(super) fn metadata_of(
         _ => state.version(name, number).map(|found| found.created_at),
     };
 
-    let status = match stage_of(state, name, number)? {
-        VersionStage::Added | VersionStage::Used => VersionStatus::Readable,
-        VersionStage::Disabled => VersionStatus::Deleted,
-        VersionStage::Removed { .. } | VersionStage::Erased => VersionStatus::Destroyed,
-    };
     Ok(VersionMetadata {
         number,
         created_at: created_at.ok_or_else(|| unmerged_version(number))?,
-        status,
+        status: status_of(stage_of(state, name, number)?),
     })
+}
+
+/// Returns what the `stage` of a version means for a secret.
+pub(crate) fn status_of(stage: VersionStage) -> VersionStatus {
+    match stage {
+        VersionStage::Added | VersionStage::Used => VersionStatus::Readable,
+        VersionStage::Disabled => VersionStatus::Deleted,
+        VersionStage::Removed { .. } | VersionStage::Erased => VersionStatus::Destroyed,
+    }
 }
 
 /// Returns the stage of a version whose `number` is not above the highest one of the secret `name`.

@@ -39,7 +39,8 @@ impl<R: Replica> SecretStore<R> {
     ///
     /// # Errors
     ///
-    /// [`SecretError::Store`] if the outcome is unknown. After any other error, nothing has changed.
+    /// [`SecretError::Store`] if the outcome is unknown. After any other error, nothing has
+    /// changed.
     pub async fn write(
         &self,
         path: &SecretPath,

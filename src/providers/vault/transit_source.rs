@@ -38,6 +38,7 @@ pub struct TransitKeyInfo {
     /// Whether the key derives other keys from a context.
     pub derived: bool,
     supports_signing: bool,
+    imported_key: bool,
     /// The usable versions, by number.
     keys: Value,
     min_decryption_version: u32,
@@ -166,6 +167,39 @@ impl TransitSource {
         }
 
         Ok(())
+    }
+
+    /// Returns whether each usable version of a key has its private key, or `None` if the token may
+    /// not sign. Only an attempt to sign `message` shows that for a key that the engine has
+    /// imported.
+    pub async fn has_private_keys(
+        &self,
+        name: &str,
+        info: &TransitKeyInfo,
+        message: &[u8],
+    ) -> Result<Option<bool>, RemoteError> {
+        if !info.imported_key || !info.supports_signing {
+            return Ok(Some(true));
+        }
+
+        let first = info.min_encryption_version.max(info.min_decryption_version);
+        for version in first.max(1)..=info.latest_version {
+            let body = json!({"input": base64::encode(message), "key_version": version});
+            match self.put(&["sign", name], &body, "sign").await {
+                Err(RemoteError::Refused { status: 403, .. }) => return Ok(None),
+                Err(RemoteError::Refused { message, .. }) if message.contains("private") => {
+                    return Ok(Some(false));
+                }
+                // Other refusals say nothing against a copy.
+                Ok(_)
+                | Err(RemoteError::Refused {
+                    status: 400 | 500, ..
+                }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+
+        Ok(Some(true))
     }
 
     /// Allows backups and exports of a key. This can't be undone.

@@ -47,8 +47,8 @@ impl State {
     }
 }
 
-/// Updates the [`SecretUsage`] before the record `id` is set to `new`, or removed if that is `None`.
-/// `size` returns the encrypted size of a record.
+/// Updates the [`SecretUsage`] before the record `id` is set to `new`, or removed if that is
+/// `None`. `size` returns the encrypted size of a record.
 pub(crate) fn update_usage<T: Record>(
     state: &mut State,
     id: &str,
@@ -110,8 +110,9 @@ pub(crate) fn check_separation(op: &Op) -> Result<(), Rejection> {
 }
 
 impl VersionChange {
-    /// Returns the stage of a secret's version after this change, or `None` if it keeps its `stage`.
-    /// Unlike with keys, the highest version can be disabled, and any version can be removed.
+    /// Returns the stage of a secret's version after this change, or `None` if it keeps its
+    /// `stage`. Unlike with keys, the highest version can be disabled, and any version can be
+    /// removed.
     pub fn stage_of_secret(self, state: &State, stage: VersionStage) -> Option<VersionStage> {
         use VersionStage::{Added, Disabled, Removed, Used};
 

@@ -29,6 +29,8 @@ pub struct FormerSnapshot {
     pub missing: usize,
     /// Number of keys that a merge could not add, because they conflict with keys of the cluster.
     pub conflicts: usize,
+    /// Number of KV secrets that a merge leaves unreadable or with other values than in the file.
+    pub differing_secrets: usize,
     /// Descriptions of the differences that a merge leaves as they are. A long list is truncated.
     pub differences: Vec<String>,
 }

@@ -1,7 +1,8 @@
 //! JSON bodies of the supported part of Vault's KV API, version 2.
 //!
 //! A value stays a slice of the request body, because a parsed one would not be wiped and would
-//! have its large numbers rounded. Errors are fixed texts, because those of the parser quote values.
+//! have its large numbers rounded. Errors are fixed texts, because those of the parser quote
+//! values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write as _};
@@ -19,6 +20,9 @@ pub const CAS_MISMATCH: &str = "check-and-set parameter did not match the curren
 
 /// Maximum number of versions that one request changes.
 const CHANGED_VERSIONS_MAX: usize = 100;
+
+/// Maximum size of the response that lists a folder.
+const LISTING_BYTES_MAX: usize = 32 << 20;
 
 /// Buffer space for the metadata of one version.
 const METADATA_BYTES: usize = 256;
@@ -217,15 +221,31 @@ pub fn metadata_response(request: &impl Display, versions: &[VersionMetadata]) -
 }
 
 /// Encodes the `entries` of a folder. They need no escaping, because paths are validated.
-pub fn list_response(request: &impl Display, entries: &[&str]) -> Vec<u8> {
-    let bytes: usize = entries.iter().map(|entry| entry.len() + 3).sum();
-    encode_envelope(request, bytes + 16, |text| {
+///
+/// # Errors
+///
+/// The message for the client, if the entries are too many for one response.
+pub fn list_response<'a>(
+    request: &impl Display,
+    entries: impl Iterator<Item = &'a str>,
+) -> Result<Vec<u8>, &'static str> {
+    let body = encode_envelope(request, 0, |text| {
         text.push_str(r#"{"keys":["#);
-        for (index, entry) in entries.iter().enumerate() {
-            text.extend([if index == 0 { "\"" } else { ",\"" }, entry, "\""]);
+        for (index, entry) in entries.enumerate() {
+            text.push_str(if index == 0 { "\"" } else { ",\"" });
+            text.push_str(entry);
+            text.push('"');
+            if text.len() > LISTING_BYTES_MAX {
+                break;
+            }
         }
         text.push_str("]}");
-    })
+    });
+
+    match body.len() <= LISTING_BYTES_MAX {
+        true => Ok(body),
+        false => Err("the names in this folder exceed 32 MiB; use 'kes kv ls'"),
+    }
 }
 
 #[cfg(test)]
@@ -253,6 +273,12 @@ mod tests {
         assert_eq!(cas(r#""cas":-1"#), Some(Some(-1)));
         assert_eq!(cas(r#""cas":"x""#), None);
         assert_eq!(cas(r#""cas":1.5"#), None);
+    }
+
+    #[test]
+    fn a_listing_is_complete_or_refused() {
+        let name = "x".repeat(200);
+        assert!(list_response(&"id", std::iter::repeat(&*name)).is_err());
     }
 
     #[test]

@@ -192,7 +192,13 @@ fn performs(activity: &Activity, wanted: &str) -> bool {
         ("remove", "delete") => true,
         // This is the record of `ReEncrypt` in the AWS KMS API.
         ("encrypt" | "rewrap", "decrypt") => !activity.other_key.is_empty(),
-        (_, operation) => has_operation(operation, wanted),
+        (_, operation) => {
+            // The operations on KV secrets also match the words for the same operations on keys.
+            let of_secret = operation.trim_start_matches("cluster/").strip_prefix("kv/");
+            let word = if wanted == "remove" { "delete" } else { wanted };
+            has_operation(operation, wanted)
+                || of_secret.is_some_and(|operation| has_operation(operation, word))
+        }
     }
 }
 
@@ -241,6 +247,11 @@ fn uses(record: &Value) -> [(u64, Activity); 2] {
 /// Returns what the `record` of a request describes.
 pub fn activity_of(record: &Value) -> Activity {
     let text = |name: &str| record[name].as_str().unwrap_or_default();
+    let operation = match (operation_of(text("path")), text("effect")) {
+        (name, "") => name.to_owned(),
+        (name, effect) => format!("{name}/{effect}"),
+    };
+
     Activity {
         policy: if text("method") == "SERVER" {
             "(server)"
@@ -251,9 +262,9 @@ pub fn activity_of(record: &Value) -> Activity {
         identity: text("identity").to_owned(),
         key: text("key").to_owned(),
         other_key: text("other_key").to_owned(),
-        operation: match (operation_of(text("path")), text("version")) {
-            (name, "") => name.to_owned(),
-            (name, number) => format!("{name}/v{number}"),
+        operation: match text("version") {
+            "" => operation,
+            number => format!("{operation}/v{number}"),
         },
         outcome: text("outcome").to_owned(),
     }

@@ -1,7 +1,7 @@
 //! The part of Vault's KV API, version 2, with which storage systems keep their own keys.
 //!
-//! These clients replace a key after a 404, and NooBaa also after any error with certain words. Only
-//! [`SecretError::Absent`] and a deleted or destroyed version may therefore look like that.
+//! These clients replace a key after a 404, and NooBaa also after any error with certain words.
+//! Only [`SecretError::Absent`] and a deleted or destroyed version may therefore look like that.
 
 pub(super) mod route;
 
@@ -92,14 +92,21 @@ async fn read_metadata(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, 
 }
 
 async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    // A client that asks for pages would never get an empty one.
+    if parameter(request.head.query, "after").is_some() {
+        return Err(invalid_request(
+            "a listing has only one page; leave out 'after'",
+        ));
+    }
+
     let path = request.resource().strip_suffix('/');
     let path = path.filter(|path| is_valid_folder(path));
     let folder = secrets(api)?.folder(path.ok_or(InvalidSecretPath)?).await?;
 
     // The size of the folder is unknown, so always leave the connection's thread.
     let id = request.common.info.trace.request;
-    let encode = move || folder.entries().map(|entries| list_response(&id, &entries));
-    Ok(Reply::json(offload_if_large(usize::MAX, encode).await??))
+    let body = offload_if_large(usize::MAX, move || list_response(&id, folder.entries())).await?;
+    Ok(Reply::json(body.map_err(invalid_request)?))
 }
 
 async fn write(api: &Api, request: &RoutedRequest<'_>, body: Bytes) -> Result<Reply, ApiError> {

@@ -315,7 +315,8 @@ async fn compare(
 fn next_steps(compared: &MergeSummary, file: &Path, can_restore: bool) -> Vec<String> {
     let restore = format!(
         "The deleted keys were in use in the old data, and a merge leaves them deleted. Check \
-         them, and run 'kes key restore' for those that you need{}.",
+         them, and run 'kes key restore' for those that you need{}. For KV secrets, see 'After a \
+         takeover' in connect/kv.md.",
         if can_restore {
             ""
         } else {

@@ -282,6 +282,11 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
                     "{name} has keys that the cluster lacks; run there: kes cluster snapshot merge \
                      {file}"
                 ));
+            } else if snapshot.differing_secrets > 0 {
+                found.push(format!(
+                    "{name} has KV secrets that are deleted in the cluster, or differ, and their \
+                     clients may replace their keys; see 'After a takeover' in connect/kv.md"
+                ));
             }
         }
     }

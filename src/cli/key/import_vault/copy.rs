@@ -100,6 +100,7 @@ impl Copier<'_> {
             }
 
             self.source.check_rights(name, &info).await?;
+            self.check_private_keys(name, &info).await?;
             if self.args.dry_run {
                 return Ok("would be made exportable and copied");
             }
@@ -158,6 +159,28 @@ impl Copier<'_> {
         }
 
         Ok(if exists { "already copied" } else { "copied" })
+    }
+
+    /// Checks that no version is only a public key, before the key becomes exportable for good.
+    async fn check_private_keys(&self, name: &str, info: &TransitKeyInfo) -> Result<(), CopyError> {
+        let found = self
+            .source
+            .has_private_keys(name, info, TEST_MESSAGE)
+            .await?;
+        if found.is_none() {
+            print_note(&format!(
+                "{} cannot be copied if a version has no private key; to check that in advance, \
+                 let the token sign with it",
+                quote(name)
+            ));
+        }
+
+        match found {
+            Some(false) => {
+                Err(BackupError::Unsupported("with a version that has no private key").into())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the settings of the key at the source. Fails if they or the name rule out a copy.

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
+use keswick_base::secret_path::{is_secret_name, secret_path_of};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_state_machine::{State, VersionStage, WholeKey};
 use keswick_wire::diagnosis::FormerSnapshot;
@@ -13,6 +14,7 @@ use keswick_wire::diagnosis::FormerSnapshot;
 use super::MergeConflict;
 use super::merge::compare;
 use crate::root_key::seals::RecordSealer;
+use crate::secrets::status_of;
 use crate::snapshot::open::{OpenSnapshotError, OpenedSnapshot};
 
 /// Maximum number of differences that are described for one file.
@@ -71,7 +73,7 @@ fn compare_file(
                 report
                     .conflicts
                     .iter()
-                    .map(|name| format!("key {name}: conflicts with the cluster")),
+                    .map(|name| format!("{}: conflicts with the cluster", subject(name))),
             );
         }
 
@@ -79,8 +81,13 @@ fn compare_file(
             report
                 .deleted
                 .iter()
-                .map(|name| format!("key {name}: in use in the old data, removed in the cluster")),
+                // `describe_key` names the deleted versions of a current secret.
+                .filter(|name| !is_secret_name(name) || cluster.key(name).is_none())
+                .map(|name| subject(name) + ": in use in the old data, removed in the cluster"),
         );
+
+        let differing = report.deleted.union(&report.conflicts);
+        found.differing_secrets = differing.filter(|name| is_secret_name(name)).count();
 
         for name in cluster.key_names() {
             describe_key(name, old, cluster, lines);
@@ -92,6 +99,11 @@ fn compare_file(
         lines.push(format!("and {more} more"));
     }
     Ok(found)
+}
+
+/// Returns the words for the key or the secret with the stored `name`.
+fn subject(name: &str) -> String {
+    secret_path_of(name).map_or_else(|| format!("key {name}"), |path| format!("KV secret {path}"))
 }
 
 /// Descriptions of values, by their subjects.
@@ -158,9 +170,7 @@ fn describe_key(name: &str, old: &State, cluster: &State, lines: &mut Vec<String
             .iter()
             .any(|removed| removed.key.record.request_id == id)
     {
-        lines.push(format!(
-            "key {name}: removed in the old data, in use in the cluster"
-        ));
+        lines.push(subject(name) + ": removed in the old data, in use in the cluster");
     }
 }
 
@@ -191,16 +201,22 @@ fn key_properties(name: &str, key: &WholeKey, versions: &BTreeSet<u32>) -> Prope
 
     let versions = versions.iter().map(|number| {
         let stage = match key.version(*number).map(|version| version.stage) {
+            stage if is_secret_name(name) => {
+                status_of(stage.unwrap_or(VersionStage::Used)).as_str()
+            }
             None | Some(VersionStage::Added | VersionStage::Used) => "enabled",
             Some(VersionStage::Disabled) => "disabled",
             Some(VersionStage::Removed { .. }) => "removed",
             Some(VersionStage::Erased) => "erased",
         };
-        (format!("key {name}, version {number}"), stage.to_owned())
+        (
+            format!("{}, version {number}", subject(name)),
+            stage.to_owned(),
+        )
     });
 
     own.into_iter()
-        .map(|(part, value)| (format!("key {name}{part}"), value))
+        .map(|(part, value)| (subject(name) + part, value))
         .chain(versions)
         .collect()
 }

@@ -96,7 +96,8 @@ pub enum MergeConflict {
 #[derive(Default, Debug)]
 pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
-    /// Whether the snapshot's current key has been deleted in the cluster.
+    /// Whether the snapshot's current key, or a readable version of its secret, has been deleted in
+    /// the cluster.
     pub(super) is_deleted: bool,
     pub(crate) conflicts: BTreeSet<MergeConflict>,
     /// Whether the snapshot's current key has a secret that the cluster neither has nor remembers
@@ -229,6 +230,7 @@ impl Planner<'_> {
         let own = match (self.find(id), current.filter(|_| entry.is_current())) {
             (Some(copy), Some(current))
                 if copy.owner().is_none()
+                    && !is_secret_name(self.name)
                     && self.has_same_first_version(&entry.key, &current.key)? =>
             {
                 Some(current)
@@ -322,7 +324,8 @@ impl Planner<'_> {
         entry: &Entry,
         own: &Entry,
     ) -> Result<Option<(Entry, Entry)>, SealError> {
-        // Clients read the versions of a secret by number, and could not reach those of another key.
+        // Clients read the versions of a secret by number, and could not reach those of another
+        // key.
         if is_secret_name(self.name)
             || entry.key.versions.is_empty()
             || !self.has_same_first_version(&entry.key, &own.key)?
@@ -388,8 +391,8 @@ impl Planner<'_> {
             // versions. `CreateKey` has the key's ID as its request ID. If the cluster remembers a
             // rejection of that ID, use `MergeKeys` instead. A key from Vault needs `MergeKeys`
             // too, because its first version can't encrypt, and so does a merge after a takeover,
-            // which blocks `CreateKey` and `AddVersion`. A secret must have its highest version from
-            // the start.
+            // which blocks `CreateKey` and `AddVersion`. A secret must have its highest version
+            // from the start.
             [
                 MergedKey {
                     record: MergedRecord::Current(record, settings),
@@ -508,6 +511,9 @@ impl Planner<'_> {
             return Ok(false);
         }
 
+        let is_secret = is_secret_name(self.name);
+        plan.is_deleted |= is_secret && entry.is_current() && hides_version(&own.key, &entry.key);
+
         self.merge_attributes(entry, Some(own), is_current, plan);
         let key = own.key.id();
         let encrypting = own.key.encrypting_version();
@@ -518,7 +524,6 @@ impl Planner<'_> {
         };
 
         // Add the highest version of a secret first, so that no client takes another one for it.
-        let is_secret = is_secret_name(self.name);
         let mut versions = Vec::from_iter(later_versions(&entry.key));
         if is_secret {
             versions.reverse();
@@ -636,6 +641,11 @@ impl Planner<'_> {
     /// Returns whether the snapshot's key and the cluster's key (`own`) match in all the versions
     /// they share.
     fn is_same_key(&self, key: &WholeKey, own: &WholeKey) -> Result<bool, SealError> {
+        // Another import of a secret may never have had a version that the snapshot's import has.
+        if is_secret_name(self.name) && key.id() != own.id() && hides_version(own, key) {
+            return Ok(false);
+        }
+
         Ok(self.has_same_first_version(key, own)? && self.diverged_versions(key, own)?.is_empty())
     }
 
@@ -669,8 +679,9 @@ impl Planner<'_> {
                     known.request_id == version.request_id
                 }
                 Some(known) => {
-                    self.open(self.snapshot, number, &version.sealed)?
-                        == self.open(self.cluster, number, &known.sealed)?
+                    let value = self.open(self.snapshot, number, &version.sealed)?;
+                    let own_value = self.open(self.cluster, number, &known.sealed)?;
+                    value == own_value || have_same_json(&value, &own_value)
                 }
             };
             if !is_same {
@@ -720,6 +731,23 @@ fn later_versions(key: &WholeKey) -> impl Iterator<Item = (u32, &VersionRecord)>
     let later = key.versions.iter();
     let later = later.filter(|(number, _)| *number > FIRST_VERSION);
     later.map(|(number, version)| (*number, version))
+}
+
+/// Returns whether the secret `own` has deleted or destroyed a version that is readable in `other`.
+fn hides_version(own: &WholeKey, other: &WholeKey) -> bool {
+    let is_readable =
+        |version: &VersionRecord| matches!(version.stage, VersionStage::Added | VersionStage::Used);
+
+    own.versions.iter().any(|(number, version)| {
+        let theirs = other.version(*number);
+        !is_readable(version) && theirs.map_or(*number == FIRST_VERSION, is_readable)
+    })
+}
+
+/// Returns whether two versions belong to secrets, and give their clients the same value.
+fn have_same_json(value: &SecretBytes, other: &SecretBytes) -> bool {
+    let values = SecretValue::decode(value.expose()).zip(SecretValue::decode(other.expose()));
+    values.is_some_and(|(one, other)| one.json == other.json)
 }
 
 fn is_first_erased(key: &WholeKey) -> bool {

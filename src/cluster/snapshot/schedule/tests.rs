@@ -681,9 +681,15 @@ async fn new_keys_and_versions_are_saved_early_without_displacing_regular_files(
         pass_early_pause(&mut site).await;
         assert_eq!(site.files("snapshot"), history, "nothing has changed");
 
+        // The order of the nodes' turns depends on their threads. Without the only node that has
+        // the newest regular file, another regular file would be due.
+        let announced = site.world.borrow().announced;
+        let newest = (0..3).max_by_key(|node| announced[*node].map(|status| status.latest));
+        let newest = newest.expect("a node");
+
         for step in 0..6 {
-            site.fail_writes_of(&[step % 3][..usize::from(step == 2)]);
-            site.run_all_except((step == 4).then_some(0));
+            site.fail_writes_of(&[newest][..usize::from(step == 2)]);
+            site.run_all_except((step == 4).then_some((newest + 1) % 3));
             match step {
                 1 => test_samples::rotate(
                     &site.seals,

@@ -1,0 +1,111 @@
+//! Tests `kes kv import-vault` with a real OpenBao.
+
+use keswick_test_services::bao::Bao;
+use serde_json::{Value, json};
+
+use super::{assert_kes, start};
+use crate::harness::clients::kv::KvClient;
+use crate::harness::cluster_setups::found_again;
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn an_import_keeps_numbers_and_times_and_overwrites_nothing() {
+    let mut cluster = start(1, |_| {}).await;
+    let node = &mut cluster.nodes[0];
+    let (kv, bao) = (KvClient::admin(node), Bao::start(&node.run));
+    node.run.install_bao(&bao, "tmp");
+    let import = |rest: &str| format!("kv import-vault --from {} --mount {rest}", bao.url());
+    let put = |path: &str, value: &str| {
+        bao.put(
+            &format!("secret/data/{path}"),
+            &json!({"data": {"v": value}}),
+        )
+    };
+
+    bao.put("sys/mounts/secret", &json!({"type": "kv-v2"}));
+    bao.put("sys/mounts/old", &json!({"type": "kv"}));
+    assert_kes(node, &import("old"), 1, &["not a KV engine of version 2"]);
+    assert_kes(node, &import("secret/folder"), 1, &["not the mount itself"]);
+    // The new engine rejects requests for a moment.
+    wait_for("the engine", WAIT_TIMEOUT, || {
+        node.kes_error(&import("secret"))
+            .contains("no secrets")
+            .then_some(())
+    });
+
+    bao.put(
+        "secret/metadata/good/dropped",
+        &json!({"max_versions": 3, "delete_version_after": "24h"}),
+    );
+    bao.put(
+        "secret/metadata/good/empty",
+        &json!({"custom_metadata": {"a": "b"}}),
+    );
+    for value in ["1", "2", "3", "4"] {
+        put("good/dropped", value);
+        put("deleted", value);
+    }
+    bao.put("secret/destroy/good/dropped", &json!({"versions": [3]}));
+    bao.put("secret/delete/deleted", &json!({"versions": [2]}));
+    put("large", &"x".repeat(16_000));
+    put("with%20space/a", "x");
+    put("taken", "source");
+    kv.put("taken", &["own"]).await;
+
+    let reasons = [
+        "--skip-deleted",
+        "15360 bytes",
+        "with space/: failed",
+        "another value",
+        "custom_metadata",
+        "4 failed",
+    ];
+    assert_kes(node, &import("secret --dry-run"), 3, &reasons);
+    assert_eq!(kv.get("good/dropped").await, "404");
+    assert_kes(node, &import("secret"), 3, &reasons);
+    assert_kes(
+        node,
+        &import("secret go"),
+        0,
+        &["1 already copied, 1 skipped"],
+    );
+    assert_kes(
+        node,
+        &import("secret --skip-deleted deleted"),
+        0,
+        &["1 copied"],
+    );
+
+    assert_eq!(kv.versions("good/dropped").await, ["404", "2", "404", "4"]);
+    assert_eq!(kv.versions("deleted").await, ["1", "404", "3", "4"]);
+    assert_eq!(kv.get("taken").await, "own");
+    let source = bao.root_request("GET", "secret/metadata/deleted", &Value::Null);
+    let copy = kv.send("GET metadata/deleted", Value::Null).await.1;
+    assert_eq!(copy["versions"]["4"], source["data"]["versions"]["4"]);
+
+    put("deleted", "5");
+    assert_kes(
+        node,
+        &import("secret --skip-deleted deleted"),
+        3,
+        &["is 4, but 5 at the source"],
+    );
+
+    // A merge recognizes the copy of another import.
+    node.kes_ok("cluster snapshot save backup");
+    found_again(node, 6).await;
+    node.kes_ok(&import("secret good/"));
+    node.kes_ok("cluster snapshot merge backup");
+
+    // A later copy is not the same, because it lacks a version that the source has dropped since.
+    put("good/dropped", "5");
+    found_again(node, 6).await;
+    node.kes_ok(&import("secret good/"));
+    assert_kes(
+        node,
+        "cluster snapshot merge backup",
+        3,
+        &["Two secrets with one path"],
+    );
+}

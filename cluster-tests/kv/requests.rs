@@ -1,0 +1,220 @@
+//! Tests the responses and limits of the KV API, and that only proven absence gives 404.
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use super::{REQUESTS, assert_kes, start};
+use crate::harness::api_settings::{KV_API, TRANSIT_API};
+use crate::harness::clients::kv::KvClient;
+use crate::harness::cluster_setups::found_again;
+use crate::harness::diagnose::until_finding;
+use crate::harness::http::Request;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn versions_are_written_deleted_and_destroyed_as_in_vault() {
+    let cluster = start(1, |_| {}).await;
+    let kv = KvClient::admin(&cluster.nodes[0]);
+    let write = async |cas: Value| {
+        let body = json!({"data": {"v": cas.to_string()}, "options": {"cas": cas}});
+        let (status, data) = kv.send("PUT data/a", body).await;
+        data["version"].as_u64().ok_or(status)
+    };
+
+    let absent = kv.0.send("GET", "secret/data/a", &Value::Null).await;
+    assert_eq!(
+        (absent.status, absent.text().trim()),
+        (404, r#"{"errors":[]}"#)
+    );
+    for line in &REQUESTS[4..] {
+        assert_eq!(kv.status(line).await, 204, "{line}");
+    }
+
+    assert_eq!(write(json!(1)).await, Err(400));
+    assert_eq!(write(json!(0)).await, Ok(1));
+    for cas in [json!(0), Value::Null, json!(-1), json!(2)] {
+        assert_eq!(write(cas).await, Err(400));
+    }
+    assert_eq!(write(json!(1)).await, Ok(2));
+
+    assert_eq!(kv.status("DELETE data/a").await, 204);
+    let (status, deleted) = kv.send("GET data/a", Value::Null).await;
+    assert_eq!(
+        (status, &deleted["data"], &deleted["metadata"]["version"]),
+        (404, &Value::Null, &json!(2))
+    );
+    assert_ne!(deleted["metadata"]["deletion_time"], "");
+    assert_eq!(write(json!(2)).await, Ok(3));
+
+    kv.change("destroy", "a", &[1, 3, 9]).await;
+    kv.change("undelete", "a", &[0, 1, 2, 3]).await;
+    assert_eq!(kv.versions("a").await, ["404", "1", "404", "404"]);
+    let metadata = kv.send("GET metadata/a", Value::Null).await.1;
+    assert_eq!(metadata["current_version"], 3);
+    assert_eq!(metadata["versions"]["1"]["destroyed"], true);
+
+    kv.remove("a").await;
+    assert_eq!(write(json!(0)).await, Ok(1));
+    for line in [
+        "GET config",
+        "POST config",
+        "POST metadata/a",
+        "PATCH data/a",
+    ] {
+        assert_eq!(kv.status(line).await, 405, "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn folders_and_mounts_are_separate() {
+    let cluster = start(1, |_| {}).await;
+    let kv = KvClient::admin(&cluster.nodes[0]);
+    for path in ["k", "k-1", "k/a", "k/b/c", "k/b/d", "k0", "u%40h"] {
+        kv.put(path, &["x"]).await;
+    }
+
+    for (line, keys) in [
+        ("LIST metadata", json!(["k", "k-1", "k/", "k0", "u@h"])),
+        ("LIST metadata/k", json!(["a", "b/"])),
+        ("GET metadata/k/b/?list=true", json!(["c", "d"])),
+    ] {
+        assert_eq!(
+            kv.send(line, Value::Null).await,
+            (200, json!({ "keys": keys }))
+        );
+    }
+    assert_eq!(kv.status("LIST metadata/k0").await, 404);
+    assert_eq!(kv.status("LIST metadata?after=k").await, 400);
+    assert_eq!(
+        kv.0.send("GET", "team/kv/data/k", &Value::Null)
+            .await
+            .status,
+        404
+    );
+
+    let mount =
+        kv.0.send_ok("GET", "sys/internal/ui/mounts/team/kv/k", &Value::Null)
+            .await;
+    assert_eq!([&mount["path"], &mount["type"]], ["team/kv/", "kv"]);
+    let tune =
+        kv.0.send("GET", "sys/mounts/secret/tune", &Value::Null)
+            .await;
+    assert_eq!(tune.json()["options"]["version"], "2");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_beyond_a_limit_gets_400_and_changes_nothing() {
+    let mut cluster = start(1, |_| {}).await;
+    let kv = KvClient::admin(&cluster.nodes[0]);
+    let largest = "x".repeat(15_360 - r#"{"v":""}"#.len());
+    kv.put("a", &[&largest]).await;
+
+    for extra in [1, 100_000] {
+        let body = json!({"data": {"v": largest.clone() + &"x".repeat(extra)}});
+        assert_eq!(kv.send("POST data/a", body).await.0, 400);
+    }
+    until_finding(
+        cluster.nodes[0].server(),
+        "unserved_request",
+        "a KV request has failed",
+    );
+
+    let too_many = json!({"versions": Vec::from_iter(1..=101)});
+    assert_eq!(kv.send("POST destroy/a", too_many).await.0, 400);
+    assert_eq!(kv.get("a?version=5001").await, "400");
+
+    for path in [
+        &*"p".repeat(194),
+        "b/../a",
+        "b/%2e%2e/a",
+        "/a",
+        "%2561",
+        "%zz",
+        "not%20found",
+    ] {
+        for route in ["GET data", "POST data", "LIST metadata", "DELETE metadata"] {
+            assert_eq!(
+                kv.status(&format!("{route}/{path}")).await,
+                400,
+                "{route} {path}"
+            );
+        }
+    }
+
+    assert_eq!(kv.versions("a").await, [&largest, "404"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_does_not_serve_kv_never_responds_with_404() {
+    let mut cluster = start(1, |_| {}).await;
+    let node = &mut cluster.nodes[0];
+    let kv = KvClient::admin(node);
+    let assert_all = async |status: u16| {
+        for line in REQUESTS {
+            assert_eq!(kv.status(line).await, status, "{line}");
+        }
+    };
+
+    let request = Request::new("GET", "/v1/secret/data/a").header("X-Vault-Namespace", "team");
+    assert_eq!(
+        node.dial()
+            .request(&request)
+            .await
+            .expect("a response")
+            .status,
+        400
+    );
+    assert_eq!(kv.status("GET a").await, 400);
+    assert_eq!(
+        node.call("GET", "/v1/kv/read/secret/a").await.text(),
+        "404 page not found\n"
+    );
+
+    kv.put("a", &["x"]).await;
+    for (old, new) in [
+        (KV_API, TRANSIT_API),
+        (TRANSIT_API, "aws_kms:\n  enabled: true\n"),
+    ] {
+        node.replace_in_config(old, new);
+        node.reload();
+        assert_all(400).await;
+        assert_kes(node, "kv ls", 0, &["clients cannot read"]);
+        for path in [
+            "sys/mounts/secret",
+            "sys/internal/ui/mounts/secret/a",
+            "team/secret/data/a",
+        ] {
+            assert_eq!(
+                kv.0.send("GET", path, &Value::Null).await.status,
+                400,
+                "{path}"
+            );
+        }
+    }
+
+    node.replace_in_config("aws_kms:\n  enabled: true\n", KV_API);
+    found_again(node, 5).await;
+    assert_all(501).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_writes_get_a_version_each_and_nothing_is_served_without_a_quorum() {
+    let mut cluster = start(3, |cluster| {
+        cluster.add_cluster_setting("without_quorum: decrypt")
+    })
+    .await;
+    let clients = Vec::from_iter(cluster.nodes.iter().map(KvClient::admin));
+    let values = Vec::from_iter((10..22).map(|number| number.to_string()));
+    let writes = clients.iter().cycle().zip(&values);
+    join_all(writes.map(async |(kv, value)| kv.put("a", &[value]).await)).await;
+
+    let mut stored = clients[0].versions::<13>("a").await;
+    stored.sort();
+    assert_eq!((&stored[..12], &*stored[12]), (&values[..], "404"));
+
+    let leader = cluster.leader().await;
+    for offset in [1, 2] {
+        cluster.nodes[(leader + offset) % 3].kill();
+    }
+    let statuses = join_all(REQUESTS.map(|line| clients[leader].status(line))).await;
+    assert_eq!(statuses, [503; 9]);
+}

@@ -1,0 +1,378 @@
+//! The `kes key` subcommands that list, restore and purge removed keys.
+
+use keswick_base::text::printable::escape_for_display;
+use keswick_client::Client;
+use keswick_wire::error::KEY_EXISTS;
+use keswick_wire::key::{DeletedKeyDescription, RestoreOrPurgeRequest};
+use serde_json::json;
+
+use super::signing::is_signing_key;
+use crate::access::default_keys::DefaultKeys;
+use crate::args::positional::Arguments;
+use crate::args::{KeyPurgeArgs, KeyRestoreArgs, ListArgs};
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{
+    Output, is_interactive_session, print_note, print_stderr, quote, report_change,
+};
+use crate::terminal::question::prompt_yes_no;
+use crate::terminal::time;
+use crate::{connect, ls};
+
+/// Minimum number of digits to show when abbreviating a removed key's ID.
+const SHORT_ID_DIGITS_MIN: usize = 8;
+
+/// Advice after a repair. An object store reads its encrypted settings only at its start.
+pub(super) const RESTART_ADVICE: &str =
+    "Restart the object stores that use the key, if there are any";
+
+pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes key restore", &args.keys.rest);
+    let name = arguments.required("key name")?;
+    arguments.finish()?;
+
+    let client = connect::connect(&args.keys.connection)?.client;
+    let context = format!("failed to restore key {}: ", quote(name));
+    let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), args.add, &context).await?;
+
+    let request = RestoreOrPurgeRequest {
+        version: None,
+        id: Some(id),
+        to: args.to.clone(),
+        add: args.add,
+        hmac: args.hmac,
+        skip_member_check: false,
+    };
+
+    match client.restore_key(name, &request).await {
+        Err(error) if error.is_api(400, KEY_EXISTS) && args.to.is_none() => {
+            let advice = match is_signing_key(&client, name).await {
+                true => "Remove that one, and restore the other with --id, or use",
+                false => {
+                    "Use --add to have that one decrypt what the removed key has encrypted, --add \
+                     --hmac to also get the former HMACs back (AWS KMS clients need them), or"
+                }
+            };
+            Err(Failure::Refused(format!(
+                "{context}there is another key of this name. {advice} --as to restore the removed \
+                 key under another name"
+            )))
+        }
+        restored => {
+            restored.or_failure(&context)?;
+            let new_name = args.to.as_deref().unwrap_or(name);
+            let restored = quote(new_name);
+            let line = match args.add {
+                true => format!("Key {restored} now also decrypts the data of the removed key"),
+                false => format!("Restored key {restored}"),
+            };
+            let result = json!({ "name": new_name, "id": request.id, "added": args.add });
+            report_change(
+                args.keys.json,
+                &format!("{line}. {RESTART_ADVICE}"),
+                &result,
+            )?;
+
+            if args.add
+                && client
+                    .describe_key_with_versions(name)
+                    .await
+                    .is_ok_and(|key| key.imported.is_some())
+            {
+                print_note(
+                    "the imported key alone decides whether 'context' is required or ignored, and \
+                     only one of the two keys verifies HMACs; see 'Conflicts' in \
+                     deploy/from-vault.md",
+                );
+            }
+            Ok(())
+        }
+    }
+}
+
+pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes key purge", &args.keys.rest);
+    let name = arguments.required("key name")?;
+    arguments.finish()?;
+
+    let client = connect::connect(&args.keys.connection)?.client;
+    let context = format!("failed to purge key {}: ", quote(name));
+    let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), false, &context).await;
+    if id.is_err() {
+        erase_if_already_deleted(&client, name).await;
+    }
+    let id = id?;
+
+    DefaultKeys::find(&client).await.warn_if_needed(name);
+    if !args.question.yes && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
+        return Ok(());
+    }
+
+    let request = RestoreOrPurgeRequest {
+        id: Some(id),
+        skip_member_check: args.members.skip_member_check,
+        ..RestoreOrPurgeRequest::default()
+    };
+    let pending = client.purge_key(name, &request).await;
+    let what = format!("key {}", quote(name));
+    let result = json!({ "name": name, "id": request.id });
+    report_purge(
+        args.keys.json,
+        &what,
+        result,
+        &pending.or_failure(&context)?,
+    )
+}
+
+/// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if the session
+/// is not interactive.
+pub(crate) async fn confirm_purge(what: &str) -> Result<bool, Failure> {
+    let question = format!("Remove {what} for good? It cannot be restored afterwards.");
+    Ok(!is_interactive_session() || confirm_or_keep(&question, what).await?)
+}
+
+/// Returns whether the user confirms `question`. Otherwise reports that `what` was kept.
+pub(super) async fn confirm_or_keep(question: &str, what: &str) -> Result<bool, Failure> {
+    let is_confirmed = prompt_yes_no(question).await?;
+    if !is_confirmed {
+        print_stderr(&format!("Kept {what}\n"));
+    }
+    Ok(is_confirmed)
+}
+
+/// Confirms the purge of `what`, which the disks of the `pending` nodes may still have.
+pub(crate) fn report_purge(
+    json: bool,
+    what: &str,
+    mut result: serde_json::Value,
+    pending: &[String],
+) -> Result<(), Failure> {
+    result["state"] = "purged".into();
+    result["pending"] = pending.into();
+    report_change(json, &format!("Purged {what}"), &result)?;
+
+    report_pending_nodes(pending);
+    Ok(())
+}
+
+/// Starts the scheduled erasure now if the key `name` may have expired, or was deleted at once. The
+/// purge still fails, because the name may also be mistyped.
+async fn erase_if_already_deleted(client: &Client, name: &str) {
+    let removed = client.deleted_keys(name).await;
+    if !removed.is_ok_and(|keys| keys.iter().all(|key| key.name != name)) {
+        return;
+    }
+
+    let status = client.cluster_status().await;
+    if status.is_ok_and(|status| status.erasure_in_hours.is_some())
+        && client.erase_deleted_keys().await.is_ok()
+    {
+        print_stderr(
+            "The nodes now erase all keys that have expired or were deleted at once; \
+             'kes cluster status' shows what is left\n",
+        );
+    }
+}
+
+fn report_pending_nodes(nodes: &[String]) {
+    if !nodes.is_empty() {
+        let names: Vec<_> = nodes
+            .iter()
+            .map(|name| escape_for_display(name).into_owned())
+            .collect();
+        print_stderr(&format!(
+            "The disks of these nodes may still have it: {}. They rewrite their databases as soon \
+             as they can; 'kes cluster status' tells when that is done\n",
+            names.join(", ")
+        ));
+    }
+    print_stderr(
+        "Snapshots that were saved before still have it; 'kes cluster status' names the copies on \
+         the nodes\n",
+    );
+}
+
+/// Expands an ID prefix to the full ID of a removed key named `name`. Fails if no key or several
+/// keys match.
+///
+/// If `with_added` is set and nothing matches, also searches removed keys that have been merged
+/// into the current key.
+pub(super) async fn resolve_deleted_key_id(
+    client: &Client,
+    name: &str,
+    id: Option<&str>,
+    with_added: bool,
+    context: &str,
+) -> Result<String, Failure> {
+    let deleted = client.deleted_keys(name).await.or_failure(context)?;
+    let is_meant = |deleted: &&DeletedKeyDescription| {
+        deleted.name == name && id.is_none_or(|id| deleted.id.starts_with(id))
+    };
+    let found: Vec<_> = deleted.iter().filter(is_meant).collect();
+
+    // A removed key that has been merged into the current key has no purge time.
+    let on_their_own = found
+        .iter()
+        .filter(|deleted| deleted.purge_in_hours.is_some());
+    let mut on_their_own: Vec<_> = on_their_own.copied().collect();
+    if let ([added, ..], []) = (found.as_slice(), on_their_own.as_slice()) {
+        if !with_added {
+            return Err(Failure::Refused(format!(
+                "{context}the removed key {} is part of the current key, and cannot be restored or \
+                 purged on its own",
+                escape_for_display(shortest_unique_id(added, &found))
+            )));
+        }
+        on_their_own = found;
+    }
+
+    match on_their_own.as_slice() {
+        [] => Err(Failure::Refused(format!(
+            "{context}there is no such removed key; 'kes key ls --deleted' lists them"
+        ))),
+        [one] => Ok(one.id.clone()),
+        several => {
+            let lines = several.iter().map(|deleted| {
+                let date = time::format_in_server_zone(&deleted.deleted_at);
+                format!(
+                    "\n  {}  removed {date}",
+                    shortest_unique_id(deleted, several)
+                )
+            });
+            let lines: String = lines.collect();
+            Err(Failure::Refused(format!(
+                "{context}several keys of this name were removed; choose one with --id:{lines}"
+            )))
+        }
+    }
+}
+
+/// Abbreviates a removed key's ID to the shortest prefix that is unique among `others`. Keeps at
+/// least `SHORT_ID_DIGITS_MIN` digits.
+fn shortest_unique_id<'a>(
+    deleted: &'a DeletedKeyDescription,
+    others: &[&DeletedKeyDescription],
+) -> &'a str {
+    let begins = |length: usize| deleted.id.get(..length).unwrap_or(&deleted.id);
+    let is_unique = |length: &usize| {
+        let same = others
+            .iter()
+            .filter(|other| other.id.starts_with(begins(*length)));
+        same.count() <= 1
+    };
+    let length = (SHORT_ID_DIGITS_MIN..deleted.id.len()).find(is_unique);
+    length.map_or(&deleted.id, begins)
+}
+
+pub(crate) async fn list_deleted(
+    client: &Client,
+    pattern: &str,
+    args: &ListArgs,
+) -> Result<(), Failure> {
+    let deleted = client.deleted_keys(pattern).await;
+    let deleted = deleted.or_failure("failed to list removed keys: ")?;
+
+    let output = Output::detect();
+    if args.json {
+        return output.print_json(&deleted, false);
+    }
+
+    if args.quiet {
+        let mut names = Vec::from_iter(deleted.into_iter().map(|key| key.name));
+        names.dedup();
+        return ls::print("", names, args);
+    }
+
+    let time_width = time::column_width();
+    let all: Vec<&DeletedKeyDescription> = deleted.iter().collect();
+    let width = all
+        .iter()
+        .map(|one| one.name.len())
+        .max()
+        .unwrap_or(0)
+        .max(4);
+    let mut text = format!(
+        "{:<width$}  {:<9} {:<time_width$} Restorable for\n",
+        "Key", "ID", "Removed"
+    );
+
+    // A shortened ID only has to be unique among the keys with the same name.
+    for of_name in all.chunk_by(|one, next| one.name == next.name) {
+        for one in of_name {
+            let left = match one.purge_in_hours {
+                Some(hours) => format_hours(hours),
+                None => added_key_text(one),
+            };
+            text.push_str(&format!(
+                "{:<width$}  {:<9} {:<19} {left}\n",
+                escape_for_display(&one.name),
+                escape_for_display(shortest_unique_id(one, of_name)),
+                time::format_in_server_zone(&one.deleted_at)
+            ));
+        }
+    }
+
+    output.print(&text)
+}
+
+/// Describes a removed key that is part of the current key, with the versions that can be restored
+/// in it.
+fn added_key_text(key: &DeletedKeyDescription) -> String {
+    let versions = key
+        .restorable_versions
+        .iter()
+        .map(|one| match one.purge_in_hours {
+            Some(hours) => format!(
+                "; version {} can be restored for {}",
+                one.version,
+                format_hours(hours)
+            ),
+            None => format!("; version {} is disabled", one.version),
+        });
+    format!("is part of the current key{}", String::from_iter(versions))
+}
+
+/// Formats a number of hours for display, in days where appropriate.
+pub(crate) fn format_hours(hours: u64) -> String {
+    match (hours / 24, hours % 24) {
+        (0, 1) => "1 hour".to_owned(),
+        (0, hours) => format!("{hours} hours"),
+        (1, 0) => "1 day".to_owned(),
+        (days, 0) => format!("{days} days"),
+        (days, _) if days >= 2 => format!("{days} days"),
+        _ => format!("{hours} hours"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hours_are_formatted_as_days() {
+        let told = [0, 1, 23, 24, 30, 48, 720, 721].map(format_hours);
+        let expected = [
+            "0 hours", "1 hour", "23 hours", "1 day", "30 hours", "2 days", "30 days", "30 days",
+        ];
+        assert_eq!(told, expected);
+    }
+
+    #[test]
+    fn ids_are_shortened_to_a_unique_prefix() {
+        let deleted = |id: &str| DeletedKeyDescription {
+            name: "k".to_owned(),
+            id: id.to_owned(),
+            deleted_at: String::new(),
+            purge_in_hours: None,
+            restorable_versions: Vec::new(),
+        };
+        let (a, b, c) = (
+            deleted("0123456789abcdef"),
+            deleted("012345678fabcdef"),
+            deleted("1123456789abcdef"),
+        );
+        let all = [&a, &b, &c];
+        assert_eq!(shortest_unique_id(&a, &all), "0123456789");
+        assert_eq!(shortest_unique_id(&c, &all), "11234567");
+        assert_eq!(shortest_unique_id(&a, &[&a]), "01234567");
+    }
+}
