@@ -40,6 +40,23 @@ struct Shared {
     stored: Mutex<LastWrittenStateInfo>,
 }
 
+/// How many changes are waiting to be written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum QueueFill {
+    Empty,
+    Partial,
+    FullBatch,
+}
+
+impl QueueFill {
+    fn of(changes: &RecordChanges) -> Self {
+        match changes.is_full_batch() {
+            true => Self::FullBatch,
+            false => Self::Partial,
+        }
+    }
+}
+
 /// Describes the state that was last written to the database.
 #[derive(Clone)]
 pub(crate) struct LastWrittenStateInfo {
@@ -66,23 +83,25 @@ impl StateWriter {
         self.0.stored().clone()
     }
 
-    /// Queues state changes for a background write. If the queue then holds a full batch, writes it
-    /// before returning.
+    /// Queues state changes for a background write. Waits for the write only if the queue
+    /// already held a full batch, so that one large entry doesn't delay read barriers.
     pub(crate) async fn add(
         &self,
         changes: RecordChanges,
         applied: &AppliedState,
     ) -> Result<(), DbError> {
-        let (is_first, are_many) = self.0.add(changes, applied);
-        if are_many {
+        let (before, after) = self.0.add(changes, applied);
+        if before == QueueFill::FullBatch {
             return self.store().await;
         }
 
-        if is_first {
+        if before != after {
             // Use a weak reference, so that this task doesn't keep the storage open.
             let shared = Arc::downgrade(&self.0);
             task::spawn(async move {
-                tokio::time::sleep(STATE_WRITE_PAUSE).await;
+                if after != QueueFill::FullBatch {
+                    tokio::time::sleep(STATE_WRITE_PAUSE).await;
+                }
                 if let Some(shared) = shared.upgrade() {
                     // Ignore the error: the storage has already logged it and marked itself as
                     // failed.
@@ -159,19 +178,20 @@ impl StateWriter {
 }
 
 impl Shared {
-    /// Queues state changes. Returns two flags: whether the queue was empty, and whether it now
-    /// holds a full batch.
-    fn add(&self, changes: RecordChanges, applied: &AppliedState) -> (bool, bool) {
+    /// Queues state changes. Returns how full the queue was before, and how full it is now.
+    fn add(&self, changes: RecordChanges, applied: &AppliedState) -> (QueueFill, QueueFill) {
         let mut waiting = self.lock_pending();
         let earlier = waiting.take();
-        let is_first = earlier.is_none();
+        let before = earlier
+            .as_ref()
+            .map_or(QueueFill::Empty, |(changes, _)| QueueFill::of(changes));
 
         let mut all = earlier.map_or_else(RecordChanges::default, |(earlier, _)| earlier);
         all.extend(changes);
-        let are_many = all.is_full_batch();
+        let after = QueueFill::of(&all);
 
         *waiting = Some((all, applied.clone()));
-        (is_first, are_many)
+        (before, after)
     }
 
     fn store(&self, tables: &Tables) -> Result<(), DbError> {

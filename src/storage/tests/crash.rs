@@ -510,3 +510,45 @@ async fn the_state_is_written_in_the_background() {
         );
     }
 }
+
+/// Hooks that block each write of the state until the channel's sender is dropped.
+struct BlockedStateWrites(Mutex<std::sync::mpsc::Receiver<()>>);
+
+impl DiskHooks for BlockedStateWrites {
+    fn reached(&self, step: Step) {
+        if step == Step::Applied {
+            let _ = self.0.lock().expect("a receiver").recv();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_large_change_is_visible_before_its_write_ends() {
+    let folder = tempfile::tempdir().expect("folder");
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let mut storage = open_with(folder.path(), Arc::new(BlockedStateWrites(receiver.into())));
+
+    // The keys of these entries exceed one batch of the database.
+    let mut log = entries(1, 0..4);
+    for entry in &mut log[2..] {
+        let proposals = (0..40).map(|number| Proposal {
+            request_id: u128::from(entry.log_id.index * 100 + number),
+            op: Op::CreateKey {
+                name: format!("key-{}-{number}", entry.log_id.index),
+                record: key(15_000),
+            },
+        });
+        entry.payload = EntryPayload::Normal(
+            Command {
+                proposals: proposals.collect(),
+            }
+            .into(),
+        );
+    }
+
+    let applied =
+        tokio::time::timeout(Duration::from_secs(30), commit_only(&mut storage, log)).await;
+    drop(sender);
+    assert!(applied.is_ok());
+    assert_eq!(storage.handle.applied().load().state.counts().keys, 80);
+}
