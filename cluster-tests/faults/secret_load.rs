@@ -131,7 +131,7 @@ async fn run_client(
                     last_chance
                         .get_or_insert_with(|| Wait::up_to(WAIT_TIMEOUT))
                         .retry("a version")
-                        .await
+                        .await;
                 }
                 _ => return history,
             }
@@ -211,7 +211,7 @@ fn check_history(history: &[Event], versions: &[String]) -> Result<(), String> {
             }
             Call::Write(_, _, Written::Unknown) if stored == 0 => {}
             Call::Write(_, Some(cas), Written::Mismatch) if stored == 0 && cas < versions.len() => {
-                before.push((cas + 1, end))
+                before.push((cas + 1, end));
             }
             Call::Write(_, cas, written)
                 if [Written::As(stored), Written::Unknown].contains(&written)

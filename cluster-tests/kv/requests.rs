@@ -199,7 +199,7 @@ async fn a_node_that_does_not_serve_kv_never_responds_with_404() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_writes_get_a_version_each_and_nothing_is_served_without_a_quorum() {
     let mut cluster = start(3, |cluster| {
-        cluster.add_cluster_setting("without_quorum: decrypt")
+        cluster.add_cluster_setting("without_quorum: decrypt");
     })
     .await;
     let clients = Vec::from_iter(cluster.nodes.iter().map(KvClient::admin));

@@ -58,7 +58,7 @@ async fn no_wildcard_gives_or_gains_a_right() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rules_from_before_level_6_grant_nothing_until_an_admin_writes_them_again() {
     let mut cluster = start(1, |cluster| {
-        cluster.nodes[0].run.set_variable("KES_TEST_LEVEL", "5")
+        cluster.nodes[0].run.set_variable("KES_TEST_LEVEL", "5");
     })
     .await;
     let node = &mut cluster.nodes[0];

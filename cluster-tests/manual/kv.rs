@@ -38,9 +38,7 @@ pub(super) fn follow(manual: &Manual) {
     );
     reader.run_block(PAGE, "kes access grant rustfs");
 
-    // `bao` prefers the variables that name the source, unless they are empty.
-    reader.assert_works("export BAO_ADDR= BAO_TOKEN=");
-    reader.run_block(PAGE, "export VAULT_ADDR");
+    reader.run_block(PAGE, "export BAO_ADDR");
     reader.run_block(PAGE, "bao kv metadata delete");
     assert_eq!(
         reader
