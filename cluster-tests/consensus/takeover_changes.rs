@@ -1,5 +1,10 @@
 //! Tests takeovers during which nodes return, or the operator forgets a step. Each test follows the advice of `kes diagnose`.
 
+use std::fs::File;
+use std::thread::JoinHandle;
+
+use rustix::fs::{Mode, OFlags, open};
+
 use super::sites::{assert_takeover_refused, take_over, voters};
 use crate::harness::api_settings::KV_API;
 use crate::harness::certs::api_key;
@@ -8,6 +13,7 @@ use crate::harness::clients::kv::KvClient;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::cluster_setups::add_second_site;
 use crate::harness::diagnose::until_finding;
+use crate::harness::server::Server;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 /// Starts the voter `node1` with the key `app`, and `learners` nodes at a second site.
@@ -84,6 +90,29 @@ fn rejoin(cluster: &mut Cluster, index: usize) -> String {
     let output = rejoining.join().expect("a result");
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Starts `kes cluster site` with the words of `line` on the `host`, with `server` as the server. Returns when the command
+/// reports that it waits for the host, or has ended. The thread returns whether the command succeeded, and all of its output.
+fn start_waiting_command(host: &Node, server: &Node, line: &str) -> JoinHandle<(bool, String)> {
+    let run = host.run.clone();
+    let log = format!("{line}.log");
+    let output = File::create(run.path(&log)).expect("a file");
+    let mut command = run.command(&["cluster", "site"]);
+    command
+        .args(line.split(' ').chain(["--yes", "-k"]))
+        .env("MINIO_KES_SERVER", format!("127.0.0.1:{}", server.port))
+        .env("MINIO_KES_API_KEY", api_key("admin"))
+        .stdout(output.try_clone().expect("a second handle"))
+        .stderr(output);
+    let mut child = command.spawn().expect("a process");
+
+    let progress = format!("Comparing the old data: {}", host.name);
+    wait_for(&progress, WAIT_TIMEOUT, || {
+        let has_ended = child.try_wait().expect("a status").is_some();
+        (has_ended || run.read(&log).contains(&progress)).then_some(())
+    });
+    std::thread::spawn(move || (child.wait().expect("a status").success(), run.read(&log)))
 }
 
 /// Checks that the takeover can end only after the merge that the `report` of `node` names.
@@ -224,6 +253,51 @@ async fn an_excluded_node_rejoins_and_lists_every_change_that_the_cluster_has_mi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: .ci/run runs it"]
+async fn the_comparison_waits_for_a_member_that_is_still_starting() {
+    let mut cluster = start(1).await;
+    cluster.nodes[1].stop();
+    cluster.nodes[0].kes_ok("key create new");
+    cluster.nodes[0].kes_ok("key disable app");
+    lose_first_site(&mut cluster, &[]).await;
+    rejoin(&mut cluster, 0);
+    cluster.nodes[0].stop();
+    let [first, second] = [0, 1].map(|index| &cluster.nodes[index]);
+
+    // A node reads this file when it already responds to other members, but has no report for them yet. A named pipe blocks
+    // the start there.
+    let restarts = first.run.path("data/restarts");
+    std::fs::remove_file(&restarts).expect("a removed file");
+    let made = first.run.program("mkfifo", &[&restarts]).status();
+    assert!(made.expect("mkfifo").success());
+    let _starting = Server::start_without_waiting(&first.run, first.port);
+    let pipe = wait_for("a reader of the pipe", WAIT_TIMEOUT, || {
+        open(
+            &restarts,
+            OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC,
+            Mode::empty(),
+        )
+        .ok()
+    });
+    std::fs::remove_file(&restarts).expect("a removed pipe");
+
+    let rejoining = start_waiting_command(first, second, "rejoin --config server.yml");
+    let ending = start_waiting_command(first, second, "end-takeover");
+    drop(pipe);
+
+    let (has_ended, refusal) = ending.join().expect("a result");
+    let (has_rejoined, report) = rejoining.join().expect("a result");
+    assert!(
+        !has_ended && refusal.contains("node1 has keys that the cluster lacks"),
+        "{refusal}{report}"
+    );
+    assert!(
+        has_rejoined && report.contains("key app: disabled in"),
+        "{report}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_takeover_with_an_external_keystore_needs_no_merge() {
     let mut cluster = Cluster::prepare(1);
     let keystore = format!(
@@ -348,6 +422,14 @@ async fn a_snapshot_with_lost_keys_prevents_the_end_of_a_takeover() {
     cluster.nodes[1].replace_in_config("interval: 2s", "interval: 1h");
     lose_first_site(&mut cluster, &[]).await;
     let node = &mut cluster.nodes[1];
+
+    // The node has only just started, and may not have listed its snapshots yet.
+    let refusal = node.kes_error("cluster site end-takeover --yes");
+    assert!(
+        refusal.contains("has keys that the cluster lacks"),
+        "{refusal}"
+    );
+
     for (problem, interval) in [
         ("has keys that the cluster lacks", "interval: 1h"),
         ("lost-keys", "interval: 2s"),

@@ -296,14 +296,16 @@ impl Server {
         server
     }
 
+    /// Starts a server with the configuration `server.yml` in `run`, and returns at once.
+    pub(crate) fn start_without_waiting(run: &Arc<TestDirectory>, port: u16) -> Self {
+        let address = format!("127.0.0.1:{port}");
+        let mut command = run.command(&["server", "--config", "server.yml", "--addr", &address]);
+        Self::spawn(run, port, &mut command)
+    }
+
     /// Starts a server with the configuration `server.yml` in `run`, and returns when its port is open.
     pub(crate) fn start_listening(run: &Arc<TestDirectory>, port: u16) -> Self {
-        let address = format!("127.0.0.1:{port}");
-        let server = Self::spawn(
-            run,
-            port,
-            &mut run.command(&["server", "--config", "server.yml", "--addr", &address]),
-        );
+        let server = Self::start_without_waiting(run, port);
         wait_for("an open port", WAIT_TIMEOUT, || {
             TcpStream::connect(server.address()).ok()
         });

@@ -64,7 +64,7 @@ impl<'a> Observations<'a> {
         for member in &survey.members {
             let known = self.nodes.get(member.name.as_str());
             if let Some(report) = &member.report
-                && known.is_none_or(|known| known.time.is_none())
+                && known.is_none_or(|known| known.is_partial())
             {
                 self.nodes.insert(&member.name, report);
             }

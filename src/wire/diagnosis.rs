@@ -127,6 +127,14 @@ pub struct NodeReport {
     pub files: Option<BundleFiles>,
 }
 
+impl NodeReport {
+    /// Returns whether the report has only basic facts, because the member is still starting, has
+    /// not responded in time, or runs a release without reports. The other fields have defaults.
+    pub fn is_partial(&self) -> bool {
+        self.time.is_none()
+    }
+}
+
 /// Problems with the configuration files of a running server.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task::spawn_blocking;
-use keswick_cluster::{RecordSealer, compare_former_snapshot};
+use keswick_cluster::{RecordSealer, SnapshotSchedule, compare_former_snapshot};
 use keswick_raft::RaftHandle;
 use keswick_state_machine::State;
 use keswick_storage::DataDir;
@@ -32,6 +32,7 @@ pub(super) async fn watch(
     raft: RaftHandle,
     seals: Arc<RecordSealer>,
     data: PathBuf,
+    schedule: Published<Option<SnapshotSchedule>>,
     scheduled: Published<Option<ScheduledSnapshots>>,
     published: Published<FormerData>,
 ) {
@@ -44,7 +45,10 @@ pub(super) async fn watch(
         let data = data.clone();
         let seals = Arc::clone(&seals);
         let last = published.load_full();
-        let newest = Option::as_ref(&scheduled.load())
+
+        let listing = scheduled.load_full();
+        let awaits_listing = listing.is_none() && schedule.load().is_some();
+        let newest = Option::as_ref(&listing)
             .filter(|_| state.awaits_merge())
             .and_then(|known| Some(Path::new(&known.directory).join(&known.files.first()?.name)));
 
@@ -54,7 +58,10 @@ pub(super) async fn watch(
             })
             .await
         {
-            published.publish(found);
+            published.publish(FormerData {
+                awaits_listing,
+                ..found
+            });
         }
 
         sleep(PAUSE.max(began.elapsed() * PAUSE_FACTOR)).await;
@@ -104,5 +111,6 @@ fn inspect(
             .map(|directory| directory.display().to_string())
             .collect(),
         snapshots: files.iter().map(compare).chain(scheduled).collect(),
+        ..FormerData::default()
     }
 }

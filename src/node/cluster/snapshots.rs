@@ -64,6 +64,7 @@ impl SnapshotTask {
             raft.clone(),
             Arc::clone(&seals),
             data.clone(),
+            schedule.clone(),
             overview.clone(),
             former_data.clone(),
         );

@@ -14,6 +14,9 @@ pub struct FormerData {
     /// The snapshots that `kes cluster site rejoin` has saved. During a takeover, also the newest
     /// scheduled one in a directory.
     pub snapshots: Vec<FormerSnapshot>,
+    /// Whether the node has scheduled snapshots, but had not yet tried to list them when it made
+    /// the comparisons.
+    pub awaits_listing: bool,
 }
 
 /// The comparison of a snapshot of former data with the cluster.

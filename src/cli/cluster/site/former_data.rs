@@ -30,27 +30,27 @@ pub(super) async fn compared_facts(
         .filter(|member| member.name == status.leader)
         .filter_map(|leader| leader.applied)
         .fold(status.applied, u64::max);
-    let files = only.map_or(&[][..], |(_, files)| files);
+    let files = only.map(|(_, files)| files);
+    let is_wanted = |name: &str| only.is_none_or(|(only, _)| only == name);
 
     let check = async || {
         let mut members = member_facts(client, &status.node).await?;
-        members.retain(|name, _| only.is_none_or(|(only, _)| only == name));
-        for (name, facts) in &members {
-            let Some(data) = &facts.former_data else {
-                continue;
-            };
+        members.retain(|name, _| is_wanted(name));
 
-            let has_file = |file: &PathBuf| {
-                data.snapshots
-                    .iter()
-                    .any(|known| Path::new(&known.file).file_name() == file.file_name())
+        for member in status
+            .members
+            .iter()
+            .filter(|member| is_wanted(&member.name))
+        {
+            let name = &member.name;
+            let problem = match members.get(name) {
+                None if member.reachable => "is still starting, or does not respond in time",
+                Some(facts) if is_comparing(facts, applied, files) => {
+                    "has not compared its old data with the cluster"
+                }
+                _ => continue,
             };
-            let has_no_data = data.applied > 0 && data.snapshots.is_empty();
-            if !(files.iter().all(has_file) && (has_no_data || data.applied >= applied)) {
-                return Err(NotYet::Pending(format!(
-                    "{name} has not compared its old data with the cluster"
-                )));
-            }
+            return Err(NotYet::Pending(format!("{name} {problem}")));
         }
         Ok(members)
     };
@@ -58,7 +58,31 @@ pub(super) async fn compared_facts(
     wait_until("Comparing the old data", COMPARISON_TIMEOUT, check).await
 }
 
-/// Returns the facts of all members that respond to a server whose cluster has the member `node`.
+/// Returns whether a member has yet to compare `files` with the cluster as of the log index
+/// `applied`. `None` stands for all of its files, including the scheduled snapshots.
+fn is_comparing(facts: &MemberFacts, applied: u64, files: Option<&[PathBuf]>) -> bool {
+    // A member without a site, or with an older release, never compares.
+    let Some(data) = &facts.former_data else {
+        return false;
+    };
+
+    let has_file = |file: &PathBuf| {
+        data.snapshots
+            .iter()
+            .any(|known| Path::new(&known.file).file_name() == file.file_name())
+    };
+    let lacks_file = match files {
+        Some(files) => !files.iter().all(has_file),
+        None => data.awaits_listing,
+    };
+
+    // A member compares its scheduled snapshots only after it has applied the takeover.
+    let has_no_data = data.applied > 0 && data.snapshots.is_empty() && facts.snapshots.is_none();
+    lacks_file || (!has_no_data && data.applied < applied)
+}
+
+/// Returns the facts of all members that report to a server whose cluster has the member `node`.
+/// Leaves out partial reports, which would look as if their members had no old data.
 async fn member_facts(
     client: &Client,
     node: &str,
@@ -77,6 +101,7 @@ async fn member_facts(
                     members.extend(
                         reports
                             .into_iter()
+                            .filter(|report| !report.is_partial())
                             .filter_map(|report| Some((report.name, report.cluster?))),
                     );
                 }
