@@ -128,8 +128,8 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// Returns whether the report has only basic facts, because the member is still starting, has
-    /// not responded in time, or runs a release without reports. The other fields have defaults.
+    /// Returns whether the report has only basic facts, and default values in its other fields.
+    /// That happens if the member is still starting, is slow, or runs a release without reports.
     pub fn is_partial(&self) -> bool {
         self.time.is_none()
     }

@@ -33,7 +33,7 @@ pub(super) async fn watch(
     seals: Arc<RecordSealer>,
     data: PathBuf,
     schedule: Published<Option<SnapshotSchedule>>,
-    scheduled: Published<Option<ScheduledSnapshots>>,
+    overview: Published<Option<ScheduledSnapshots>>,
     published: Published<FormerData>,
 ) {
     let local = raft.local();
@@ -46,7 +46,7 @@ pub(super) async fn watch(
         let seals = Arc::clone(&seals);
         let last = published.load_full();
 
-        let listing = scheduled.load_full();
+        let listing = overview.load_full();
         let awaits_listing = listing.is_none() && schedule.load().is_some();
         let newest = Option::as_ref(&listing)
             .filter(|_| state.awaits_merge())
