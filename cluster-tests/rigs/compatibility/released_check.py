@@ -6,6 +6,7 @@ Functions that return a number return how many ciphertexts they have checked.
 import hashlib
 import json
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import released_make as stored
@@ -28,6 +29,7 @@ def check(program: Program, directory: Path) -> str:
             count += verify_store(node, cluster)
             if "imports" in cluster:
                 node.require(node.send("DELETE /v1/key/delete/essential").status == 409, "the key is no longer essential")
+            verify_named_admin(node, cluster, stored.SHARED_VALUES[-1])
         undo_states(nodes[-1], cluster)
 
     for name in MEMBERS:
@@ -39,6 +41,8 @@ def check(program: Program, directory: Path) -> str:
         first.command("cluster snapshot restore backup.kes")
         last.wait_until_ready()
         count += verify_store(last, cluster)
+        # A snapshot file omits the named admins.
+        verify_named_admin(last, cluster, 403)
         undo_states(last, cluster)
 
     rotated = sorted(path.name for path in directory.glob("audit/audit.jsonl?*") if path.suffix not in (".key", ".head"))
@@ -60,6 +64,8 @@ def verify_store(node: Node, store: Json) -> int:
         verify_signing_key(node, key, expected)
     if "kv" in store:
         verify_kv_secrets(node, store["kv"])
+    if "secrets" in store:
+        verify_shared_secrets(node, store["secrets"]["reader"])
     return count
 
 
@@ -112,6 +118,8 @@ def undo_states(node: Node, store: Json) -> None:
     # Start with the current secrets, because a restored secret may replace one.
     for secret in sorted(store.get("kv", []), key=lambda secret: bool(secret["removed_id"])):
         restore_kv_secret(node, secret)
+    if "secrets" in store:
+        restore_shared_secrets(node, store["secrets"]["reader"])
     for key, expected in store.get("states", {}).items():
         match key.partition("-")[2]:
             case "disabled":
@@ -172,10 +180,13 @@ def verify_signing_key(node: Node, key: str, expected: Json) -> None:
 
 
 def verify_kv_secrets(node: Node, secrets: list[Json]) -> None:
+    def unshared(by_path: dict[str, Json]) -> dict[str, Json]:
+        return {path: value for path, value in by_path.items() if not path.startswith(f"{stored.KV_MOUNT}/app/")}
+
     removed = {f"{stored.KV_MOUNT}/{secret['path']}": secret["removed_id"] for secret in secrets if secret["removed_id"]}
-    node.require(stored.removed_kv_ids(node) == removed, "the removed KV secrets have changed")
+    node.require(unshared(stored.removed_kv_ids(node)) == removed, "the removed KV secrets have changed")
     current = {f"{stored.KV_MOUNT}/{secret['path']}": secret for secret in secrets if not secret["removed_id"]}
-    listed = {secret["path"]: secret["version"] for secret in node.call("GET /v1/cluster/kv/list")["secrets"]}
+    listed = unshared({secret["path"]: secret["version"] for secret in node.call("GET /v1/cluster/kv/list")["secrets"]})
     node.require(listed == {path: len(secret["versions"]) for path, secret in current.items()}, f"wrong KV secrets: {listed}")
     for secret in current.values():
         for number, version in enumerate(secret["versions"], 1):
@@ -205,3 +216,28 @@ def restore_kv_secret(node: Node, secret: Json) -> None:
             node.send(restore, {"version": number})
         node.call(f"PUT /v1/{stored.KV_MOUNT}/undelete/{path}", {"versions": [number]})
         verify_kv_version(node, path, number, version if version["state"] == "purged" else version | {"state": "readable"})
+
+
+def verify_reads(node: Node, token: str, expected: dict[str, str | int]) -> None:
+    """Checks the value or the error status that the client with `token` gets for each path below `app`."""
+    with closing(node.connect(None)) as connection:
+        for path, result in expected.items():
+            outcome = connection.send(f"GET /v1/{stored.KV_MOUNT}/data/app/{path}", None, {"X-Vault-Token": token})
+            found = outcome.get("data", "data", "value") if outcome.ok else outcome.status
+            node.require(found == result, f"app/{path} gives {found} instead of {result}")
+
+
+def verify_named_admin(node: Node, store: Json, result: str | int) -> None:
+    if "secrets" in store:
+        verify_reads(node, store["secrets"]["admin"], {"key": result})
+
+
+def verify_shared_secrets(node: Node, reader: str) -> None:
+    first, _, _, last = stored.SHARED_VALUES
+    verify_reads(node, reader, {"key?version=1": first, "key?version=2": 404, "key?version=3": 404, "key?version=4": last, "removed": 404})
+
+
+def restore_shared_secrets(node: Node, reader: str) -> None:
+    node.call(f"PUT /v1/{stored.KV_MOUNT}/undelete/app/key", {"versions": [2]})
+    node.command(f"kv restore {stored.KV_MOUNT}/app/removed")
+    verify_reads(node, reader, {"key?version=2": stored.SHARED_VALUES[1], "removed?version=1": stored.SHARED_VALUES[0]})

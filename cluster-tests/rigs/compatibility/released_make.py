@@ -29,6 +29,7 @@ DESCRIPTION, TAG_VALUE = "Büro", "billing"
 AWS_CONTEXT = {"a": "b"}
 TRANSIT_PLAINTEXT, TRANSIT_CONTEXT = "ZG90cw==", "YQ=="
 KV_MOUNT = "secret"
+SHARED_VALUES = [f"Büro {version}" for version in (1, 2, 3, 4)]
 
 KV_RELEASE = (0, 7)
 # Limits of MOUNT/PATH and of a value.
@@ -54,6 +55,7 @@ def make(program: Program, directory: Path) -> str:
         }
         if program.release >= KV_RELEASE:
             stores["cluster"]["kv"] = create_kv_secrets(second)
+            stores["cluster"]["secrets"] = create_shared_secrets(second)
         first.command("cluster snapshot save backup.kes")
     version = program.output(directory, "--version").split()[1]
     (directory / "expect.json").write_text(json.dumps({"version": version, "stores": stores}, indent=1))
@@ -265,3 +267,19 @@ def create_kv_secret(node: Node, path: str, states: list[str], size: int = 100, 
 
 def removed_kv_ids(node: Node) -> dict[str, str]:
     return {secret["path"]: secret["id"] for secret in node.call("GET /v1/cluster/kv/list?kind=removed")["secrets"]}
+
+
+def create_shared_secrets(node: Node) -> dict[str, str]:
+    """Creates KV secrets below `app`, a client that may read them, and a named admin. Returns the two API keys."""
+    for path in ("key", "removed"):
+        for value in SHARED_VALUES:
+            node.call(f"PUT /v1/{KV_MOUNT}/data/app/{path}", {"data": {"value": value}})
+    node.call(f"PUT /v1/{KV_MOUNT}/delete/app/key", {"versions": [2]})
+    node.call(f"PUT /v1/{KV_MOUNT}/destroy/app/key", {"versions": [3]})
+    node.call(f"DELETE /v1/{KV_MOUNT}/metadata/app/removed")
+
+    keys = {client: node.command("identity").strip() for client in ("reader", "admin")}
+    reader, admin = (re.findall(r"[0-9a-f]{64}", node.command(f"identity of {key}"))[0] for key in keys.values())
+    create_policy(node, "reader", {"allow": [f"/v1/kv/read/{KV_MOUNT}/app/*"]}, reader)
+    node.call("POST /v1/cluster/admin/add/named", {"identity": admin})
+    return keys

@@ -16,7 +16,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import ANY, patch
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
@@ -104,8 +104,21 @@ def check_archive() -> str:
     return f"ciphertexts: {len(cases)}, files: {int('imports' in recorded)}, secrets: {len(recorded['keys'])}, private keys: {len(pairs)}"
 
 
+def shared_secrets() -> list[dict[str, Any]]:
+    """Describes the secrets of `create_shared_secrets`, which expect.json doesn't list."""
+
+    def versions(*states: str) -> list[dict[str, str]]:
+        return [{"state": state, "json": json.dumps({"value": f"Büro {number}"})} for number, state in enumerate(states, 1)]
+
+    return [
+        {"path": "app/key", "removed_id": None, "versions": versions("readable", "deleted", "destroyed", "readable")},
+        {"path": "app/removed", "removed_id": ANY, "versions": versions(*["readable"] * 4)},
+    ]
+
+
 def check_kv_secrets() -> str:
-    secrets = json.loads(Path("expect.json").read_bytes())["stores"]["cluster"].get("kv", [])
+    recorded = json.loads(Path("expect.json").read_bytes())["stores"]["cluster"]
+    secrets = recorded.get("kv", []) + (shared_secrets() if "secrets" in recorded else [])
     stages = {"readable": "used", "deleted": "disabled", "destroyed": "removed", "purged": "erased"}
     rows = [line.split("\t") for line in run("backup.kes root.key list").splitlines() if line.startswith("/")]
     require(len(rows) == sum(len(secret["versions"]) for secret in secrets), "wrong number of KV versions")
