@@ -63,7 +63,7 @@ fn a_repeated_grant_keeps_the_preset_and_the_default_key() {
 
 #[test]
 fn a_person_on_call_sees_the_cluster_and_changes_nothing() {
-    let (cluster, server) = NewCluster::running();
+    let (cluster, server) = NewCluster::init_with_snapshots(1, &[]).start_single_node();
     cluster.succeeds("kes key create k; kes access grant ops --preset monitor");
     cluster.succeeds(". ops-access/env; kes status; kes cluster status; kes cluster snapshot ls; kes diagnose --json | grep snapshot_age");
     for command in [

@@ -2,7 +2,7 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::new_cluster::{DIRECTORY, NewCluster, finish};
+use super::new_cluster::{DIRECTORY, NewCluster, finish, until_exit};
 use crate::harness::pty::Terminal;
 use crate::harness::server::{TestDirectory, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
@@ -160,7 +160,7 @@ fn a_slow_command_shows_its_progress() {
     let server = cluster.start(1);
     cluster.until_printed("kes cluster status", "healthy");
     server.pause();
-    let terminal = Terminal::spawn(&mut cluster.shell("kes cluster snapshot save file"));
+    let mut terminal = Terminal::spawn(&mut cluster.shell("kes cluster snapshot save file"));
     wait_for("the progress line", WAIT_TIMEOUT, || {
         terminal
             .output_so_far()
@@ -168,7 +168,8 @@ fn a_slow_command_shows_its_progress() {
             .then_some(())
     });
     server.signal(Signal::CONT);
-    let shown = finish(terminal);
+    until_exit(&mut terminal);
+    let shown = terminal.finish_with_notices();
     let (_, last) = shown.rsplit_once("\x1b[2K").expect("an erased line");
     assert!(
         last.contains("Saved") && !last.contains("Saving"),

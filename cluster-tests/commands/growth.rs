@@ -99,7 +99,7 @@ fn a_node_on_another_machine_gets_its_own_certificate() {
 
 #[test]
 fn the_saved_id_prevents_another_cluster() {
-    let (cluster, mut server) = NewCluster::running();
+    let (cluster, mut server) = NewCluster::init_with_snapshots(1, &[]).start_single_node();
     let (save, other_id) = ("kes cluster save-id \"$1\"", "0".repeat(32));
     cluster.fails(
         "kes init --hosts a.test; kes cluster save-id",

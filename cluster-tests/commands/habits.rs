@@ -137,7 +137,7 @@ fn reserved_keys_are_no_candidates_for_removal() {
 
 #[test]
 fn a_new_cluster_raises_no_alarm() {
-    let cluster = NewCluster::init(3);
+    let cluster = NewCluster::init_with_snapshots(3, &[]);
     let mut shown = cluster.succeeds("kes init --audit other 2>&1");
     let waiting = Terminal::spawn(
         &mut cluster.shell("kes cluster status --wait; kes access grant --keys k app"),

@@ -23,7 +23,16 @@ impl NewCluster {
         Self::init_with(nodes, &[])
     }
 
+    /// Runs `kes init` with `flags`, and switches scheduled snapshots off. Otherwise the speed of the machine would
+    /// decide whether a command finds one.
     pub(super) fn init_with(nodes: u16, flags: &[&str]) -> Self {
+        let cluster = Self::init_with_snapshots(nodes, flags);
+        cluster.succeeds(r#"sed -i '/^  snapshots:/,+1d' "$1"/node*/config.yml"#);
+        cluster
+    }
+
+    /// Runs `kes init` with `flags`. The nodes will write their first scheduled snapshot at an unknown time.
+    pub(super) fn init_with_snapshots(nodes: u16, flags: &[&str]) -> Self {
         let (run, port) = (TestDirectory::new(), free_ports(10 * nodes.max(3)));
         let args = [
             "init",
@@ -40,10 +49,14 @@ impl NewCluster {
 
     /// Starts a new cluster of one node, and waits until it is healthy.
     pub(super) fn running() -> (Self, Server) {
-        let cluster = Self::init(1);
-        let server = cluster.start(1);
-        cluster.until_printed("kes cluster status", "Level      6");
-        (cluster, server)
+        Self::init(1).start_single_node()
+    }
+
+    /// Starts the only node, and waits until it has set the feature level.
+    pub(super) fn start_single_node(self) -> (Self, Server) {
+        let server = self.start(1);
+        self.until_printed("kes cluster status", "Level      6");
+        (self, server)
     }
 
     pub(super) fn port_of(&self, node: u16) -> u16 {
@@ -98,9 +111,13 @@ impl NewCluster {
     }
 }
 
-pub(super) fn finish(mut terminal: Terminal) -> String {
+pub(super) fn until_exit(terminal: &mut Terminal) {
     wait_for("the end of the command", WAIT_TIMEOUT, || {
         terminal.child.try_wait().expect("a process")
     });
+}
+
+pub(super) fn finish(mut terminal: Terminal) -> String {
+    until_exit(&mut terminal);
     terminal.finish()
 }

@@ -239,7 +239,7 @@ fn a_switch_needs_a_new_authority_which_can_be_cancelled() {
 
 #[test]
 fn a_new_cluster_beside_the_snapshots_of_its_predecessor_is_critical_until_they_are_merged() {
-    let cluster = NewCluster::init(1);
+    let cluster = NewCluster::init_with_snapshots(1, &[]);
     cluster.succeeds(r#"sed -i 's/^  snapshots:/&\n    interval: 2s/' "$1/node1/config.yml""#);
     let mut server = cluster.start(1);
     cluster.succeeds("kes cluster status --wait; kes key create k");

@@ -11,7 +11,7 @@ use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn a_restore_warns_only_if_the_snapshot_directory_has_a_newer_file() {
-    let (cluster, mut server) = NewCluster::running();
+    let (cluster, mut server) = NewCluster::init_with_snapshots(1, &[]).start_single_node();
     cluster.succeeds("kes key create k; kes cluster snapshot save saved");
     let id = cluster.succeeds(r#"kes cluster status | grep -Eom1 '[0-9a-f]{32}'"#);
     for (year, is_newer) in [(2020, true), (2022, false)] {

@@ -351,6 +351,23 @@ impl Cluster {
         }
     }
 
+    /// Waits until all nodes of a new cluster are ready, and have the feature level, which a timer sets a little later.
+    pub(crate) async fn until_founded(&self) {
+        self.until_all_ready().await;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT);
+        for node in &self.nodes {
+            while node
+                .status()
+                .await
+                .is_none_or(|status| status["level"] != FEATURE_LEVEL)
+            {
+                wait.retry(format!("{} lacks the feature level", node.name))
+                    .await;
+            }
+        }
+    }
+
     /// Returns the client addresses of all nodes, as the value of `--server`.
     pub(crate) fn server_list(&self) -> String {
         let addresses = self
@@ -494,7 +511,7 @@ impl Cluster {
         let mut cluster = Self::prepare(3);
         let network = cluster.route_through_proxies(&mut Rng::new(seed));
         cluster.start_all();
-        cluster.until_all_ready().await;
+        cluster.until_founded().await;
         (cluster, network)
     }
 
@@ -502,7 +519,7 @@ impl Cluster {
     pub(crate) async fn start(count: usize) -> Self {
         let mut cluster = Self::prepare(count);
         cluster.start_all();
-        cluster.until_all_ready().await;
+        cluster.until_founded().await;
         cluster
     }
 

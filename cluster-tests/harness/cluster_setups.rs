@@ -12,7 +12,7 @@ pub(crate) async fn cluster_with_all_apis() -> Cluster {
     let mut cluster = Cluster::prepare(1);
     cluster.append_config_section(OTHER_APIS);
     cluster.start_all();
-    cluster.until_all_ready().await;
+    cluster.until_founded().await;
 
     for name in ["predefined-key", "aws-kms-clients"] {
         cluster.nodes[0].until_key_exists(name).await;
@@ -27,7 +27,7 @@ pub(crate) async fn cluster_with_transit() -> Cluster {
     cluster.remove_predefined_keys();
     cluster.append_config_section(TRANSIT_API);
     cluster.start_all();
-    cluster.until_all_ready().await;
+    cluster.until_founded().await;
     cluster
 }
 

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
+use regex_lite::Regex;
 use rustix::fs::OFlags;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
@@ -87,12 +88,39 @@ impl Terminal {
         self.keyboard.write_all(text.as_bytes()).expect("type");
     }
 
-    /// Returns the complete output. The command must have exited.
+    /// Returns the output without the notices that appear only if the command is slow. The command must have exited.
     pub(crate) fn finish(self) -> String {
+        without_notices(&self.finish_with_notices())
+    }
+
+    /// Returns the complete output. The command must have exited.
+    pub(crate) fn finish_with_notices(self) -> String {
         self.reader.join().expect("reader of the terminal");
         let screen = self.screen.lock().expect("screen");
         String::from_utf8_lossy(&screen).into_owned()
     }
+}
+
+/// Removes progress lines, and the notices that a server is slow to respond.
+fn without_notices(shown: &str) -> String {
+    let notice = r"\r\x1b\[2K(waiting for https://\S+\r\n|[^\r\n]+ \.\.\. \d[^\r\n]*)?";
+    let notice = Regex::new(notice).expect("a pattern");
+    notice.replace_all(shown, "").into_owned()
+}
+
+#[test]
+fn only_the_notices_of_a_slow_command_are_removed() {
+    let parts = [
+        "first\r\n",
+        "Saving ... 1s",
+        "waiting for https://127.0.0.1:7373\r\n",
+        "Saving ... 3s, 1 KiB transferred",
+        "Saved\r\nwaiting for node2\r\n",
+    ];
+    assert_eq!(
+        without_notices(&parts.join("\r\x1b[2K")),
+        "first\r\nSaved\r\nwaiting for node2\r\n"
+    );
 }
 
 #[test]

@@ -157,12 +157,7 @@ impl Replay {
     fn execute(&self, case: &Value) -> ActualOutput {
         let (mut command, port) = self.command(case);
         let (exit, stdout, stderr) = match (case["tty"] == true, case["sigint"].is_number()) {
-            (true, _) => {
-                let (exit, shown, rest) = self.on_terminal(case, &mut command);
-                // Remove the notice about a slow server, which can appear on a busy machine.
-                let notice = format!("waiting for https://127.0.0.1:{port}\r\n");
-                (exit, shown.replace(&notice, ""), rest)
-            }
+            (true, _) => self.on_terminal(case, &mut command),
             (false, true) => self.run_until_interrupted(case, &mut command),
             (false, false) => {
                 let output = output_within(&mut command, WAIT_TIMEOUT);
