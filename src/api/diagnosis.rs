@@ -12,6 +12,7 @@ use keswick_base::phase::Phase;
 use keswick_base::text::printable::truncate;
 use keswick_base::version::VERSION;
 use keswick_cluster::ClusterAdmin;
+use keswick_resolver::Resolver;
 use keswick_telemetry::metrics::Format;
 use keswick_wire::diagnosis::{AuditFacts, BundleFiles, NodeReport, ReportScope, Survey, Usage};
 use keswick_wire::go_json::to_go_json;
@@ -133,6 +134,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         settings: config.shared.clone(),
         config: config_facts(api),
         login_problems: login_problems(api),
+        lookup_problems: Resolver::system().warnings(),
         clients,
         more_clients,
         restarts: api.restarts.clone(),

@@ -6,6 +6,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use if_addrs::IfAddr;
 use keswick_base::text::user_input;
+use keswick_http_client::http_proxy;
+use keswick_resolver::Resolver;
 use reqwest::Url;
 
 use crate::error::ClientError;
@@ -20,6 +22,8 @@ pub(crate) struct Endpoint {
     pub(crate) text: String,
     /// The host, without brackets.
     pub(crate) host: String,
+    /// The host that connections go to: that of the proxy, if there is one.
+    pub(crate) dialed_host: String,
     /// The port, 443 if none is configured.
     pub(crate) port: u16,
     /// Whether the host is `localhost` or a loopback address.
@@ -82,6 +86,7 @@ impl Endpoint {
         Ok(Self {
             text,
             host,
+            dialed_host: http_proxy::dialed_host(&url),
             port: url.port().unwrap_or(443),
             is_loopback,
         })
@@ -97,16 +102,9 @@ impl Endpoint {
     }
 
     async fn first_address(&self) -> Option<SocketAddr> {
-        if let Ok(ip) = self.host.parse::<IpAddr>() {
-            return Some(SocketAddr::new(ip, self.port));
-        }
-
-        let lookup = tokio::net::lookup_host((self.host.as_str(), self.port));
-        let mut addresses = tokio::time::timeout(LOOKUP_TIMEOUT, lookup)
-            .await
-            .ok()?
-            .ok()?;
-        addresses.next()
+        let lookup = Resolver::system().resolve(&self.host, self.port);
+        let addresses = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await.ok()?;
+        addresses.ok()?.first().copied()
     }
 }
 

@@ -6,6 +6,7 @@ use std::io;
 use keswick_base::clock::Timestamp;
 use keswick_crypto::tls::system_roots;
 use keswick_http_client::http_proxy;
+use keswick_resolver::{LookupError, Resolver};
 use reqwest::Method;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
@@ -49,17 +50,9 @@ pub(crate) async fn to_client_error(
         return connection(format!("remote error: tls: {}", alert_text(alert)));
     }
 
-    if error.is_connect() && has_message(error, "dns error") {
-        return connection(format!("dial tcp: lookup {}: no such host", endpoint.host));
-    }
     if error.is_connect() {
-        let address = endpoint.resolved_address_text().await;
-        return connection(match (error.is_timeout(), io_error(error)) {
-            (true, _) => format!("dial tcp {address}: i/o timeout"),
-            (false, Some(io)) if is_eof(io) => "EOF".to_owned(),
-            (false, Some(io)) => format!("dial tcp {address}: connect: {}", io_text(io)),
-            (false, None) => format!("dial tcp {address}: {}", root_cause_text(error)),
-        });
+        let cause = dial_text(endpoint, error).await;
+        return connection(Resolver::system().explain(&endpoint.dialed_host, cause));
     }
 
     if error.is_timeout() {
@@ -86,6 +79,21 @@ pub(crate) async fn to_client_error(
         }
         None => root_cause_text(error),
     })
+}
+
+/// Describes why no connection to `endpoint` was established.
+async fn dial_text(endpoint: &Endpoint, error: &reqwest::Error) -> String {
+    if chain(error).any(<dyn StdError>::is::<LookupError>) {
+        return format!("dial tcp: lookup {}: no such host", endpoint.dialed_host);
+    }
+
+    let address = endpoint.resolved_address_text().await;
+    match (error.is_timeout(), io_error(error)) {
+        (true, _) => format!("dial tcp {address}: i/o timeout"),
+        (false, Some(io)) if is_eof(io) => "EOF".to_owned(),
+        (false, Some(io)) => format!("dial tcp {address}: connect: {}", io_text(io)),
+        (false, None) => format!("dial tcp {address}: {}", root_cause_text(error)),
+    }
 }
 
 /// Capitalizes an HTTP method as in Go's error messages, such as `Get`.

@@ -20,6 +20,7 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::redaction::{has_key_prefix, redact_name};
 use keswick_http_client::tls::TlsConfigs;
+use keswick_resolver::Resolver;
 use keswick_wire::aws_secrets::{
     AWS_SECRETS_PATH, AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY, parse_aws_secrets,
 };
@@ -160,6 +161,20 @@ impl Client {
             waiting: None,
             snapshot_bytes: AtomicU64::new(0),
         })
+    }
+
+    /// Looks up the names of all servers, so that a slow name server doesn't count against the
+    /// timeout of a request. Waits only for the first lookups of this process.
+    pub async fn prefetch_addresses(&self) {
+        let hosts = Vec::from_iter(self.endpoints.iter().map(|endpoint| &endpoint.dialed_host));
+        Resolver::system().prefetch(&hosts).await;
+    }
+
+    /// Describes each lookup of a server's name that has failed, or has never finished.
+    pub fn lookup_errors(&self) -> Vec<String> {
+        let hosts = self.endpoints.iter().map(|endpoint| &endpoint.dialed_host);
+        let errors = hosts.filter_map(|host| Resolver::system().error_of(host));
+        errors.map(|error| error.to_string()).collect()
     }
 
     /// Returns one client per server, in the configured order.

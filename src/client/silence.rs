@@ -42,6 +42,8 @@ impl Client {
         endpoint: &Endpoint,
         call: &Call,
     ) -> Result<ServerResponse, ClientError> {
+        self.prefetch_addresses().await;
+
         let is_small = call
             .body
             .as_ref()

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_resolver::Resolver;
 use keswick_wire::audit_search::{AUDIT_SEARCH_PATH, AuditQuery, SearchPart};
 use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH, Survey, parse_survey};
 use keswick_wire::go_json::to_go_json;
@@ -59,6 +60,8 @@ impl Client {
             DIAGNOSE_PATH
         };
 
+        self.prefetch_addresses().await;
+
         let has_survey = watch::Sender::new(false);
         let is_late = async || {
             tokio::time::sleep(SHORT_TIMEOUT).await;
@@ -107,10 +110,11 @@ impl Client {
 }
 
 fn late_response(endpoint: &Endpoint) -> ClientError {
+    let cause = format!("no response within {SHORT_TIMEOUT:?}");
     ClientError::Connection {
         method: go_method(&Method::GET),
         url: format!("{}{DIAGNOSE_PATH}", endpoint.text),
-        cause: format!("no response within {SHORT_TIMEOUT:?}"),
+        cause: Resolver::system().explain(&endpoint.dialed_host, cause),
         is_timeout: true,
         is_unsent: false,
     }

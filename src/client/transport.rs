@@ -7,6 +7,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::secret;
 use keswick_http_client::http_proxy;
 use keswick_http_client::tls::TlsConfigs;
+use keswick_resolver::HttpResolver;
 use keswick_wire::cluster::is_cluster_only_path;
 use keswick_wire::error::{NOT_ALLOWED, ROUTE_NOT_FOUND, error_message};
 use keswick_wire::key::DOTTED_NAMES_HEADER;
@@ -137,6 +138,7 @@ impl Transport {
         let build = |tls: rustls::ClientConfig, may_use_proxy: bool| {
             let builder = reqwest::Client::builder()
                 .tls_backend_preconfigured(tls)
+                .dns_resolver(HttpResolver)
                 .https_only(true)
                 .redirect(Policy::none())
                 .connect_timeout(connect_timeout)

@@ -11,6 +11,10 @@ use crate::finding::{Finding, Severity};
 use crate::observations::{Observations, SurveyFailure};
 use crate::sites::must_rejoin;
 
+/// Action for members whose names can't be looked up. A stopped container has no name either.
+const CHECK_NAME_SERVERS: &str = "check the name servers, and that the member's container or \
+                                  machine runs; see 'Name servers' in repair/dependencies.md";
+
 pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     let mut members = unreachable_members(observed);
     let servers = failed_servers(observed, &mut members);
@@ -18,6 +22,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         .into_iter()
         .chain(members)
         .chain(one_way_links(observed))
+        .chain(lookups(observed))
         .chain(copied_members(observed))
         .chain(paused_members(observed))
         .chain(servers)
@@ -182,6 +187,7 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
             (_, Some(AbsenceCause::OtherDataDirectory)) => {
                 "mount its volume; if that is lost, run 'kes cluster replace NAME'"
             }
+            (_, Some(AbsenceCause::Lookup)) => CHECK_NAME_SERVERS,
             (Some(_), _) => {
                 "the node runs: check its load and the network; see 'Size and ports' in \
                  deploy/cluster.md"
@@ -222,6 +228,31 @@ fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
         Some(Finding::new(Warning, "one_way_link", message, action).on([&*survey.server.name]))
     });
     findings.collect()
+}
+
+/// Reports the nodes that use the last addresses of hosts, because lookups are slow or fail.
+fn lookups(observed: &Observations<'_>) -> Option<Finding> {
+    let is_reported = |problem| member_errors(observed).any(|error| error.contains(problem));
+    let problems = observed.nodes.iter().flat_map(|(name, report)| {
+        report
+            .lookup_problems
+            .iter()
+            .map(|problem| (*name, problem.as_str()))
+    });
+    let (nodes, problems): (BTreeSet<_>, BTreeSet<_>) = problems
+        .filter(|(_, problem)| !is_reported(*problem))
+        .unzip();
+
+    let message = Vec::from_iter(problems).join("; ");
+    let action = "repair the name servers before you restart anything, because the last addresses \
+                  are only in memory; see 'Name servers' in repair/dependencies.md";
+    (!nodes.is_empty()).then(|| Finding::new(Warning, "name_lookup", message, action).on(nodes))
+}
+
+/// Returns the errors of the calls between members. A call that has succeeded has an empty one.
+fn member_errors<'a>(observed: &Observations<'a>) -> impl Iterator<Item = &'a str> {
+    let members = current_surveys(observed).flat_map(|survey| &survey.members);
+    members.map(|member| member.error.as_str())
 }
 
 fn copied_members(observed: &Observations<'_>) -> Option<Finding> {
@@ -272,19 +303,7 @@ fn quorum(observed: &Observations<'_>) -> Option<Finding> {
     let count = format!("{available} of {total} voters can accept changes");
 
     let Some(spare) = available.checked_sub(total / 2 + 1) else {
-        let action = match observed
-            .members()
-            .any(|(_, facts)| !facts.site.is_empty() && !facts.voter)
-        {
-            true => {
-                "bring these members back with their data directories; if their site is lost, see \
-                 'Take over' in deploy/two-sites.md"
-            }
-            false => {
-                "bring these members back with their data directories; if those are lost, see 'A \
-                 lost majority' in repair/recovery.md"
-            }
-        };
+        let action = no_quorum_action(observed);
         let message = format!("no quorum: only {count}");
         return Some(Finding::new(Critical, "no_quorum", message, action).on(missing));
     };
@@ -301,6 +320,27 @@ fn quorum(observed: &Observations<'_>) -> Option<Finding> {
         _ => format!("{count}; the cluster survives the failure of {spare}"),
     };
     Some(Finding::new(severity, "failure_tolerance", message, action).on(missing))
+}
+
+fn no_quorum_action(observed: &Observations<'_>) -> &'static str {
+    let is_lookup = |error| AbsenceCause::of(error) == Some(AbsenceCause::Lookup);
+    let has_second_site = observed
+        .members()
+        .any(|(_, facts)| !facts.site.is_empty() && !facts.voter);
+    let has_lookup_error = member_errors(observed).any(is_lookup);
+
+    if has_lookup_error && has_second_site {
+        "check the name servers; if the site of these members is lost, see 'Take over' in \
+         deploy/two-sites.md"
+    } else if has_lookup_error {
+        CHECK_NAME_SERVERS
+    } else if has_second_site {
+        "bring these members back with their data directories; if their site is lost, see \
+         'Take over' in deploy/two-sites.md"
+    } else {
+        "bring these members back with their data directories; if those are lost, see 'A lost \
+         majority' in repair/recovery.md"
+    }
 }
 
 /// Returns the number of voters that can accept changes, and the names of the other voters.

@@ -7,6 +7,7 @@ use keswick_base::os::os_error;
 use keswick_base::secret;
 use keswick_base::trace::TRACEPARENT;
 use keswick_crypto::tls::error_text::{cause_text, is_tls_mismatch};
+use keswick_resolver::Resolver;
 use keswick_telemetry::traces::{child_span, context_of};
 use reqwest::{Client, Response, Url};
 use tokio::time::{Instant, timeout_at};
@@ -97,15 +98,29 @@ impl HttpClient {
         record_status(&span, status);
 
         response.map_err(|error| match convert_reqwest_error(url, &error) {
-            RemoteError::Connect { origin, reason } if self.settings.uses_proxy => {
-                let reason = Cause {
-                    text: http_proxy::error_prefix(url) + &reason.text,
-                    ..reason
-                };
+            RemoteError::Connect { origin, mut reason } => {
+                reason.text = Resolver::system().explain(&self.dialed_host(url), reason.text);
+                if self.settings.uses_proxy {
+                    reason.text.insert_str(0, &http_proxy::error_prefix(url));
+                }
                 RemoteError::Connect { origin, reason }
             }
             error => error,
         })
+    }
+
+    /// Looks up the hosts of `addresses` before the timeout of a request begins. An address that is
+    /// not in use is then known, too, when the name servers fail.
+    pub(crate) async fn prefetch(&self, addresses: &[Url]) {
+        let hosts = Vec::from_iter(addresses.iter().map(|url| self.dialed_host(url)));
+        Resolver::system().prefetch(&hosts).await;
+    }
+
+    fn dialed_host(&self, url: &Url) -> String {
+        match self.settings.uses_proxy {
+            true => http_proxy::dialed_host(url),
+            false => url.host_str().unwrap_or_default().to_owned(),
+        }
     }
 
     /// Returns the redirect target to follow, if any. Never follows a redirect from HTTPS to HTTP.

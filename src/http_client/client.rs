@@ -1,7 +1,7 @@
 //! HTTP client for one remote service, with connection pooling, retries, failover and a circuit
 //! breaker.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -106,6 +106,8 @@ pub struct HttpClient {
     pub(crate) hedging: Hedging,
     /// Number of retries so far.
     retries: AtomicU64,
+    /// Whether a request has waited for the first lookups of the addresses.
+    has_prefetched: AtomicBool,
     circuit: Circuit,
     /// Limits the number of requests in flight, not counting queued requests.
     slots: Semaphore,
@@ -148,6 +150,7 @@ impl HttpClient {
             addresses: addresses.ok_or_else(|| SetUpError::new("no endpoint specified"))?,
             connections: Connections::new(&settings, tls)?,
             retries: AtomicU64::new(0),
+            has_prefetched: AtomicBool::new(false),
             circuit: Circuit::new(settings.store),
             hedging: Hedging::new(settings.requests_max, hedge_slots),
             slots: Semaphore::new(settings.requests_max - hedge_slots),
@@ -165,6 +168,11 @@ impl HttpClient {
     /// [`RemoteError`] if there is no response. A response with an error status is returned as
     /// `Ok`.
     pub async fn send(&self, request: &Request) -> Result<RemoteResponse, RemoteError> {
+        if !self.has_prefetched.load(Ordering::Relaxed) {
+            self.prefetch(self.addresses()).await;
+            self.has_prefetched.store(true, Ordering::Relaxed);
+        }
+
         let permit = self.circuit.enter()?;
         let result = self.send_with_retries(request, permit.is_probe()).await;
 
@@ -193,6 +201,8 @@ impl HttpClient {
         request: &Request,
         is_good: impl Fn(&RemoteResponse) -> bool,
     ) -> Result<RemoteResponse, RemoteError> {
+        self.prefetch(self.addresses()).await;
+
         let deadline = Instant::now() + self.settings.request_timeout;
         let turn = timeout_at(deadline, self.questions.acquire()).await;
         let _turn = turn.map_err(|_| RemoteError::Overloaded)?;
@@ -282,6 +292,8 @@ impl HttpClient {
         request: &Request,
         address: &Url,
     ) -> Result<RemoteResponse, RemoteError> {
+        self.prefetch(std::slice::from_ref(address)).await;
+
         let (_slots, deadline) = self.acquire_slot().await?;
         self.attempt(request, address, true, deadline).await
     }

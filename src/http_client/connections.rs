@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use keswick_resolver::HttpResolver;
 use reqwest::Client;
 use reqwest::redirect::Policy;
 
@@ -65,6 +66,7 @@ fn build_client(
 ) -> Result<Client, SetUpError> {
     let builder = Client::builder()
         .tls_backend_preconfigured(tls.clone())
+        .dns_resolver(HttpResolver)
         .http1_only()
         .redirect(Policy::none())
         .connect_timeout(settings.connect_timeout)

@@ -27,6 +27,14 @@ pub fn error_prefix(url: &Url) -> String {
     })
 }
 
+/// Returns the host that a request for `url` connects to: that of the proxy, if there is one.
+pub fn dialed_host(url: &Url) -> String {
+    let proxy = ENVIRONMENT.proxy_for(url);
+    let proxy = proxy.and_then(|proxy| Url::parse(&proxy).ok());
+    let dialed = proxy.as_ref().unwrap_or(url);
+    dialed.host_str().unwrap_or_default().to_owned()
+}
+
 struct ProxySettings {
     http: Option<String>,
     https: Option<String>,

@@ -32,6 +32,8 @@ pub(crate) enum ProviderError {
     Client(#[from] ClientError),
     #[error("no server responds in time")]
     TimedOut,
+    #[error("no server responds in time; {0}")]
+    Lookup(String),
     #[error("the key is being changed: servers do not agree on it")]
     Unsettled,
     #[error("the server decrypts to something else than it has encrypted")]
@@ -133,7 +135,11 @@ impl Provider {
             }
         }
 
-        Err(problem)
+        let lookup_error = self.servers.iter().flat_map(Client::lookup_errors).next();
+        Err(match (problem, lookup_error) {
+            (ProviderError::TimedOut, Some(error)) => ProviderError::Lookup(error),
+            (problem, _) => problem,
+        })
     }
 
     async fn encrypt_at(
@@ -209,6 +215,6 @@ fn is_final(error: &ProviderError) -> bool {
     match error {
         ProviderError::Client(error) => error.is_refusal(),
         ProviderError::Wrong => true,
-        ProviderError::TimedOut | ProviderError::Unsettled => false,
+        ProviderError::TimedOut | ProviderError::Lookup(_) | ProviderError::Unsettled => false,
     }
 }

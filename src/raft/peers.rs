@@ -122,7 +122,8 @@ impl NodeDescription {
 
 /// Calls to other nodes. Each call ends within its `timeout`.
 pub(crate) trait PeerClient: Send + Sync + 'static {
-    /// Queries the status of whichever node listens at `address`.
+    /// Queries the status of whichever node listens at `address`. The `timeout` begins after this
+    /// process has first looked up the host.
     fn describe<'a>(
         &'a self,
         address: &'a str,

@@ -37,6 +37,7 @@ fn module_of<'a>(name: &'a str, folder: &'a str) -> &'a str {
         ("access" | "keys", _) => "api",
         ("cluster", _) | ("keystore", "migration") => "gateway",
         ("state_machine", _) => "machine",
+        ("resolver", _) => "node",
         ("login", _) => "authz",
         ("http_client" | "providers", _) => "keystore",
         // These crates implement commands and log nothing.

@@ -113,6 +113,9 @@ pub struct NodeReport {
     pub config: ConfigFacts,
     /// Reasons why logins fail: unavailable issuers, and missing policies of roles.
     pub login_problems: Vec<String>,
+    /// Slow or failed lookups of host names whose last addresses serve; omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lookup_problems: Vec<String>,
     /// The clients that had problems in the last hour. A long list is truncated.
     pub clients: Vec<ClientProblemSummary>,
     /// Number of entries that were truncated from `clients`.

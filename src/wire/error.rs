@@ -83,6 +83,9 @@ pub fn is_about_certificate(message: &str) -> bool {
         .any(|phrase| message.contains(phrase))
 }
 
+/// Start of the text about a slow or failed lookup. The host name follows.
+pub const NAME_LOOKUP: &str = "the lookup of the name";
+
 /// Why a member doesn't respond to another member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AbsenceCause {
@@ -94,19 +97,22 @@ pub enum AbsenceCause {
     OtherDataDirectory,
     /// No process listens at the member's address.
     Stopped,
+    /// The member's host name can't be looked up.
+    Lookup,
 }
 
 impl AbsenceCause {
     /// Returns the cause that a node has reported as `text`, or `None` for any other cause.
     pub fn of(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
-        // Released nodes mention the clock in several ways, and the operating system words the last
-        // cause.
+        // Released nodes mention the clock in several ways, and the operating system words a
+        // refused connection.
         let parts = [
             ("clock", Self::Clock),
             (NODE_IS_SEALED, Self::Sealed),
             (OTHER_DATA_DIRECTORY, Self::OtherDataDirectory),
             ("connection refused", Self::Stopped),
+            (NAME_LOOKUP, Self::Lookup),
         ];
 
         parts

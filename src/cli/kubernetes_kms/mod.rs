@@ -29,6 +29,8 @@ pub(crate) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {
     let _hangup = signal(SignalKind::hangup()).map_err(signals)?;
 
     let client = connect::connect_for_service(&args.connection)?.client;
+    // The API server gives each request less time than a slow lookup takes.
+    client.prefetch_addresses().await;
 
     let path = Path::new(args.socket.trim_start_matches("unix://"));
     let access = SocketAccess {

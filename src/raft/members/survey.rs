@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_resolver::{Resolver, split_address};
 use keswick_storage::NodeId;
 use keswick_wire::error::OTHER_DATA_DIRECTORY;
 
@@ -73,9 +74,7 @@ impl MemberResponse {
                     {
                         Ok(status) => Self::Present(Box::new(status)),
                         Err(ClusterError::Excluded) => Self::Excludes,
-                        Err(_) => {
-                            Self::Absent(format!("the node at {address} {OTHER_DATA_DIRECTORY}"))
-                        }
+                        Err(_) => Self::Absent(other_node_reason(address)),
                     };
                 }
                 Err(ClusterError::Excluded) => return Self::Excludes,
@@ -110,6 +109,16 @@ impl MemberResponse {
             }
             Self::Present(_) | Self::Absent(_) => None,
         }
+    }
+}
+
+/// Explains why another node than the member responds at `address`.
+fn other_node_reason(address: &str) -> String {
+    // A stopped container loses its name, and another container may get its last IP address.
+    let host = split_address(address).map_or(address, |(host, _)| host);
+    match Resolver::system().error_of(host) {
+        Some(error) => error.to_string(),
+        None => format!("the node at {address} {OTHER_DATA_DIRECTORY}"),
     }
 }
 

@@ -37,6 +37,11 @@ pub trait Connector: Send + Sync + 'static {
         tls: &'a ClusterTls,
         expected: Option<NodeId>,
     ) -> BoxFuture<'a, Result<Connection, DialError>>;
+
+    /// Waits a limited time for the first lookup of the host in `address`, if it needs one.
+    fn prefetch<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// Accepts connections from other nodes.

@@ -12,7 +12,6 @@
 //! All callers share the connections to a node. openraft requests a new client for each vote and
 //! each read barrier, which must not cost a handshake.
 
-mod addresses;
 mod destination;
 mod failures;
 pub(super) mod link;

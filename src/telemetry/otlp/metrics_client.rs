@@ -12,10 +12,11 @@ use opentelemetry_proto::tonic::collector::metrics::v1::{
 };
 use prost::Message as _;
 use tonic::metadata::MetadataMap;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::{
-    ExportSettings, ExportSettingsError, Protocol, headers, http_client, renewing_client, tls,
+    ExportSettings, ExportSettingsError, Protocol, grpc_channel, headers, http_client,
+    renewing_client,
 };
 
 /// Maximum size of a receiver's response.
@@ -113,25 +114,12 @@ impl MetricsClient {
 
 fn transport(settings: &ExportSettings) -> Result<Transport, String> {
     match settings.protocol {
-        Protocol::Grpc => channel(settings).map(|channel| {
+        Protocol::Grpc => grpc_channel(settings).map(|channel| {
             let client = MetricsServiceClient::new(channel);
             Transport::Grpc(client.max_decoding_message_size(EXPORT_RESPONSE_BYTES_MAX))
         }),
         Protocol::Http => http_client(settings).map(Transport::Http),
     }
-}
-
-fn channel(settings: &ExportSettings) -> Result<Channel, String> {
-    let endpoint = Endpoint::from_shared(settings.endpoint.clone());
-    let mut endpoint = endpoint.map_err(|error| error.to_string())?;
-    endpoint = endpoint.connect_timeout(settings.timeout);
-    if let Some(tls) = tls(settings)? {
-        endpoint = endpoint
-            .tls_config(tls)
-            .map_err(|error| error.to_string())?;
-    }
-
-    Ok(endpoint.connect_lazy())
 }
 
 fn reason_of(error: &reqwest::Error) -> String {

@@ -10,4 +10,4 @@ mod transport;
 pub(crate) use failures::ExportFailureLog;
 pub(crate) use metrics_client::MetricsClient;
 pub use settings::{ExportSettings, ExportSettingsError, Protocol};
-pub(crate) use transport::{headers, http_client, renewing_client, tls};
+pub(crate) use transport::{grpc_channel, headers, http_client, renewing_client};

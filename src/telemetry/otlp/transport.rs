@@ -1,12 +1,16 @@
-//! Builds the headers, TLS configuration and HTTP client for connections to an OTLP receiver.
+//! Builds the headers, gRPC channel and HTTP client for connections to an OTLP receiver.
 
+use std::io;
 use std::path::PathBuf;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use hyper_util::rt::TokioIo;
 use keswick_base::os::os_error;
 use keswick_base::os::watched_files::Reloaded;
 use keswick_base::text::decoding;
-use opentelemetry_otlp::tonic_types::transport::{Certificate, ClientTlsConfig};
+use keswick_resolver::{HttpResolver, Resolver};
+use tokio::net::TcpStream;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 
 use super::{ExportSettings, ExportSettingsError};
 
@@ -43,7 +47,7 @@ fn ca_certificates(settings: &ExportSettings) -> Result<Option<Vec<u8>>, String>
 }
 
 /// Returns the TLS configuration for gRPC, or `None` if the endpoint is not `https`.
-pub(crate) fn tls(settings: &ExportSettings) -> Result<Option<ClientTlsConfig>, String> {
+fn tls(settings: &ExportSettings) -> Result<Option<ClientTlsConfig>, String> {
     if !settings.endpoint.starts_with("https:") {
         return Ok(None);
     }
@@ -54,10 +58,39 @@ pub(crate) fn tls(settings: &ExportSettings) -> Result<Option<ClientTlsConfig>, 
     }))
 }
 
+/// Builds a gRPC channel that connects when it is first used.
+pub(crate) fn grpc_channel(settings: &ExportSettings) -> Result<Channel, String> {
+    let endpoint = Endpoint::from_shared(settings.endpoint.clone());
+    let mut endpoint = endpoint
+        .map_err(|error| error.to_string())?
+        .connect_timeout(settings.timeout)
+        .timeout(settings.timeout);
+    if let Some(tls) = tls(settings)? {
+        endpoint = endpoint
+            .tls_config(tls)
+            .map_err(|error| error.to_string())?;
+    }
+
+    Ok(endpoint.connect_with_connector_lazy(tower::service_fn(connect)))
+}
+
+async fn connect(uri: Uri) -> io::Result<TokioIo<TcpStream>> {
+    let host = uri.host().unwrap_or_default();
+    let port = uri.port_u16().unwrap_or(match uri.scheme_str() {
+        Some("https") => 443,
+        _ => 80,
+    });
+    Resolver::system()
+        .connect(host, port)
+        .await
+        .map(TokioIo::new)
+}
+
 /// Builds an HTTP client that follows no redirects and uses no proxy.
 pub(crate) fn http_client(settings: &ExportSettings) -> Result<reqwest::Client, String> {
     let mut client = reqwest::Client::builder()
         .redirect(reqwest::redirect::Policy::none())
+        .dns_resolver(HttpResolver)
         .no_proxy();
     if let Some(ca) = ca_certificates(settings)? {
         let certificates = reqwest::Certificate::from_pem_bundle(&ca);

@@ -13,7 +13,8 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SpanExporter as _;
 
 use crate::otlp::{
-    ExportSettings, ExportSettingsError, Protocol, headers, http_client, renewing_client, tls,
+    ExportSettings, ExportSettingsError, Protocol, grpc_channel, headers, http_client,
+    renewing_client,
 };
 
 /// A span exporter, and its endpoint for log messages.
@@ -45,15 +46,14 @@ fn span_exporter(settings: &ExportSettings) -> Result<Arc<SpanExporter>, String>
 }
 
 fn grpc(settings: &ExportSettings) -> Result<SpanExporter, String> {
-    let mut builder = SpanExporter::builder()
+    SpanExporter::builder()
         .with_tonic()
+        .with_channel(grpc_channel(settings)?)
         .with_endpoint(&settings.endpoint)
         .with_timeout(settings.timeout)
-        .with_metadata(MetadataMap::from_headers(headers(settings)?));
-    if let Some(tls) = tls(settings)? {
-        builder = builder.with_tls_config(tls);
-    }
-    builder.build().map_err(|error| error.to_string())
+        .with_metadata(MetadataMap::from_headers(headers(settings)?))
+        .build()
+        .map_err(|error| error.to_string())
 }
 
 fn http(settings: &ExportSettings) -> Result<SpanExporter, String> {

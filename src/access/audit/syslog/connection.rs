@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use keswick_base::secret::SecretBytes;
 use keswick_crypto::tls::pem;
 use keswick_crypto::tls::server_verifier::TrustedServerVerifier;
 use keswick_crypto::tls::system_roots::system_roots;
+use keswick_resolver::{Resolver, split_address};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 use socket2::{SockRef, TcpKeepalive};
@@ -306,7 +307,8 @@ fn connect_to_any<T>(
     connect: impl Fn(SocketAddr) -> io::Result<T>,
 ) -> io::Result<T> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the server has no address");
-    for to in address.to_socket_addrs()? {
+    let (host, port) = split_address(address)?;
+    for to in Resolver::system().resolve_blocking(host, port)? {
         match connect(to) {
             Ok(connected) => return Ok(connected),
             Err(error) => failure = error,
@@ -316,8 +318,8 @@ fn connect_to_any<T>(
 }
 
 fn tls_session(address: &str, ca: Option<&Path>) -> io::Result<ClientConnection> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+    let (host, _) = split_address(address)?;
+    let name = ServerName::try_from(host.to_owned());
     let name = name.map_err(io::Error::other)?;
 
     let mut session =

@@ -1,7 +1,9 @@
 //! Chooses the address at which a node is dialed, and limits the time for each attempt.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use keswick_resolver::{Resolver, split_address};
 use keswick_storage::NodeId;
 
 use super::DialAddressMapper;
@@ -32,6 +34,27 @@ impl Route {
                 .or(Err(error)),
             (opened, _) => opened,
         }
+    }
+
+    /// Waits for the first lookup of the node's name. A single query with a short timeout would
+    /// otherwise take a running node for a stopped one.
+    pub(super) async fn prefetch(&self) {
+        self.connector
+            .prefetch(&self.map.route(&self.address))
+            .await;
+    }
+
+    /// Returns the `reason` for a failed connection, with the error of the lookup if there is one.
+    pub(super) fn explain(&self, reason: &impl ToString) -> String {
+        match split_address(&self.map.route(&self.address)) {
+            Ok((host, _)) => Resolver::system().explain(host, reason.to_string()),
+            Err(_) => reason.to_string(),
+        }
+    }
+
+    /// Describes that no connection was opened within `timeout`.
+    pub(super) fn explain_timeout(&self, timeout: Duration) -> String {
+        self.explain(&format!("no connection within {timeout:?}"))
     }
 
     async fn open_with_timeout(&self, address: &str) -> Result<Connection, DialError> {

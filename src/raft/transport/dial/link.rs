@@ -111,8 +111,14 @@ impl Link {
         let connection = match (opened, former) {
             (Ok(Ok(connection)), _) => connection,
             (_, Some(former)) => former.connection,
-            (Ok(Err(error)), None) => return Err(CallError::Unreachable(error.to_string())),
-            (Err(_elapsed), None) => return Err(not_connected(connect_timeout)),
+            (Ok(Err(error)), None) => {
+                return Err(CallError::Unreachable(self.route.explain(&error)));
+            }
+            (Err(_elapsed), None) => {
+                return Err(CallError::Unreachable(
+                    self.route.explain_timeout(connect_timeout),
+                ));
+            }
         };
 
         let answer = call_over(connection.channel, deadline, timeout, rpc).await;
@@ -198,13 +204,15 @@ impl Link {
                     lock(&pause).record_success(Instant::now());
                     *lock(&failures) = DialFailures::default();
                 }
-                Err(error) if lock(&failures).record(&error.to_string(), Instant::now()) => {
-                    tracing::warn!(
-                        "no connection to the member at {} can be opened: {error}",
-                        route.address
-                    );
+                Err(error) => {
+                    let address = &route.address;
+                    let reason = route.explain(error);
+                    if lock(&failures).record(&reason, Instant::now()) {
+                        tracing::warn!(
+                            "no connection to the member at {address} can be opened: {reason}"
+                        );
+                    }
                 }
-                Err(_) => {}
             }
             opened.map_err(Arc::new)
         });
@@ -259,10 +267,6 @@ pub(in crate::transport) fn request_with_timeout<T>(message: T, timeout: Duratio
     let mut request = Request::new(message);
     request.set_timeout(timeout);
     request
-}
-
-pub(super) fn not_connected(timeout: Duration) -> CallError {
-    CallError::Unreachable(format!("no connection within {timeout:?}"))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {

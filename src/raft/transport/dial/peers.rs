@@ -12,7 +12,7 @@ use tonic::Code;
 use tracing::Instrument as _;
 
 use super::Dialer;
-use super::link::{CallError, call_over, not_connected, request_with_timeout};
+use super::link::{CallError, call_over, request_with_timeout};
 use crate::SnapshotStatus;
 use crate::election::pre_vote::PreVoteReply;
 use crate::error::{ClusterError, ProposeError};
@@ -250,27 +250,38 @@ impl Dialer {
         address: &str,
         timeout: Duration,
     ) -> Result<(proto::DescribeResponse, NodeId), CallError> {
-        let deadline = Instant::now() + timeout;
         let request = proto::DescribeRequest::default();
-        let connection = self.open_any(address, timeout).await?;
+        let (connection, deadline) = self.open_any(address, timeout).await?;
         let node = connection.peer.node;
         let answer = describe_over(connection, request, deadline, timeout).await?;
         Ok((answer, node))
     }
 
-    /// Opens a connection to whichever node of the cluster is at `address`.
-    async fn open_any(&self, address: &str, timeout: Duration) -> Result<Connection, CallError> {
+    /// Opens a connection to whichever node of the cluster is at `address`. Also returns the end of
+    /// the `timeout`, which begins after the first lookup of the host.
+    async fn open_any(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<(Connection, Instant), CallError> {
         let route = self.route(None, address);
-        match tokio::time::timeout(timeout, route.open()).await {
-            Ok(opened) => opened.map_err(|error| CallError::Unreachable(error.to_string())),
-            Err(_elapsed) => Err(not_connected(timeout)),
+        route.prefetch().await;
+
+        let deadline = Instant::now() + timeout;
+        match tokio::time::timeout_at(deadline, route.open()).await {
+            Ok(Ok(connection)) => Ok((connection, deadline)),
+            Ok(Err(error)) => Err(CallError::Unreachable(route.explain(&error))),
+            Err(_elapsed) => Err(CallError::Unreachable(route.explain_timeout(timeout))),
         }
     }
 
     /// Returns whether `node` takes part in a TLS handshake at `address`, or a server whose
     /// certificate can't be verified.
     pub(crate) async fn is_running(&self, node: NodeId, address: &str, timeout: Duration) -> bool {
-        match tokio::time::timeout(timeout, self.route(None, address).open()).await {
+        let route = self.route(None, address);
+        route.prefetch().await;
+
+        match tokio::time::timeout(timeout, route.open()).await {
             Ok(Ok(connection)) => connection.peer.node == node,
             Ok(Err(DialError::Handshake(_, error))) => {
                 matches!(error.get_ref(), Some(cause) if cause.is::<rustls::Error>())
@@ -293,9 +304,8 @@ impl Dialer {
         excludes: impl Fn(NodeId) -> bool,
         timeout: Duration,
     ) -> bool {
-        let deadline = Instant::now() + timeout;
-        let connection = match self.open_any(address, timeout).await {
-            Ok(connection) if excludes(connection.peer.node) => connection,
+        let (connection, deadline) = match self.open_any(address, timeout).await {
+            Ok((connection, deadline)) if excludes(connection.peer.node) => (connection, deadline),
             _ => return false,
         };
 

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use keswick_resolver::{Resolver, split_address};
 use keswick_storage::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -16,7 +17,6 @@ use tonic::Status;
 use tonic::transport::{self, Endpoint};
 use tower::ServiceExt as _;
 
-use super::addresses::connect_to_any;
 use crate::limits::{
     CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX, CLUSTER_PING_INTERVAL,
     CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES,
@@ -43,6 +43,14 @@ impl Connector for TcpConnector {
     ) -> BoxFuture<'a, Result<Connection, DialError>> {
         Box::pin(connect(address, tls, expected))
     }
+
+    fn prefetch<'a>(&'a self, address: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Ok((host, _)) = split_address(address) {
+                Resolver::system().prefetch(&[host]).await;
+            }
+        })
+    }
 }
 
 async fn connect(
@@ -51,10 +59,11 @@ async fn connect(
     expected: Option<NodeId>,
 ) -> Result<Connection, DialError> {
     let failed = |error| DialError::Tcp(address.to_owned(), error);
-    let addresses = tokio::net::lookup_host(address).await.map_err(failed)?;
-    let tcp = connect_to_any(addresses).await.map_err(failed)?;
-    // Disable Nagle's algorithm, because messages are small and the sender waits for each.
-    tcp.set_nodelay(true).map_err(failed)?;
+    let (host, port) = split_address(address).map_err(failed)?;
+    let tcp = Resolver::system()
+        .connect(host, port)
+        .await
+        .map_err(failed)?;
 
     let (config, issued) = tls.client_config(expected)?;
     let stream = TlsConnector::from(config)

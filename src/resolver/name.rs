@@ -1,0 +1,224 @@
+//! The lookups of one host name, of which at most one runs at a time.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use keswick_base::log_throttle::LogThrottle;
+use keswick_wire::error::NAME_LOOKUP;
+use tokio::sync::Notify;
+
+use crate::LookupError;
+
+/// Age of a lookup from which the last addresses serve. It is below the delay of a hedged request.
+const FRESH_ADDRESSES_WAIT: Duration = Duration::from_millis(200);
+
+/// Age of a name's first lookup up to which a prefetch waits. It allows for two silent name
+/// servers.
+const PREFETCH_WAIT: Duration = Duration::from_secs(12);
+
+/// Duration from which a lookup is reported as slow.
+const SLOW_LOOKUP: Duration = Duration::from_secs(2);
+
+/// Minimum interval between two log records about one name.
+const LOG_INTERVAL: Duration = Duration::from_secs(10 * 60);
+
+/// Blocking function that returns the addresses of a host.
+pub(crate) type LookupFn = Arc<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
+
+/// A host name, and the results of its lookups.
+#[derive(Default)]
+pub(crate) struct Name {
+    host: String,
+    state: Mutex<Lookups>,
+    /// Wakes the tasks that wait for the end of a lookup.
+    tasks: Notify,
+    /// Wakes the threads that wait for the end of a lookup.
+    threads: Condvar,
+    warnings: LogThrottle,
+}
+
+#[derive(Default)]
+struct Lookups {
+    /// Start of the latest lookup, or `None` before the first one.
+    began: Option<Instant>,
+    is_running: bool,
+    /// Result of the last successful lookup. Empty if no lookup has succeeded.
+    addresses: Vec<SocketAddr>,
+    /// Error of the last finished lookup, or `None` if it has succeeded.
+    error: Option<LookupError>,
+    /// Duration of the last finished lookup.
+    duration: Duration,
+}
+
+impl Lookups {
+    /// Returns the time until the running lookup has this `age`, or zero if no lookup is running.
+    fn time_until(&self, age: Duration) -> Duration {
+        let running = self.began.filter(|_| self.is_running);
+        running.map_or(Duration::ZERO, |began| age.saturating_sub(began.elapsed()))
+    }
+
+    /// Returns how long a new connection waits for the running lookup.
+    fn connection_wait(&self) -> Duration {
+        match self.addresses.is_empty() {
+            true => self.time_until(Duration::MAX),
+            false => self.time_until(FRESH_ADDRESSES_WAIT),
+        }
+    }
+
+    /// Returns how long a prefetch waits for the running lookup.
+    fn prefetch_wait(&self) -> Duration {
+        match self.is_first() {
+            true => self.time_until(PREFETCH_WAIT),
+            false => Duration::ZERO,
+        }
+    }
+
+    /// Returns whether no lookup has finished yet.
+    fn is_first(&self) -> bool {
+        self.addresses.is_empty() && self.error.is_none()
+    }
+}
+
+impl Name {
+    pub(crate) fn new(host: &str) -> Self {
+        Self {
+            host: host.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// Starts a lookup, unless one is running or has begun within `interval`.
+    pub(crate) fn start_lookup(self: &Arc<Self>, lookup: &LookupFn, interval: Duration) {
+        let mut state = self.state();
+        if state.is_running || state.began.is_some_and(|at| at.elapsed() < interval) {
+            return;
+        }
+        state.began = Some(Instant::now());
+        state.is_running = true;
+        drop(state);
+
+        // Don't use the runtime's blocking pool: file operations need it, and an exit waits for it.
+        let name = Arc::clone(self);
+        let lookup = Arc::clone(lookup);
+        let thread = std::thread::Builder::new().name("lookup".to_owned());
+        if let Err(error) = thread.spawn(move || name.finish_lookup(lookup(&name.host))) {
+            self.finish_lookup(Err(error));
+        }
+    }
+
+    fn finish_lookup(&self, result: io::Result<Vec<SocketAddr>>) {
+        let mut state = self.state();
+        state.is_running = false;
+        state.duration = state.began.map(|at| at.elapsed()).unwrap_or_default();
+        state.error = match result {
+            Ok(addresses) => {
+                state.addresses = addresses;
+                None
+            }
+            Err(error) => Some(LookupError::failed(&self.host, &error)),
+        };
+        self.tasks.notify_waiters();
+        self.threads.notify_all();
+        drop(state);
+
+        if let Some(warning) = self.warning()
+            && self.warnings.allow(LOG_INTERVAL)
+        {
+            tracing::warn!("{warning}; the last addresses of that host stay in use");
+        }
+    }
+
+    /// Returns the result of the running lookup, or the last addresses if it is slow or fails.
+    pub(crate) async fn addresses(&self, port: u16) -> Result<Vec<SocketAddr>, LookupError> {
+        self.wait(Lookups::connection_wait).await;
+        self.last_addresses(port)
+    }
+
+    /// Returns the same as [`Self::addresses`], but blocks.
+    pub(crate) fn addresses_blocking(&self, port: u16) -> Result<Vec<SocketAddr>, LookupError> {
+        let state = self.state();
+        let limit = state.connection_wait();
+        let awaited = state.began;
+        let is_running = |state: &mut Lookups| state.is_running && state.began == awaited;
+        drop(self.threads.wait_timeout_while(state, limit, is_running));
+
+        self.last_addresses(port)
+    }
+
+    /// Waits a limited time for the first lookup. Returns whether the name has an address.
+    pub(crate) async fn until_first_result(&self) -> bool {
+        self.wait(Lookups::prefetch_wait).await;
+        !self.state().addresses.is_empty()
+    }
+
+    async fn wait(&self, limit: fn(&Lookups) -> Duration) {
+        // Subscribe under the lock, so that exactly the running lookup wakes this task.
+        let (finished, limit) = {
+            let state = self.state();
+            (self.tasks.notified(), limit(&state))
+        };
+
+        if !limit.is_zero() {
+            // Ignore a timeout: the caller uses the last result.
+            let _ = tokio::time::timeout(limit, finished).await;
+        }
+    }
+
+    fn last_addresses(&self, port: u16) -> Result<Vec<SocketAddr>, LookupError> {
+        let mut addresses = self.state().addresses.clone();
+        for address in &mut addresses {
+            address.set_port(port);
+        }
+
+        match addresses.is_empty() {
+            true => Err(self.error().unwrap_or_else(|| self.unfinished())),
+            false => Ok(addresses),
+        }
+    }
+
+    /// Returns why the current addresses are unknown, or `None` if the last lookup has succeeded.
+    pub(crate) fn error(&self) -> Option<LookupError> {
+        let state = self.state();
+        match state.is_first() {
+            true => Some(self.unfinished()),
+            false => state.error.clone(),
+        }
+    }
+
+    fn unfinished(&self) -> LookupError {
+        LookupError::Unfinished(self.host.clone())
+    }
+
+    /// Describes a slow or failed lookup. Returns `None` if the last lookup was fine, or if the
+    /// name has no address, which the failed connections report.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let state = self.state();
+        let is_overdue = state.is_running && state.time_until(SLOW_LOOKUP).is_zero();
+        let is_slow = is_overdue || state.duration >= SLOW_LOOKUP;
+
+        match &state.error {
+            _ if state.addresses.is_empty() => None,
+            Some(error) => Some(error.to_string()),
+            None => is_slow.then(|| {
+                format!(
+                    "{NAME_LOOKUP} '{}' takes more than {SLOW_LOOKUP:?}",
+                    self.host
+                )
+            }),
+        }
+    }
+
+    /// Returns the time since the end of the last lookup, or zero while a lookup is running.
+    pub(crate) fn idle_time(&self) -> Duration {
+        let state = self.state();
+        let finished = state.began.filter(|_| !state.is_running);
+        finished.map_or(Duration::ZERO, |began| (began + state.duration).elapsed())
+    }
+
+    fn state(&self) -> MutexGuard<'_, Lookups> {
+        // Ignore poisoning: no operation leaves the value half-updated.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,159 @@
+//! The table of the host names that this process has looked up.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+
+use crate::LookupError;
+use crate::name::{LookupFn, Name};
+
+/// Maximum number of names, and so of threads. Redirects can add names that are not configured.
+pub(crate) const NAMES_MAX: usize = 256;
+
+/// Minimum interval between two lookups of a name that no connection waits for.
+const PREFETCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a slow or failed lookup is reported if the name is not looked up again.
+const WARNING_LIFETIME: Duration = Duration::from_secs(60);
+
+static SYSTEM: LazyLock<Resolver> = LazyLock::new(|| {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the only lookup of the program"
+    )]
+    Resolver::new(Arc::new(|host| Ok((host, 0).to_socket_addrs()?.collect())))
+});
+
+/// Looks up host names, and keeps their last addresses in memory. A host may also be an IP address.
+pub struct Resolver {
+    lookup: LookupFn,
+    names: Mutex<BTreeMap<String, Arc<Name>>>,
+}
+
+impl Resolver {
+    /// Returns the resolver that the whole process shares.
+    pub fn system() -> &'static Self {
+        &SYSTEM
+    }
+
+    pub(crate) fn new(lookup: LookupFn) -> Self {
+        Self {
+            lookup,
+            names: Mutex::default(),
+        }
+    }
+
+    /// Returns the current addresses of `host`, or its last ones if the lookup is slow or fails.
+    /// The caller limits the time. If it gives up, the lookup still serves the next call.
+    ///
+    /// # Errors
+    ///
+    /// [`LookupError`] if no lookup of `host` has ever succeeded.
+    pub async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, LookupError> {
+        match parse_ip(host) {
+            Some(ip) => Ok(vec![SocketAddr::new(ip, port)]),
+            None => self.start(host, Duration::ZERO)?.addresses(port).await,
+        }
+    }
+
+    /// Returns the same as [`Self::resolve`], but blocks.
+    ///
+    /// # Errors
+    ///
+    /// [`LookupError`] if no lookup of `host` has ever succeeded.
+    pub fn resolve_blocking(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, LookupError> {
+        match parse_ip(host) {
+            Some(ip) => Ok(vec![SocketAddr::new(ip, port)]),
+            None => self.start(host, Duration::ZERO)?.addresses_blocking(port),
+        }
+    }
+
+    /// Looks up interchangeable `hosts` in advance, so that their first lookups don't count against
+    /// the timeout of a request. Returns when one of them has an address. Waits only for first
+    /// lookups, and only for a limited time.
+    pub async fn prefetch(&self, hosts: &[impl AsRef<str>]) {
+        let mut has_address = false;
+        let mut lookups = FuturesUnordered::new();
+        for host in hosts.iter().map(AsRef::as_ref) {
+            if parse_ip(host).is_some() {
+                has_address = true;
+            } else if let Ok(name) = self.start(host, PREFETCH_INTERVAL) {
+                lookups.push(async move { name.until_first_result().await });
+            }
+        }
+
+        while !has_address && let Some(is_found) = lookups.next().await {
+            has_address = is_found;
+        }
+    }
+
+    /// Returns why the current addresses of `host` are unknown, or `None` if its last lookup has
+    /// succeeded or it has had none.
+    pub fn error_of(&self, host: &str) -> Option<LookupError> {
+        self.names().get(host)?.error()
+    }
+
+    /// Adds to the `message` about a failed connection to `host` that the lookup may be the cause,
+    /// unless the lookup has succeeded.
+    pub fn explain(&self, host: &str, message: String) -> String {
+        match self.error_of(host).map(|error| error.to_string()) {
+            Some(cause) if !message.contains(&cause) => format!("{message}; {cause}"),
+            _ => message,
+        }
+    }
+
+    /// Describes each recent slow or failed lookup of a name whose last addresses serve.
+    pub fn warnings(&self) -> Vec<String> {
+        let names = self.names();
+        let recent = names
+            .values()
+            .filter(|name| name.idle_time() < WARNING_LIFETIME);
+        recent.filter_map(|name| name.warning()).collect()
+    }
+
+    /// Starts a lookup of `host`, unless one is running or has begun within `interval`.
+    fn start(&self, host: &str, interval: Duration) -> Result<Arc<Name>, LookupError> {
+        let mut names = self.names();
+        if names.len() >= NAMES_MAX && !names.contains_key(host) {
+            let idle_times = names
+                .iter()
+                .map(|(host, name)| (name.idle_time(), host.clone()));
+            let Some((_, oldest)) = idle_times.max().filter(|(time, _)| !time.is_zero()) else {
+                let error = io::Error::other("too many lookups are in progress");
+                return Err(LookupError::failed(host, &error));
+            };
+            names.remove(&oldest);
+        }
+
+        let entry = names.entry(host.to_owned());
+        let name = entry.or_insert_with(|| Arc::new(Name::new(host)));
+        name.start_lookup(&self.lookup, interval);
+        Ok(Arc::clone(name))
+    }
+
+    fn names(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Name>>> {
+        // Ignore poisoning: no operation leaves the map half-updated.
+        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Splits `HOST:PORT`, and removes the brackets of an IPv6 address.
+///
+/// # Errors
+///
+/// [`io::ErrorKind::InvalidInput`] if `address` has no valid port.
+pub fn split_address(address: &str) -> io::Result<(&str, u16)> {
+    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "invalid socket address");
+    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+    let port = port.parse().map_err(|_| invalid())?;
+    Ok((host.trim_matches(['[', ']']), port))
+}
+
+fn parse_ip(host: &str) -> Option<IpAddr> {
+    host.trim_matches(['[', ']']).parse().ok()
+}

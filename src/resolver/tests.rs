@@ -1,0 +1,178 @@
+//! Tests the resolver with lookups whose results and times the test decides.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex};
+
+use futures_util::FutureExt as _;
+use keswick_base::testing::polling::WAIT_TIMEOUT;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::timeout;
+
+use crate::name::LookupFn;
+use crate::resolver::NAMES_MAX;
+use crate::{LookupError, Resolver, split_address};
+
+type Responses = Sender<io::Result<Vec<SocketAddr>>>;
+
+/// Returns a lookup that blocks until the test sends its result.
+fn scripted_lookup() -> (LookupFn, Responses) {
+    let (responses, received) = channel();
+    let received = Mutex::new(received);
+    let lookup = move |_: &str| {
+        let response = received.lock().expect("a lock").recv();
+        response.map_err(io::Error::other)?
+    };
+    (Arc::new(lookup), responses)
+}
+
+fn address(host: u8, port: u16) -> SocketAddr {
+    ([127, 0, 0, host], port).into()
+}
+
+fn respond(responses: &Responses, hosts: &[u8]) {
+    let addresses = hosts.iter().map(|host| address(*host, 0));
+    responses.send(Ok(addresses.collect())).expect("sent");
+}
+
+/// Returns a port at which 127.0.0.1 drops all connection requests while the other value lives.
+async fn silent_port() -> (u16, impl Sized) {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.bind(address(1, 0)).expect("a port");
+    let silent = socket.local_addr().expect("an address");
+
+    // Fill the listener's queue. The kernel then drops further requests, as a firewall does.
+    let listener = socket.listen(0).expect("a listener");
+    let queued = TcpStream::connect(silent).await.expect("a connection");
+    (silent.port(), (listener, queued))
+}
+
+async fn connected_address(resolver: &Resolver, port: u16) -> io::Result<SocketAddr> {
+    timeout(WAIT_TIMEOUT, resolver.connect("a", port))
+        .await??
+        .peer_addr()
+}
+
+#[tokio::test]
+async fn callers_that_give_up_share_one_lookup_whose_result_serves_later() {
+    let (lookup, responses) = scripted_lookup();
+    let resolver = Resolver::new(Arc::clone(&lookup));
+    for _ in 0..100 {
+        assert!(resolver.resolve("a", 7).now_or_never().is_none());
+    }
+    assert_eq!(
+        Arc::strong_count(&lookup),
+        3,
+        "the test, the resolver and one thread"
+    );
+    assert_eq!(
+        resolver.explain("a", "timed out".to_owned()),
+        "timed out; the lookup of the name 'a' has not finished"
+    );
+
+    respond(&responses, &[1]);
+    resolver.prefetch(&["a"]).await;
+
+    // The second lookup gets no response.
+    assert_eq!(resolver.resolve("a", 7).await, Ok(vec![address(1, 7)]));
+    assert_eq!(resolver.resolve_blocking("a", 8), Ok(vec![address(1, 8)]));
+    assert_eq!(resolver.error_of("a"), None);
+}
+
+#[tokio::test]
+async fn a_failed_lookup_is_an_error_only_without_earlier_addresses() {
+    let (lookup, responses) = scripted_lookup();
+    let resolver = Resolver::new(lookup);
+    responses
+        .send(Err(io::Error::other("unknown")))
+        .expect("sent");
+    let error = resolver.resolve_blocking("a", 7).expect_err("no address");
+    assert_eq!(
+        error.to_string(),
+        "the lookup of the name 'a' has failed: unknown"
+    );
+    assert_eq!(resolver.explain("a", error.to_string()), error.to_string());
+
+    respond(&responses, &[1]);
+    assert_eq!(resolver.resolve("a", 7).await, Ok(vec![address(1, 7)]));
+
+    drop(responses);
+    while resolver.error_of("a").is_none() {
+        assert_eq!(resolver.resolve("a", 7).await, Ok(vec![address(1, 7)]));
+    }
+    assert_eq!(resolver.warnings().len(), 1);
+}
+
+#[tokio::test]
+async fn a_prefetch_starts_all_lookups_and_needs_only_one_address() {
+    let (lookup, _responses) = scripted_lookup();
+    let resolver = Resolver::new(lookup);
+    assert!(resolver.prefetch(&["[::1]", "a"]).now_or_never().is_some());
+    assert_eq!(
+        resolver.error_of("a"),
+        Some(LookupError::Unfinished("a".to_owned()))
+    );
+    assert!(resolver.prefetch(&["a"]).now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn the_number_of_names_and_threads_is_bounded() {
+    let (lookup, responses) = scripted_lookup();
+    let resolver = Resolver::new(lookup);
+    respond(&responses, &[1]);
+    resolver.resolve("idle", 7).await.expect("an address");
+
+    for number in 0..NAMES_MAX {
+        assert!(
+            resolver
+                .resolve(&format!("host{number}"), 7)
+                .now_or_never()
+                .is_none()
+        );
+    }
+    let error = resolver
+        .resolve("idle", 7)
+        .await
+        .expect_err("it was dropped");
+    assert!(error.to_string().contains("too many lookups"), "{error}");
+}
+
+#[tokio::test]
+async fn a_silent_or_closed_address_does_not_hide_the_next_one() {
+    let (port, _silent) = silent_port().await;
+    let _open = TcpListener::bind(address(3, port)).await.expect("a port");
+
+    for (hosts, expected) in [
+        ([1, 2, 3], Ok(address(3, port))),
+        ([2, 2, 2], Err(io::ErrorKind::ConnectionRefused)),
+    ] {
+        let (lookup, responses) = scripted_lookup();
+        respond(&responses, &hosts);
+        let connected = connected_address(&Resolver::new(lookup), port).await;
+        assert_eq!(connected.map_err(|error| error.kind()), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_host_that_moves_is_found_during_an_attempt_at_its_former_address() {
+    let (port, _silent) = silent_port().await;
+    let _moved = TcpListener::bind(address(2, port)).await.expect("a port");
+
+    let (lookup, responses) = scripted_lookup();
+    respond(&responses, &[1]);
+    responses
+        .send(Err(io::Error::other("unknown")))
+        .expect("sent");
+    respond(&responses, &[2]);
+
+    let connected = connected_address(&Resolver::new(lookup), port).await;
+    assert_eq!(connected.expect("a connection"), address(2, port));
+}
+
+#[test]
+fn an_address_needs_a_port() {
+    assert_eq!(split_address("a:7").ok(), Some(("a", 7)));
+    assert_eq!(split_address("[fe80::1%2]:7").ok(), Some(("fe80::1%2", 7)));
+    assert!(split_address("a").is_err() && split_address("a:65536").is_err());
+}
