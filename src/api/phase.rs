@@ -61,6 +61,9 @@ pub(crate) fn all_obstacles(api: &Api) -> Vec<Phase> {
     if api.cluster.as_ref().is_some_and(ClusterAdmin::is_disk_full) {
         phases.push(Phase::DiskFull);
     }
+    if disk_hung_for(api).is_some() && !phases.contains(&Phase::DiskHung) {
+        phases.push(Phase::DiskHung);
+    }
 
     phases.retain(|phase| *phase != Phase::Ready);
     phases.dedup();
@@ -84,8 +87,14 @@ fn key_availability(api: &Api) -> Phase {
 pub(crate) fn still_decrypts(phase: Phase) -> bool {
     matches!(
         phase,
-        Phase::NoQuorum | Phase::DecryptOnly | Phase::DiskFull
+        Phase::NoQuorum | Phase::DecryptOnly | Phase::DiskFull | Phase::DiskHung
     )
+}
+
+/// Returns for how long this node has been rejecting changes because its disk hangs, or `None` if
+/// the disk responds or the server has no cluster.
+pub(crate) fn disk_hung_for(api: &Api) -> Option<Duration> {
+    api.cluster.as_ref()?.disk_hung_for()
 }
 
 fn is_audit_log_unwritable(api: &Api) -> bool {

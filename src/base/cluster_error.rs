@@ -5,6 +5,9 @@ use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 
+/// End of the message of [`ClusterError::DiskHung`], which other nodes receive only as text.
+pub const DISK_IS_HUNG: &str = "rejects changes, because its disk is not responding";
+
 /// How many voters respond to this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RespondingVoterCount {
@@ -62,6 +65,9 @@ pub enum ClusterError {
     /// The leader's disk has no space for changes.
     #[error("the disk of node '{0}' is nearly full")]
     DiskFull(String),
+    /// A write to the disk of the named node does not end.
+    #[error("node '{0}' {DISK_IS_HUNG}")]
+    DiskHung(String),
     /// The data directory of the named node has been deleted or moved while the node runs.
     #[error(
         "the data directory of node '{0}' is missing; do not restart the node, and save a snapshot \

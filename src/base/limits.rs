@@ -87,6 +87,9 @@ pub const PAUSES_REPORTED_FROM: Duration = Duration::from_secs(5);
 /// Duration above which an fsync counts as slow. The alert `KesFsyncSlow` has the same threshold.
 pub const SLOW_FSYNC: Duration = Duration::from_millis(100);
 
+/// Duration of a single file operation from which its disk or folder counts as not responding.
+pub const HUNG_DISK_TIME: Duration = Duration::from_secs(10);
+
 /// Number of keys from which a cluster is reported to be close to its limit. The alert
 /// `KesManyKeys` has the same threshold.
 pub const MANY_CLUSTER_KEYS: usize = CLUSTER_KEYS_MAX / 5 * 4;

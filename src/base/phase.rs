@@ -30,6 +30,8 @@ pub enum Phase {
     DecryptOnly,
     /// The disk has no space for changes.
     DiskFull,
+    /// A write to the disk does not end. The node still serves the keys that it has.
+    DiskHung,
     /// Audit records are required, but the audit log can't be written.
     Unrecorded,
     /// The keystore cannot be reached.
@@ -42,7 +44,7 @@ pub enum Phase {
 
 impl Phase {
     /// All phases.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Ready,
         Self::Draining,
         Self::Starting,
@@ -55,6 +57,7 @@ impl Phase {
         Self::Stale,
         Self::DecryptOnly,
         Self::DiskFull,
+        Self::DiskHung,
         Self::Unrecorded,
         Self::StoreUnreachable,
         Self::StoreUnavailable,
@@ -81,6 +84,7 @@ impl Phase {
             Self::Stale => "stale",
             Self::DecryptOnly => "decrypt only",
             Self::DiskFull => "disk full",
+            Self::DiskHung => "disk not responding",
             Self::Unrecorded => "audit log not writable",
             Self::StoreUnreachable => "keystore unreachable",
             Self::StoreUnavailable => "keystore unavailable",

@@ -22,7 +22,8 @@ use crate::{RESPONSE_BYTES_MAX, read};
 #[derive(Default)]
 struct Failures {
     most_informative: Option<Result<ServerResponse, ClientError>>,
-    /// Indices of the servers that have accepted no connection, and have not been retried since.
+    /// Indices of the servers that have accepted no connection or have responded with 503, and have
+    /// not been retried since.
     refused: Vec<usize>,
     /// Indices of the servers to which connecting has timed out.
     slow: Vec<usize>,
@@ -36,6 +37,7 @@ impl Failures {
         match &result {
             Err(error) if error.is_connect_timeout() => self.slow.push(server),
             Err(error) if error.is_unsent() => self.refused.push(server),
+            Ok(response) if response.status() == 503 => self.refused.push(server),
             _ => {}
         }
 
@@ -55,6 +57,7 @@ struct Doubts {
 impl Doubts {
     fn record(&mut self, result: &Result<ServerResponse, ClientError>) {
         match result {
+            Ok(response) if response.has_no_effect() => {}
             Ok(_) => self.has_server_error |= retry::needs_failover(result),
             Err(error) => self.has_lost_response |= error.is_connection() && !error.is_unsent(),
         }
@@ -82,7 +85,7 @@ impl Doubts {
     }
 }
 
-/// What to do if a server accepts no connection, or is silent.
+/// What to do if a server accepts no connection, is silent, or responds with 503.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnRefusal {
     Retry,
@@ -172,10 +175,12 @@ impl Client {
             result = self.transport.send(&endpoint, call).await;
         }
 
+        let has_no_effect = result.as_ref().is_ok_and(ServerResponse::has_no_effect);
         let parsed = async { read(result?, RESPONSE_BYTES_MAX, parse).await };
-        parsed
-            .await
-            .map_err(|error| error.with_unknown_result(check))
+        parsed.await.map_err(|error| match has_no_effect {
+            true => error,
+            false => error.with_unknown_result(check),
+        })
     }
 
     /// Sends a change to `endpoint` without retries. If the response is lost, the error says that
@@ -312,10 +317,11 @@ impl Client {
                 answer.is_one_of_several = self.endpoints.len() > 1;
             }
 
-            let is_unreachable = result
-                .as_ref()
-                .is_err_and(|error| error.is_unsent() || error.is_timeout());
-            let fails_over = on_refusal == OnRefusal::Return && is_unreachable;
+            let is_unavailable = match &result {
+                Ok(response) => response.status() == 503,
+                Err(error) => error.is_unsent() || error.is_timeout(),
+            };
+            let fails_over = on_refusal == OnRefusal::Return && is_unavailable;
             if fails_over || tries == retry::ATTEMPTS_MAX || !retry::is_retryable(&result) {
                 return result;
             }

@@ -101,8 +101,8 @@ pub struct ClientConfig {
 ///
 /// Every call can be cancelled at any time, and can fail with any [`ClientError`] that is not a
 /// configuration error. After a network failure or a 503, a request is tried up to three times on
-/// the same server, and then on the other servers. A server that accepts no connection is retried
-/// only after the other servers have failed too. A silent server is not retried.
+/// each server. A server that accepts no connection or responds with 503 is retried only after the
+/// other servers have failed too. A silent server is not retried.
 pub struct Client {
     endpoints: Vec<Endpoint>,
     texts: Vec<String>,

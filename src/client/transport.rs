@@ -9,7 +9,7 @@ use keswick_http_client::http_proxy;
 use keswick_http_client::tls::TlsConfigs;
 use keswick_resolver::HttpResolver;
 use keswick_wire::cluster::is_cluster_only_path;
-use keswick_wire::error::{NOT_ALLOWED, ROUTE_NOT_FOUND, error_message};
+use keswick_wire::error::{NO_EFFECT_HEADER, NOT_ALLOWED, ROUTE_NOT_FOUND, error_message};
 use keswick_wire::key::DOTTED_NAMES_HEADER;
 use reqwest::header::{CONTENT_TYPE, LAST_MODIFIED, LOCATION};
 use reqwest::redirect::Policy;
@@ -273,6 +273,11 @@ fn refused_redirect(call: &Call, endpoint: &Endpoint, location: &str) -> ClientE
 impl ServerResponse {
     pub(crate) fn status(&self) -> u16 {
         self.response.status().as_u16()
+    }
+
+    /// Returns whether the server is unavailable, and states that the request has changed nothing.
+    pub(crate) fn has_no_effect(&self) -> bool {
+        self.status() == 503 && self.response.headers().contains_key(NO_EFFECT_HEADER)
     }
 
     pub(crate) fn content_type(&self) -> &str {

@@ -119,6 +119,12 @@ impl ClusterAdmin {
         self.raft().local().is_disk_full()
     }
 
+    /// Returns for how long this node has been rejecting changes because its disk hangs, or `None`
+    /// if the disk responds.
+    pub fn disk_hung_for(&self) -> Option<Duration> {
+        self.raft().local().disk_hung_for()
+    }
+
     /// Returns whether this node's state has a current key `name`.
     pub fn has_key(&self, name: &str) -> bool {
         self.raft()

@@ -33,7 +33,8 @@ impl ClusterAdmin {
     }
 
     /// Returns this node's phase (whether it can serve keys) without contacting other nodes.
-    /// Assumes a quorum if the node heard from one within the election timeout.
+    /// Assumes a quorum if the node heard from one within the election timeout, and can connect to
+    /// the leader.
     pub fn local_phase(&self) -> Option<Phase> {
         let raft = self.raft();
         if let Some(phase) = self.phase_without_quorum_check() {
@@ -44,8 +45,9 @@ impl ClusterAdmin {
         }
 
         let silence_max = raft.local().settings().election_timeout_max();
+        let is_cut_off = raft.local().is_disk_hung() || raft.is_leader_unreachable();
         match raft.local().contact_age() {
-            Some(age) if age <= silence_max => Some(Phase::Ready),
+            Some(age) if age <= silence_max && !is_cut_off => Some(Phase::Ready),
             _ => Some(no_quorum_phase(raft)),
         }
     }
@@ -99,6 +101,7 @@ fn no_quorum_phase(raft: &RaftHandle) -> Phase {
     match raft.local().contact_age() {
         None => Phase::Starting,
         Some(_) if raft.reads().is_stale() => Phase::Stale,
+        Some(_) if raft.local().is_disk_hung() => Phase::DiskHung,
         Some(_) if raft.local().is_disk_full() => Phase::DiskFull,
         Some(_) => Phase::NoQuorum,
     }

@@ -9,6 +9,7 @@ use keswick_wire::error::AbsenceCause;
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};
 use crate::observations::{Observations, SurveyFailure};
+use crate::readiness::{REPAIR_DISK, has_hung_disk};
 use crate::sites::must_rejoin;
 
 /// Action for members whose names can't be looked up. A stopped container has no name either.
@@ -47,10 +48,11 @@ fn current_surveys<'a>(observed: &Observations<'a>) -> impl Iterator<Item = &'a 
 /// Removes the voters that have a warning of their own from the finding `failure_tolerance`.
 /// Without other failed voters, that finding is a note, as in a healthy cluster.
 pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
-    const CAUSES: [&str; 7] = [
+    const CAUSES: [&str; 8] = [
         "member_stopped",
         "member_unreachable",
         "disk_full",
+        "disk_not_responding",
         "data_directory_lost",
         "rejects_leader",
         "excluded",
@@ -188,6 +190,7 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
                 "mount its volume; if that is lost, run 'kes cluster replace NAME'"
             }
             (_, Some(AbsenceCause::Lookup)) => CHECK_NAME_SERVERS,
+            (_, Some(AbsenceCause::HungDisk)) => REPAIR_DISK,
             (Some(_), _) => {
                 "the node runs: check its load and the network; see 'Size and ports' in \
                  deploy/cluster.md"
@@ -213,7 +216,9 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
 /// Returns one finding for each queried server to which other members can't connect, although it
 /// can connect to them.
 fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
-    let findings = current_surveys(observed).filter_map(|survey| {
+    // A node with a hung disk rejects the calls that test the links.
+    let surveys = current_surveys(observed).filter(|survey| !has_hung_disk(&survey.server));
+    let findings = surveys.filter_map(|survey| {
         let failed = survey
             .members
             .iter()
@@ -329,7 +334,9 @@ fn no_quorum_action(observed: &Observations<'_>) -> &'static str {
         .any(|(_, facts)| !facts.site.is_empty() && !facts.voter);
     let has_lookup_error = member_errors(observed).any(is_lookup);
 
-    if has_lookup_error && has_second_site {
+    if observed.nodes.values().copied().any(has_hung_disk) {
+        REPAIR_DISK
+    } else if has_lookup_error && has_second_site {
         "check the name servers; if the site of these members is lost, see 'Take over' in \
          deploy/two-sites.md"
     } else if has_lookup_error {
@@ -373,7 +380,12 @@ fn accepts_changes(report: &NodeReport) -> bool {
         .as_ref()
         .is_some_and(|facts| !facts.rejects_leader);
     follows
-        && ![Phase::DiskFull, Phase::Excluded, Phase::Removed]
-            .iter()
-            .any(is_in)
+        && ![
+            Phase::DiskFull,
+            Phase::DiskHung,
+            Phase::Excluded,
+            Phase::Removed,
+        ]
+        .iter()
+        .any(is_in)
 }

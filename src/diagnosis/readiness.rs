@@ -9,12 +9,57 @@ use crate::finding::{Finding, Severity};
 use crate::observations::Observations;
 use crate::sites::{REJOIN, must_rejoin};
 
+/// Action for a node whose disk hangs.
+pub(crate) const REPAIR_DISK: &str = "repair the disk or its mount, and the node resumes by itself; \
+                                      see 'A disk that hangs' in repair/dependencies.md";
+
 pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     let of_nodes = observed.nodes.iter().flat_map(|(name, report)| {
         let phases = report.not_ready.iter();
-        phases.filter_map(|(phase, details)| Some(not_ready(report, phase, details)?.on([*name])))
+        phases.filter_map(|(phase, details)| {
+            let finding = not_ready(report, phase, details)?.on([*name]);
+            Some(match Phase::parse(phase) {
+                Some(Phase::NoQuorum) => with_silent_leader(observed, name, finding),
+                _ => finding,
+            })
+        })
     });
     of_nodes.collect()
+}
+
+/// Returns whether a write to the node's disk does not end.
+pub(crate) fn has_hung_disk(report: &NodeReport) -> bool {
+    report.not_ready.contains_key(Phase::DiskHung.as_str())
+}
+
+/// Adds the leader to the `finding` about the follower `name`, which has no quorum, if another
+/// follower has contact with it. The follower's own network then works, at least in part.
+fn with_silent_leader(observed: &Observations<'_>, name: &str, finding: Finding) -> Finding {
+    let leader_of = |node: &str| {
+        observed
+            .nodes
+            .get(node)?
+            .cluster
+            .as_ref()?
+            .leader
+            .as_deref()
+    };
+    let witness = observed.contacts_of(name).find_map(|other| {
+        let leader = leader_of(other).or(leader_of(name))?;
+        (leader != name && leader != other).then_some((other, leader))
+    });
+    let Some((other, leader)) = witness else {
+        return finding;
+    };
+
+    let message = format!(
+        "the connection between the leader {leader} and {name} fails, although {name} reaches \
+         {other}; {name} {}",
+        finding.message
+    );
+    let action = "check the network and the load of the leader first, and the firewall between the \
+                  two; 'kes cluster transfer-leadership' chooses another leader";
+    Finding::new(finding.severity, finding.code, message, action).on([leader, name])
 }
 
 /// Returns the finding for a node in the phase `name`, or `None` if another rule reports the cause
@@ -46,7 +91,13 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
             "read the node's log; see repair/messages.md",
         )),
     };
-    let action = if must_rejoin(report) { REJOIN } else { action };
+    let action = match phase {
+        _ if must_rejoin(report) => REJOIN,
+        Some(Phase::Starting | Phase::Stale | Phase::DecryptOnly) if has_hung_disk(report) => {
+            REPAIR_DISK
+        }
+        _ => action,
+    };
 
     let mut parts = vec![if details.is_empty() { message } else { details }.to_owned()];
     if let Some(facts) =
@@ -54,10 +105,16 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
     {
         parts.push(super::node::free_space(facts));
     }
+    if let Some(facts) = facts.filter(|_| phase == Some(Phase::DiskHung)) {
+        parts.push(format!("a write to {} does not end", facts.directory));
+    }
 
     if let Some(left) = facts.and_then(|facts| facts.reads_left)
         && left > 0
-        && matches!(phase, Some(Phase::NoQuorum | Phase::DiskFull))
+        && matches!(
+            phase,
+            Some(Phase::NoQuorum | Phase::DiskFull | Phase::DiskHung)
+        )
     {
         let effect = match facts.is_some_and(|facts| facts.decrypts_without_quorum) {
             true => "will only decrypt",
@@ -135,6 +192,11 @@ fn advice(phase: Phase) -> Option<(&'static str, &'static str, &'static str)> {
             "disk_full",
             "rejects changes because its disk is nearly full",
             "free space, and the node resumes by itself; see 'A full disk' in repair/recovery.md",
+        ),
+        Phase::DiskHung => (
+            "disk_not_responding",
+            "rejects changes because its disk is not responding",
+            REPAIR_DISK,
         ),
         Phase::Ready
         | Phase::Unrecorded

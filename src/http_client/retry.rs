@@ -5,6 +5,7 @@ use std::time::Duration;
 use http::HeaderMap;
 use http::header::RETRY_AFTER;
 use keswick_base::tasks::backoff::with_jitter;
+use keswick_wire::error::NO_EFFECT_HEADER;
 
 use crate::error::RemoteError;
 use crate::request::RetryPolicy;
@@ -44,9 +45,11 @@ pub(crate) fn is_retryable(result: &Result<RemoteResponse, RemoteError>) -> bool
     }
 }
 
-/// Returns whether the attempt may have taken effect. A rate-limited request (429) has not.
+/// Returns whether the attempt may have taken effect. A rate-limited request (429) has not, nor
+/// has a request that a central server has marked as having no effect.
 pub(crate) fn may_have_been_done(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
+        Ok(answer) if answer.status == 503 => !answer.headers.contains_key(NO_EFFECT_HEADER),
         Ok(answer) => answer.status >= 500,
         Err(error) => error.may_have_been_done(),
     }
@@ -142,6 +145,20 @@ mod tests {
             &response_with_status(503, None)
         ));
         assert!(is_retry_allowed(RetryPolicy::Always, &Err(broken())));
+    }
+
+    #[test]
+    fn the_only_server_error_without_an_effect_is_a_marked_503() {
+        for status in [500, 502, 503, 504] {
+            let mut marked = response_with_status(status, None).expect("a response");
+            marked
+                .headers
+                .insert(NO_EFFECT_HEADER, HeaderValue::from_static("true"));
+            assert_eq!(
+                is_retry_allowed(RetryPolicy::IfNoEffect, &Ok(marked)),
+                status == 503
+            );
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@
 mod election;
 mod error;
 mod handle;
+mod hung_disk;
 mod levels;
 mod limits;
 mod local_node;

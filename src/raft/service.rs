@@ -64,6 +64,10 @@ impl ControlRpc for RaftHandle {
         })
     }
 
+    fn check_disk(&self) -> Result<(), ClusterError> {
+        self.local().check_disk()
+    }
+
     fn report(&self, scope: ReportScope) -> Option<NodeReport> {
         self.status_sources().report.get()?(scope)
     }

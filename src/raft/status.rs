@@ -45,6 +45,14 @@ impl RaftHandle {
         let _ = self.status_sources().report.set(Box::new(source));
     }
 
+    /// Returns whether this node can't connect to its leader. It may still receive the leader's
+    /// heartbeats, but can neither forward a change nor make a read barrier.
+    pub fn is_leader_unreachable(&self) -> bool {
+        let view = self.local().view();
+        let leader = view.leader.as_ref();
+        leader.is_some_and(|(id, _)| self.members().dialer.is_unreachable(*id))
+    }
+
     /// Returns the facts about this node's Raft instance and storage.
     pub fn facts(&self) -> MemberFacts {
         let stats = self.metrics();

@@ -34,6 +34,7 @@ mod tests;
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keswick_base::os::free_space::free_bytes;
 use keswick_base::tasks::published::Published;
@@ -353,6 +354,12 @@ impl StorageHandle {
         self.disk.space().is_directory_lost()
     }
 
+    /// Returns how long the oldest unfinished write of the log has taken so far, or zero if no
+    /// write is in progress.
+    pub fn pending_write_age(&self) -> Duration {
+        self.disk.pending_writes().age()
+    }
+
     /// Measures the free disk space. Queries the file system, so it may block briefly.
     ///
     /// # Errors
@@ -387,6 +394,7 @@ impl StorageHandle {
             free_bytes: seen.free_bytes,
             needed_bytes: seen.needed_bytes(),
             slow_fsyncs: counted.slow_syncs(),
+            pending_write_age: self.pending_write_age(),
             is_nearly_full: self.is_nearly_full(),
         }
     }

@@ -3,6 +3,7 @@
 //! Released servers report some causes only as text. Each text on which a client decides is in this
 //! file, and must not change.
 
+use keswick_base::cluster_error::DISK_IS_HUNG;
 use keswick_base::text::redaction::redact_name;
 use serde::Deserialize;
 
@@ -83,6 +84,10 @@ pub fn is_about_certificate(message: &str) -> bool {
         .any(|phrase| message.contains(phrase))
 }
 
+/// Header of a 503 response to a request that has changed nothing, and never will. The client may
+/// send the request to another node, even if it must not take effect twice.
+pub const NO_EFFECT_HEADER: &str = "kes-no-effect";
+
 /// Start of the text about a slow or failed lookup. The host name follows.
 pub const NAME_LOOKUP: &str = "the lookup of the name";
 
@@ -99,6 +104,8 @@ pub enum AbsenceCause {
     Stopped,
     /// The member's host name can't be looked up.
     Lookup,
+    /// A write to the member's disk does not end.
+    HungDisk,
 }
 
 impl AbsenceCause {
@@ -108,6 +115,7 @@ impl AbsenceCause {
         // Released nodes mention the clock in several ways, and the operating system words a
         // refused connection.
         let parts = [
+            (DISK_IS_HUNG, Self::HungDisk),
             ("clock", Self::Clock),
             (NODE_IS_SEALED, Self::Sealed),
             (OTHER_DATA_DIRECTORY, Self::OtherDataDirectory),

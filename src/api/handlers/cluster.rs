@@ -25,10 +25,16 @@ use crate::context::Api;
 use crate::message::error::ApiError;
 use crate::message::incoming::Body;
 use crate::message::reply::Reply;
+use crate::phase;
 use crate::request::audited::run_recorded;
 use crate::request::routed_request::RoutedRequest;
 
 pub(crate) async fn status(api: &Api) -> Result<Reply, ApiError> {
+    // This node's view has not changed since its disk stopped. Let the client query another node.
+    if phase::disk_hung_for(api).is_some() {
+        return Err(ApiError::NotReady(Phase::DiskHung));
+    }
+
     let overview = cluster(api)?.overview().await;
     Ok(Reply::json(to_go_json(&to_wire(&overview))))
 }

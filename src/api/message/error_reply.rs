@@ -377,6 +377,7 @@ fn not_ready_message(phase: Phase) -> Option<&'static str> {
         Phase::Sealed => "server is sealed: a root key of the cluster is missing or wrong",
         Phase::NoQuorum => "cluster has no quorum",
         Phase::DiskFull => "disk full; writes are rejected",
+        Phase::DiskHung => "the disk of this node is not responding; changes are rejected",
         Phase::Unrecorded => "audit log not writable",
         Phase::DecryptOnly => "this node has no quorum and only decrypts",
         Phase::Stale => "cluster quorum lost for too long; not serving keys",

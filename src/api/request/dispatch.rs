@@ -11,6 +11,7 @@ use keswick_access::{Failure, Refusal, Request};
 use keswick_telemetry::metrics::Metrics;
 use keswick_telemetry::request::for_request;
 use keswick_wire::diagnosis::ClientProblemKind;
+use keswick_wire::error::NO_EFFECT_HEADER;
 use tracing::Instrument as _;
 
 use crate::cluster_id;
@@ -19,6 +20,7 @@ use crate::limits::REQUEST_BODY_TIMEOUT;
 use crate::message::error::ApiError;
 use crate::message::incoming::{Body, BodyReceiver};
 use crate::message::reply::{Reply, ReplyBody};
+use crate::phase;
 use crate::request::deadline::with_lazy_timeout;
 use crate::request::routed_request::RoutedRequest;
 use crate::request::{key_problems, object_store_start, span};
@@ -187,11 +189,28 @@ pub(crate) fn refuse(
         api.metrics.count_rejection(rejection);
     }
 
-    let reply = call.error_reply(error);
+    let mut reply = call.error_reply(error);
+    if reply.status == 503 && has_no_effect(api, request, error) {
+        reply.headers.push((NO_EFFECT_HEADER, "true".to_owned()));
+    }
+
     span::identify(&request.common);
     span::end(&request.common, reply.status);
     request.common.failed(&ErrorWithStatus(error, reply.status));
     reply
+}
+
+/// Returns whether a failed request has changed nothing, because a hung disk has made this node
+/// reject all changes since before the request arrived. The error alone doesn't show that: some
+/// requests make several changes.
+fn has_no_effect(api: &Api, request: &RoutedRequest<'_>, error: &ApiError) -> bool {
+    let is_local = matches!(
+        request.route.operation,
+        Operation::Reload | Operation::LogLevel | Operation::Unseal
+    );
+    let may_continue = matches!(error, ApiError::TimedOut);
+    let is_rejected = phase::disk_hung_for(api) >= Some(request.head.received.elapsed());
+    is_rejected && !is_local && !may_continue
 }
 
 /// An error and its HTTP status in the API that the client called.

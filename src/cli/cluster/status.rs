@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keswick_base::phase::Phase;
 use keswick_client::Client;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus, RootKeyStatus};
+use keswick_wire::error::AbsenceCause;
 use keswick_wire::status::DIRECTORY_LOST;
 
 use super::args::StatusArgs;
@@ -342,6 +344,9 @@ fn cells(status: &ClusterStatus, member: &MemberStatus) -> [String; 8] {
         false => "no",
     };
     let health = match (member.reachable, member.disk_full, member.phase.as_str()) {
+        _ if AbsenceCause::of(&member.error) == Some(AbsenceCause::HungDisk) => {
+            Phase::DiskHung.as_str()
+        }
         (false, _, _) => "unreachable",
         _ if member.rejects_leader => "rejects the leader",
         _ if member.name == status.node && status.problem == DIRECTORY_LOST => "directory lost",

@@ -45,9 +45,11 @@ pub(crate) async fn transfer_leadership_if_unreachable(elections: Arc<Elections>
 /// or this node doesn't lead.
 async fn blocked_voters(elections: &Elections) -> Vec<MemberView> {
     let view = elections.local.view();
+    // A node with a hung disk rejects the calls of the other voters, although they can connect.
+    let is_working_leader = view.is_leader() && !elections.local.is_disk_hung();
     let others = view
         .other_members()
-        .filter(|member| member.is_voter && view.is_leader());
+        .filter(|member| member.is_voter && is_working_leader);
     let checks = others.map(|voter| async move {
         let check = elections
             .dialer

@@ -197,6 +197,8 @@ impl Membership {
     pub(super) async fn leader_for_changes(
         &self,
     ) -> Result<Option<(NodeId, Member)>, MembershipError> {
+        self.local.check_disk()?;
+
         let began = Instant::now();
         loop {
             let view = self.local.view();

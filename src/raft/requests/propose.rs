@@ -167,10 +167,11 @@ impl Writes {
         }
     }
 
-    /// Checks that this node may write `proposals`. Fails if its disk is nearly full, or if they
-    /// are blocked because a second cluster has the same ID.
+    /// Checks that this node may write `proposals`. Fails if its disk hangs or is nearly full, or
+    /// if they are blocked because a second cluster has the same ID.
     fn check_writable(&self, proposals: &[Proposal]) -> Result<(), ProposeError> {
         self.recovery.check_duplicate(proposals)?;
+        self.local.check_disk()?;
         self.check_directory()?;
         if self.local.storage.is_nearly_full() {
             let name = self.local.settings.name.clone();

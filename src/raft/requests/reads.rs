@@ -115,6 +115,7 @@ impl Reads {
         if self.recovery.is_removed() {
             return Err(ClusterError::NotMember);
         }
+        self.local.check_disk()?;
 
         self.recovery.until_duplicates_are_known().await;
         match tokio::time::timeout(BARRIER_TIMEOUT, self.barriers.next()).await {

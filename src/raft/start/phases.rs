@@ -21,6 +21,7 @@ use crate::election::disk_space::monitor_disk_space;
 use crate::election::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
 use crate::election::unreachable_leader::transfer_leadership_if_unreachable;
 use crate::handle::{Components, RaftHandle};
+use crate::hung_disk::log_hung_disk;
 use crate::levels::{FeatureLevels, manage_feature_level};
 use crate::local_node::{LocalNode, Raft};
 use crate::members::Members;
@@ -367,5 +368,6 @@ pub(super) fn spawn_maintenance(
             runtime,
             transfer_leadership_if_unreachable(node.elections().clone()),
         ),
+        task::spawn_on(runtime, log_hung_disk(node.local().clone())),
     ]
 }

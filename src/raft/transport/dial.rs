@@ -153,6 +153,12 @@ impl Dialer {
         links
     }
 
+    /// Returns whether the latest attempts to connect to `node` have failed. Makes no attempt.
+    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
+        let links = self.lock_nodes().get(&node).cloned();
+        links.is_some_and(|links| links.calls.is_down())
+    }
+
     fn link(&self, route: Route) -> Link {
         Link::new(route, self.runtime.clone(), Arc::clone(&self.is_excluded))
     }

@@ -68,7 +68,9 @@ pub(crate) fn error_status(error: ClusterError) -> Status {
         ClusterError::Contradicted(_) => (Code::FailedPrecondition, Kind::Contradicted),
         ClusterError::Excluded => (Code::PermissionDenied, Kind::Excluded),
         ClusterError::Duplicated(_) => (Code::FailedPrecondition, Kind::Duplicated),
-        ClusterError::Outdated(_) | ClusterError::Local(_) => (Code::Unavailable, Kind::Stopped),
+        ClusterError::Outdated(_) | ClusterError::DiskHung(_) | ClusterError::Local(_) => {
+            (Code::Unavailable, Kind::Stopped)
+        }
     };
 
     let text = match error {

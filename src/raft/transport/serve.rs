@@ -49,6 +49,9 @@ pub(crate) type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub(crate) trait ControlRpc: Send + Sync + 'static {
     /// Returns this node's ID, addresses and status.
     fn describe(&self) -> RpcFuture<'_, NodeDescription>;
+
+    /// Fails if this node's disk hangs, in which case [`Self::describe`] would wait for it.
+    fn check_disk(&self) -> Result<(), ClusterError>;
     /// Returns the facts about this node for a diagnosis, or `None` while it is starting or
     /// stopping.
     fn report(&self, scope: ReportScope) -> Option<NodeReport>;

@@ -15,6 +15,7 @@ use keswick_state_machine::MinimumRelease;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use crate::db::pending_writes::PendingWrites;
 use crate::db::{DurableDb, Tables};
 use crate::error::{DbError, catch_panic};
 use crate::executor::{BlockingJobs, DiskOperation};
@@ -68,6 +69,7 @@ struct Shared {
     hooks: Arc<dyn DiskHooks>,
     blocking: BlockingJobs,
     figures: DiskMetrics,
+    pending_writes: PendingWrites,
     space: DiskSpace,
     later_changes: ChangeRecorder,
 }
@@ -88,6 +90,7 @@ impl Disk {
             hooks,
             blocking,
             figures: DiskMetrics::new(),
+            pending_writes: PendingWrites::default(),
             space: DiskSpace::new(),
             later_changes: ChangeRecorder::default(),
         });
@@ -321,6 +324,10 @@ impl Disk {
         self.shared.failed.borrow().clone()
     }
 
+    pub(crate) fn pending_writes(&self) -> &PendingWrites {
+        &self.shared.pending_writes
+    }
+
     pub(crate) fn space(&self) -> &DiskSpace {
         &self.shared.space
     }
@@ -465,6 +472,7 @@ async fn write_log(shared: Arc<Shared>, mut queue: mpsc::Receiver<Job>) {
         executor.before(DiskOperation::Write).await;
         let mut waiting = Vec::new();
         for job in group.drain(..) {
+            let _pending = shared.pending_writes.begin();
             let outcome = shared.write("write to the database", job.work);
             // Ignore the error: the caller was cancelled.
             let _ = job.written.send(outcome.clone());
@@ -479,6 +487,7 @@ async fn write_log(shared: Arc<Shared>, mut queue: mpsc::Receiver<Job>) {
             continue;
         }
 
+        let _pending = shared.pending_writes.begin();
         executor.before(DiskOperation::Fsync).await;
         let outcome = shared.barrier();
         for durable in waiting {

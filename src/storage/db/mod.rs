@@ -16,6 +16,7 @@
 pub(crate) mod disk;
 pub(crate) mod engine;
 mod engine_sync;
+mod pending_writes;
 mod replacement;
 mod sled_engine;
 pub(crate) mod table;

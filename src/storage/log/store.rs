@@ -504,6 +504,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// killed process. After a power loss, the last applied log ID is sufficient.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let note = || {
+            let _pending = self.disk.pending_writes().begin();
             committed.map_or(Ok(()), |committed| {
                 self.witness.record_committed(&committed)
             })

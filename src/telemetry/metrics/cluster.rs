@@ -106,6 +106,8 @@ pub struct StorageStats {
     pub needed_bytes: u64,
     /// Number of slow fsyncs among the last 64.
     pub slow_fsyncs: u32,
+    /// Age of the oldest unfinished write of the log.
+    pub pending_write_age: Duration,
     /// Whether the disk is so full that optional writes are rejected.
     pub is_nearly_full: bool,
 }
@@ -275,6 +277,11 @@ impl StorageStats {
             "kes_storage_fsync_seconds",
             "Duration of fsyncs of the log.",
             &self.fsyncs,
+        );
+        families.gauge(
+            "kes_storage_pending_write_seconds",
+            "Age of the oldest unfinished write of the log, or 0 if no write is in progress.",
+            self.pending_write_age.as_secs_f64(),
         );
         families.gauge(
             "kes_storage_database_bytes",

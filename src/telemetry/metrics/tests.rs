@@ -73,6 +73,7 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
             free_bytes: 3000,
             needed_bytes: 2500,
             slow_fsyncs: 0,
+            pending_write_age: Duration::ZERO,
             is_nearly_full: false,
         },
         certificates: vec![("cluster_node", 1_800_000_000)],

@@ -18,11 +18,18 @@ impl DialFailures {
     /// Records a failed attempt, and returns whether to log `reason`. Each reason is logged once,
     /// and only if the outage lasts longer than a restart of the node.
     pub(super) fn record(&mut self, reason: &str, now: Instant) -> bool {
-        let is_due = now - *self.first_at.get_or_insert(now) >= MEMBER_SILENCE_MAX
+        self.first_at.get_or_insert(now);
+        let is_due = self.is_outage(now)
             && self.logged.len() < REASONS_MAX
             && !self.logged.iter().any(|logged| logged == reason);
         self.logged.extend(is_due.then(|| reason.to_owned()));
         is_due
+    }
+
+    /// Returns whether the attempts have been failing for longer than a restart of the node takes.
+    pub(super) fn is_outage(&self, now: Instant) -> bool {
+        self.first_at
+            .is_some_and(|first| now - first >= MEMBER_SILENCE_MAX)
     }
 }
 

@@ -128,6 +128,13 @@ impl Link {
         answer
     }
 
+    /// Returns whether this link has no connection, and has been failing to open one for a while.
+    pub(super) fn is_down(&self) -> bool {
+        let former = lock(&self.connections).former.clone();
+        let has_former = former.is_some_and(|former| former.connection.is_usable(&self.route.tls));
+        !has_former && lock(&self.failures).is_outage(Instant::now())
+    }
+
     /// Keeps a connection open, and returns when it has closed and the node refuses the next one.
     pub(super) async fn until_refused_after_close(&self) {
         let mut was_open = false;

@@ -35,6 +35,9 @@ impl ControlService for NodeServer {
         }
         caller?;
 
+        // Without a status, this node counts as unavailable, also for callers of older releases.
+        self.control.check_disk().map_err(error_status)?;
+
         let description = self.control.describe().await;
         let settings = description.settings;
         let state = match description.is_fresh {

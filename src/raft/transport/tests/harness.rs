@@ -102,6 +102,10 @@ impl ControlRpc for StubControlService {
         None
     }
 
+    fn check_disk(&self) -> Result<(), ClusterError> {
+        Ok(())
+    }
+
     fn describe(&self) -> RpcFuture<'_, NodeDescription> {
         Box::pin(async {
             NodeDescription {

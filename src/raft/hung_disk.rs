@@ -1,0 +1,62 @@
+//! Notices that a write to this node's disk does not end.
+//!
+//! openraft handles no message while it waits for the disk, so the other voters go on without this
+//! node. It rejects what needs Raft at once, so that clients try another node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::limits::HUNG_DISK_TIME;
+
+use crate::error::ClusterError;
+use crate::local_node::LocalNode;
+
+/// Pause between two checks for the error log.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl LocalNode {
+    /// Returns for how long this node has been rejecting changes because its disk hangs, or `None`
+    /// if the disk responds.
+    pub fn disk_hung_for(&self) -> Option<Duration> {
+        self.storage.pending_write_age().checked_sub(HUNG_DISK_TIME)
+    }
+
+    /// Returns whether a write to this node's disk has taken [`HUNG_DISK_TIME`] without ending.
+    pub fn is_disk_hung(&self) -> bool {
+        self.disk_hung_for().is_some()
+    }
+
+    /// Checks that this node's disk responds.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::DiskHung`] if it doesn't.
+    pub fn check_disk(&self) -> Result<(), ClusterError> {
+        match self.is_disk_hung() {
+            true => Err(ClusterError::DiskHung(self.settings.name.clone())),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Logs when the disk stops responding, and when it responds again. Never returns.
+pub(crate) async fn log_hung_disk(local: Arc<LocalNode>) {
+    let path = local.storage.directory().display();
+    let mut was_hung = false;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+
+        let is_hung = local.is_disk_hung();
+        match (was_hung, is_hung) {
+            (false, true) => tracing::error!(
+                %path,
+                "the disk of the data directory is not responding; rejecting changes"
+            ),
+            (true, false) => {
+                tracing::warn!(%path, "the disk is responding again; accepting changes")
+            }
+            _ => {}
+        }
+        was_hung = is_hung;
+    }
+}

@@ -1,0 +1,67 @@
+//! Measures the age of the writes in progress. A disk that hangs returns no error, so only time
+//! reveals it.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Start times of the writes and fsyncs that Raft is waiting for.
+#[derive(Default)]
+pub(crate) struct PendingWrites(Mutex<Vec<Instant>>);
+
+/// Counts a write as pending until this value is dropped.
+pub(crate) struct PendingWrite<'a> {
+    all: &'a PendingWrites,
+    began: Instant,
+}
+
+impl PendingWrites {
+    pub(crate) fn begin(&self) -> PendingWrite<'_> {
+        let began = Instant::now();
+        self.start_times().push(began);
+        PendingWrite { all: self, began }
+    }
+
+    /// Returns the age of the oldest pending write, or zero if no write is pending.
+    pub(crate) fn age(&self) -> Duration {
+        let oldest = self.start_times().iter().min().copied();
+        oldest.map_or(Duration::ZERO, |began| began.elapsed())
+    }
+
+    fn start_times(&self) -> MutexGuard<'_, Vec<Instant>> {
+        // Ignore poisoning: no operation leaves the list half-updated.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for PendingWrite<'_> {
+    fn drop(&mut self) {
+        let mut times = self.all.start_times();
+        if let Some(index) = times.iter().position(|began| *began == self.began) {
+            times.swap_remove(index);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_times_of_slow_writes_do_not_add_up() {
+        let writes = PendingWrites::default();
+        let step = Duration::from_secs(4);
+
+        let first = writes.begin();
+        tokio::time::advance(step).await;
+        let second = writes.begin();
+        tokio::time::advance(step).await;
+        assert_eq!(writes.age(), 2 * step);
+
+        drop(first);
+        assert_eq!(writes.age(), step);
+        drop(second);
+        assert_eq!(writes.age(), Duration::ZERO);
+    }
+}
