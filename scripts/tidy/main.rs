@@ -139,7 +139,6 @@ const THREAD_EXCEPTIONS: &[&str] = &[
     // The simulation has no snapshot files and no migrations.
     "cluster/snapshot/coverage.rs",
     "cluster/snapshot/save.rs",
-    "cluster/snapshot/schedule.rs",
     "cluster/snapshot/restore.rs",
     "cluster/migration/",
 ];

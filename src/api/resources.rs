@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use keswick_base::clock::Timestamp;
+use keswick_base::os::device::device_of;
 use keswick_base::os::free_space::free_bytes;
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
 use keswick_wire::diagnosis::{CertificateFacts, FolderFacts};
@@ -20,7 +20,7 @@ pub struct Resources {
 }
 
 /// A folder whose disk should have a tenth of its space free.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Folder {
     /// One of the kinds of [`FolderFacts`].
     pub kind: &'static str,
@@ -28,6 +28,8 @@ pub struct Folder {
     pub path: PathBuf,
     /// Free space that even a small disk should have.
     pub free_bytes_min: u64,
+    /// Replaces `free_bytes_min` if the folder is on the disk of the data directory.
+    pub free_bytes_min_beside_data: u64,
     /// Free space that is enough even on a large disk.
     pub free_bytes_enough: u64,
 }
@@ -35,32 +37,50 @@ pub struct Folder {
 /// Result of a check of the [`Resources`].
 #[derive(Clone, Default)]
 pub struct ResourceFacts {
-    pub(crate) certificates: Vec<CertificateFacts>,
-    pub(crate) folders: Vec<FolderFacts>,
+    /// The certificate files.
+    pub certificates: Vec<CertificateFacts>,
+    /// The folders that exist or don't respond.
+    pub folders: Vec<FolderFacts>,
     /// Time of the audit log's oldest record, if it is known.
     pub oldest_audit_record: Option<String>,
 }
 
 impl Folder {
+    /// Measures the folder. `data_device` is the device of the data directory, if there is one.
     /// Returns `None` if the folder is missing, or its file system reports no size. Blocks.
-    fn facts(&self) -> Option<FolderFacts> {
+    pub fn measure(&self, data_device: Option<u64>) -> Option<FolderFacts> {
         let disk = rustix::fs::statvfs(&self.path)
             .ok()
             .filter(|disk| disk.f_blocks > 0)?;
 
         let tenth = disk.f_blocks.saturating_mul(disk.f_frsize) / 10;
+        let minimum = match Some(device_of(&self.path)?) == data_device {
+            true => self.free_bytes_min_beside_data,
+            false => self.free_bytes_min,
+        };
         Some(FolderFacts {
             kind: self.kind.to_owned(),
             path: self.path.display().to_string(),
             free_bytes: free_bytes(&disk),
-            low_bytes: tenth.min(self.free_bytes_enough).max(self.free_bytes_min),
+            low_bytes: tenth.min(self.free_bytes_enough).max(minimum),
+            unresponsive: false,
         })
+    }
+
+    /// Returns the facts about this folder if [`Self::measure`] does not end.
+    pub fn unresponsive_facts(&self) -> FolderFacts {
+        FolderFacts {
+            kind: self.kind.to_owned(),
+            path: self.path.display().to_string(),
+            unresponsive: true,
+            ..FolderFacts::default()
+        }
     }
 }
 
 impl Resources {
-    /// Reads the files, and measures the folders. `now` is the Unix time. Blocks.
-    pub fn facts(&self, now: i64) -> ResourceFacts {
+    /// Reads the certificate files. `now` is the Unix time. Blocks.
+    pub fn certificate_facts(&self, now: i64) -> Vec<CertificateFacts> {
         let certificates = self.certificates.iter().filter_map(|(setting, path)| {
             let found = certificates_at(path);
             let (kind, expiry) = match setting.rsplit_once('.')? {
@@ -78,23 +98,13 @@ impl Resources {
             };
             Some(certificate_facts(kind, setting, expiry?, now))
         });
-
-        ResourceFacts {
-            certificates: certificates.collect(),
-            folders: self.folders.iter().filter_map(Folder::facts).collect(),
-            oldest_audit_record: None,
-        }
-    }
-
-    /// Checks the resources now, and returns the warnings. Blocks.
-    pub fn warnings(&self) -> Vec<String> {
-        let now = Timestamp::now().seconds;
-        self.facts(now).warnings(now)
+        certificates.collect()
     }
 }
 
 impl ResourceFacts {
-    /// Returns a warning for each certificate that is due, and each folder that is short of space.
+    /// Returns a warning for each certificate that is due, and each folder that is short of space
+    /// or not responding.
     pub fn warnings(&self, now: i64) -> Vec<String> {
         let due = self
             .certificates

@@ -92,7 +92,10 @@ pub(crate) fn metric_values(api: &Api) -> NodeStats {
         resources.add_certificate(certificate.kind, certificate.expires, certificate.is_due);
     }
     for folder in folders {
-        resources.add_folder(folder.kind, folder.free_bytes, folder.low_bytes);
+        match folder.unresponsive {
+            true => resources.add_unresponsive_folder(folder.kind),
+            false => resources.add_folder(folder.kind, folder.free_bytes, folder.low_bytes),
+        }
     }
 
     NodeStats {

@@ -75,19 +75,22 @@ fn certificate(facts: &CertificateFacts, now: i64) -> Finding {
 }
 
 fn folder(facts: &FolderFacts) -> Option<Finding> {
-    let action = match &*facts.kind {
-        FolderFacts::AUDIT => {
+    let (code, action) = match &*facts.kind {
+        _ if facts.unresponsive => (
+            "folder_not_responding",
+            "repair the disk or its mount; see 'A folder that hangs' in repair/dependencies.md",
+        ),
+        FolderFacts::AUDIT => (
+            "folder_space",
             "free space before requests fail or leave no record; see 'KesFolderFillingUp' in \
-             repair/alerts.md"
-        }
-        _ => "free space; see 'KesFolderFillingUp' in repair/alerts.md",
+             repair/alerts.md",
+        ),
+        _ => (
+            "folder_space",
+            "free space; see 'KesFolderFillingUp' in repair/alerts.md",
+        ),
     };
-    Some(Finding::new(
-        Warning,
-        "folder_space",
-        facts.warning()?,
-        action,
-    ))
+    Some(Finding::new(Warning, code, facts.warning()?, action))
 }
 
 const VERSIONS_ACTION: &str =

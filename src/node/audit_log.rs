@@ -1,24 +1,26 @@
 //! Sets up a node's audit events and its audit log (configuration section `audit`).
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_access::audit::actor::{AuditActor, AuditConsoleSettings};
 use keswick_access::audit::{
-    self, AuditLogError, AuditLogSettings, AuditSink, LogLocation, writer,
+    self, AuditLog, AuditLogError, AuditLogSettings, AuditSink, LogLocation, writer,
 };
 use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::os::atomic_file::parent_of;
+use keswick_base::os::device::device_of;
 use keswick_base::os::system;
 use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::tasks::task;
 use keswick_config::Config;
 use keswick_telemetry::console::Console;
 use keswick_telemetry::metrics::Metrics;
 
-use super::audited_run::AuditedRun;
+use super::audited_run::{self, AuditedRun};
 use super::error::NodeError;
+use super::startup::waiting::SlowStepNotice;
 use super::startup::writable::check_directory;
 
 /// How long shutdown waits for key changes from disconnected clients to finish, so that they reach
@@ -34,33 +36,15 @@ pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
         None => system::kernel_host_name().unwrap_or_else(|| "localhost".to_owned()),
     };
 
-    let mut file = audit.file;
-    file.neighbor = config
-        .cluster
-        .as_ref()
-        .map(|cluster| cluster.path.clone())
-        .filter(|path| is_on_same_device(path, &file.path));
-
     Some(AuditLogSettings {
         mode: audit.mode,
         key: audit.key,
-        file,
+        file: audit.file,
         syslog: audit.syslog,
         node,
         previous_chain: None,
+        has_worked: false,
     })
-}
-
-/// Returns whether two paths are on the same device. For a path that doesn't exist yet, its nearest
-/// existing ancestor is used.
-pub(crate) fn is_on_same_device(path: &Path, other: &Path) -> bool {
-    let device = |path: &Path| {
-        // The ancestors of a relative path don't include the working directory.
-        let path = std::path::absolute(path).ok()?;
-        let mut found = path.ancestors().filter_map(|path| path.metadata().ok());
-        found.next().map(|metadata| metadata.dev())
-    };
-    device(path).is_some_and(|disk| device(other) == Some(disk))
 }
 
 /// Checks that the audit log can be opened, without changing anything. `created` lists the
@@ -109,7 +93,7 @@ pub(crate) fn check(
 /// # Errors
 ///
 /// [`NodeError::Audit`] if the audit log can't be opened.
-pub(crate) fn start(
+pub(crate) async fn start(
     (console, shown): (Console, AuditConsoleSettings),
     trail: Option<AuditLogSettings>,
     data: Option<&Path>,
@@ -118,26 +102,51 @@ pub(crate) fn start(
 ) -> Result<AuditSink, NodeError> {
     let sink = AuditActor::start_with(console, shown, Arc::clone(metrics), watch("audit"));
 
-    let trail = match trail {
-        Some(mut settings) => {
-            let location = LogLocation::lock(&mut settings);
-            if let Some(conflict) = location.conflict() {
-                tracing::warn!("this server {conflict}; give each its own 'audit.file.path'");
-            }
-
-            let run = AuditedRun::locate(data, Some(&location.path));
-            settings.previous_chain = run.and_then(|run| run.previous_chain());
-
-            let figures = metrics.enable_audit_metrics();
-            Some(writer::start(settings, figures, watch("audit log"))?.at(location))
-        }
-        None => None,
+    let Some(mut settings) = trail else {
+        return Ok(sink.with_audit_log(None));
     };
 
-    Ok(sink.with_audit_log(trail))
+    let _notice = data.map(SlowStepNotice::for_data_directory);
+    let data = data.map(Path::to_owned);
+    let figures = metrics.enable_audit_metrics();
+    let watch = watch("audit log");
+    let started = task::spawn_blocking(move || {
+        // Read the data directory now, because `begin_run` may change it before the log is open.
+        if let Some(data) = &data {
+            settings.previous_chain = AuditedRun::in_data(data).previous_chain();
+            settings.has_worked = audited_run::has_worked(data, &settings.file.path);
+        }
+
+        let locate = move |settings: &mut _| Some(locate(settings, data.as_deref()));
+        writer::start(settings, locate, figures, watch)
+    });
+
+    let log = started
+        .await
+        .map_err(|error| AuditLogError::Thread(error.into()))??;
+    Ok(sink.with_audit_log(Some(log)))
 }
 
-/// Returns the path of the audit log's current file, or `None` without an audit log.
+/// Locks the audit log, and completes the `settings` that depend on its folder. Blocks while that
+/// folder hangs.
+fn locate(settings: &mut AuditLogSettings, data: Option<&Path>) -> LogLocation {
+    let location = LogLocation::lock(settings);
+    if let Some(conflict) = location.conflict() {
+        tracing::warn!("this server {conflict}; give each its own 'audit.file.path'");
+    }
+
+    match data {
+        Some(data) => {
+            let is_same_disk = device_of(data) == device_of(&location.path);
+            settings.file.neighbor = is_same_disk.then(|| data.to_owned());
+        }
+        None => settings.previous_chain = AuditedRun::beside(&location.path).previous_chain(),
+    }
+    location
+}
+
+/// Returns the path of the audit log's current file, or `None` without an audit log and while
+/// its folder has not responded.
 pub(crate) fn path(audit: &AuditSink) -> Option<&Path> {
     Some(&audit.audit_log()?.location()?.path)
 }
@@ -146,6 +155,11 @@ pub(crate) fn path(audit: &AuditSink) -> Option<&Path> {
 pub(crate) async fn begin_run(audit: &AuditSink, data: Option<&Path>) {
     if let Some(run) = AuditedRun::locate(data, path(audit)) {
         run.begin().await;
+    }
+
+    let working = audit.audit_log().filter(|log| log.facts().error.is_none());
+    if let (Some(data), Some(location)) = (data, working.and_then(AuditLog::location)) {
+        audited_run::record_working_path(data, &location.configured).await;
     }
 }
 

@@ -12,6 +12,33 @@ use std::path::{Path, PathBuf};
 use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::os::atomic_file::{parent_of, sync_directory};
 use keswick_base::tasks::task;
+use keswick_storage::replace_file;
+
+/// File in the data directory with the last `audit.file.path` that has worked.
+const WORKING_PATH_FILE: &str = "audit-path";
+
+/// Returns whether the node with the directory `data` has last written its audit log at `path`.
+/// Blocks.
+pub(crate) fn has_worked(data: &Path, path: &Path) -> bool {
+    let recorded = std::fs::read(data.join(WORKING_PATH_FILE));
+    recorded.is_ok_and(|recorded| recorded == path.as_os_str().as_encoded_bytes())
+}
+
+/// Records in the directory `data` that the audit log at `path` works.
+pub(crate) async fn record_working_path(data: &Path, path: &Path) {
+    let data = data.to_owned();
+    let path = path.to_owned();
+    let write = task::spawn_blocking(move || match has_worked(&data, &path) {
+        true => Ok(()),
+        false => replace_file(
+            &data.join(WORKING_PATH_FILE),
+            path.as_os_str().as_encoded_bytes(),
+        ),
+    });
+
+    // Ignore the error of a full or failing disk: the next start then needs the log's folder.
+    let _ = tokio::time::timeout(SHUTDOWN_GRACE, write).await;
+}
 
 /// The file that names the chain of the last run.
 pub(crate) struct AuditedRun(PathBuf);
@@ -20,10 +47,16 @@ impl AuditedRun {
     /// Chooses a file in the `data` directory, or else beside the `log`. Returns `None` if the
     /// server has neither.
     pub(crate) fn locate(data: Option<&Path>, log: Option<&Path>) -> Option<Self> {
-        Some(Self(match data {
-            Some(data) => data.join("audited-run"),
-            None => log?.with_file_name(format!(".{}.run", log?.file_name()?.display())),
-        }))
+        data.map(Self::in_data).or_else(|| log.map(Self::beside))
+    }
+
+    pub(crate) fn in_data(data: &Path) -> Self {
+        Self(data.join("audited-run"))
+    }
+
+    pub(crate) fn beside(log: &Path) -> Self {
+        let name = log.file_name().unwrap_or_default().display();
+        Self(log.with_file_name(format!(".{name}.run")))
     }
 
     /// Returns the chain that covers the previous run, which is empty if no chain is known to do

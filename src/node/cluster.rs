@@ -49,7 +49,7 @@ use super::secrets::root_key_monitor::{RootKeyMonitor, RootKeySource};
 use super::secrets::root_keys::ConfiguredRootKeys;
 use super::secrets::unseal::UnwrapRetry;
 use super::startup::level_age;
-use super::startup::waiting::retry_while_unavailable;
+use super::startup::waiting::{SlowStepNotice, retry_while_unavailable};
 
 fn ids(keyring: &Keyring) -> Vec<RootKeyId> {
     keyring.keys().iter().map(RootKey::id).collect()
@@ -69,6 +69,7 @@ fn root_key_error(error: SealError) -> NodeError {
 
 /// Opens the data directory. Also returns for how long this node has supported its feature level.
 async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
+    let _notice = SlowStepNotice::for_data_directory(&path);
     let opened = task::spawn_blocking(move || {
         let storage = Storage::open(&path, Arc::new(NoopDiskHooks))?;
         super::startup::former_directory::warn_if_present(&path);
@@ -105,6 +106,7 @@ async fn unseal(
     let used = state.roots().iter().map(|root| RootKeyId(root.key_id));
     let used: Vec<_> = used.collect();
 
+    let _notice = SlowStepNotice::new("the root key");
     let keyring = given.keyring(None, &used, key_holders, UnwrapRetry::UntilSuccess);
     let keyring = tokio::select! {
         // Poll `keyring` first: it registers the root keys that `fetch_root_keys_from_members`
@@ -209,6 +211,7 @@ impl RunningCluster {
         ))
         .await?;
 
+        let _notice = SlowStepNotice::for_data_directory(&path);
         start_listening(&listener, listen)?;
         let issuer_seed = authority_seeds.first().cloned();
         let parts = RaftNodeParts {

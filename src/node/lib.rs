@@ -12,6 +12,7 @@ mod config_summary;
 mod dev;
 mod error;
 mod export;
+mod folder_check;
 pub mod keystore;
 mod listen;
 mod logins;

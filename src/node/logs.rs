@@ -10,6 +10,7 @@ use keswick_telemetry::slog::{Format, Severity};
 use keswick_telemetry::traces::TracingState;
 
 /// A node's log and trace outputs, along with the process start time.
+#[derive(Clone)]
 pub struct Telemetry {
     /// The error log, already installed.
     pub error_log: ErrorLog,

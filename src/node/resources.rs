@@ -1,32 +1,39 @@
 //! Lists and watches the certificate files and folders of a configuration, with the free space that
 //! each folder should have.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_access::audit::search::oldest_record;
+use keswick_access::audit::AuditSink;
 use keswick_api::resources::{Folder, ResourceFacts, Resources};
 use keswick_api::{ConfigSummary, PeriodicCheck};
 use keswick_base::clock::Timestamp;
+use keswick_base::limits::HUNG_DISK_TIME;
 use keswick_base::os::atomic_file::parent_of;
+use keswick_base::os::device::device_of;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_config::Config;
 use keswick_config::cluster::SnapshotPlace;
 use keswick_wire::diagnosis::FolderFacts;
 
-use super::audit_log::is_on_same_device;
+use super::audit_log;
+use super::folder_check::FolderCheck;
 
 /// Time between two checks, unless a diagnosis requests one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns the resources of a server with `config`.
+/// How long the other results wait for a folder. It is below the time that a diagnosis waits.
+const FOLDER_WAIT: Duration = Duration::from_millis(500);
+
+/// Returns the resources of a server with `config`. Accesses no folder, because it may hang.
 pub(crate) fn of(config: &Config) -> Resources {
     let folder = |kind, path: &Path, mib_min: u64, mib_enough: u64| Folder {
         kind,
         path: path.to_owned(),
         free_bytes_min: mib_min << 20,
+        free_bytes_min_beside_data: mib_min << 20,
         free_bytes_enough: mib_enough << 20,
     };
 
@@ -46,13 +53,11 @@ pub(crate) fn of(config: &Config) -> Resources {
             return None;
         };
 
-        // On the disk of the data directory, snapshots stop at 256 MiB.
-        let mib_min = if is_on_same_device(path, &cluster.path) {
-            320
-        } else {
-            0
-        };
-        Some(folder(FolderFacts::SNAPSHOTS, path, mib_min, 1024))
+        Some(Folder {
+            // On the disk of the data directory, snapshots stop at 256 MiB.
+            free_bytes_min_beside_data: 320 << 20,
+            ..folder(FolderFacts::SNAPSHOTS, path, 0, 1024)
+        })
     });
 
     Resources {
@@ -62,29 +67,58 @@ pub(crate) fn of(config: &Config) -> Resources {
     }
 }
 
+/// Checks the resources of `config` once.
+pub(crate) async fn check(config: &Config) -> ResourceFacts {
+    let resources = of(config);
+    let data_device = config
+        .cluster
+        .as_ref()
+        .and_then(|cluster| device_of(&cluster.path));
+
+    let mut facts = ResourceFacts {
+        certificates: resources.certificate_facts(Timestamp::now().seconds),
+        ..ResourceFacts::default()
+    };
+    for folder in resources.folders {
+        let mut check = FolderCheck::new(folder);
+        check.start(data_device, None);
+        check.report(HUNG_DISK_TIME, &mut facts).await;
+    }
+    facts
+}
+
 /// Keeps `results` up to date for the resources of `config`. Logs the warnings once a day, and when
-/// there are more.
+/// there are more. `data_device` is the device of the data directory, if there is one.
 pub(crate) async fn monitor(
     config: Published<ConfigSummary>,
-    audit_log: Option<PathBuf>,
+    audit: AuditSink,
+    data_device: Option<u64>,
     results: Arc<PeriodicCheck<ResourceFacts>>,
 ) {
+    let mut checks = Vec::new();
     let mut logged_day = 0;
     let mut logged_count = 0;
     loop {
         let config = config.load_full();
         let now = Timestamp::now().seconds;
-        let audit_log = audit_log.clone();
-        let check = move || {
-            let mut facts = config.resources.facts(now);
-            facts.oldest_audit_record = audit_log.as_deref().and_then(oldest_record);
-            facts
-        };
+        checks = FolderCheck::for_folders(&config.resources.folders, checks);
+        for check in &mut checks {
+            check.start(data_device, audit_log::path(&audit));
+        }
 
         // This fails when the runtime shuts down.
-        let Ok(facts) = task::spawn_blocking(check).await else {
+        let read = task::spawn_blocking(move || config.resources.certificate_facts(now));
+        let Ok(certificates) = read.await else {
             return;
         };
+
+        let mut facts = ResourceFacts {
+            certificates,
+            ..ResourceFacts::default()
+        };
+        for check in &mut checks {
+            check.report(FOLDER_WAIT, &mut facts).await;
+        }
 
         let day = now / 86_400;
         let warnings = facts.warnings(now);

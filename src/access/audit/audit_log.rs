@@ -48,7 +48,7 @@ pub(super) struct UnrecordedRequestCounts {
 pub(super) struct AuditLogState {
     pub(super) mode: Mode,
     pub(super) intake: RecordBuffers,
-    location: OnceLock<LogLocation>,
+    pub(super) location: OnceLock<LogLocation>,
     /// ID of the chain, once the audit log was closed and accounts for every request.
     pub(super) closed_chain: OnceLock<String>,
     is_writable: AtomicBool,
@@ -336,13 +336,7 @@ impl AuditLog {
         PendingWrite(written)
     }
 
-    /// Keeps the lock of `location` as long as the log is open.
-    pub fn at(self, location: LogLocation) -> Self {
-        self.shared().location.get_or_init(|| location);
-        self
-    }
-
-    /// Returns what was given to [`Self::at`].
+    /// Returns where the log is, or `None` if its folder has not responded since the start.
     pub fn location(&self) -> Option<&LogLocation> {
         self.shared().location.get()
     }

@@ -82,6 +82,10 @@ impl AuditLogError {
                 | io::ErrorKind::QuotaExceeded
                 | io::ErrorKind::ReadOnlyFilesystem
                 | io::ErrorKind::FileTooLarge
+                | io::ErrorKind::StaleNetworkFileHandle
+                | io::ErrorKind::NotConnected
+                | io::ErrorKind::HostUnreachable
+                | io::ErrorKind::TimedOut
         ) || source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
     }
 }

@@ -53,6 +53,8 @@ pub struct AuditLogSettings {
     /// End of the chain that has all records of the server's previous run. Empty if no chain has
     /// them, and `None` if no previous run is known.
     pub previous_chain: Option<String>,
+    /// Whether an earlier run has written a log at this path. A missing folder is then no typo.
+    pub has_worked: bool,
 }
 
 /// Location, rotation and sync settings for the audit log files.

@@ -23,6 +23,7 @@ use super::writer;
 pub(super) fn audit_log_settings(dir: &Path, mode: Mode) -> AuditLogSettings {
     AuditLogSettings {
         previous_chain: None,
+        has_worked: false,
         mode,
         key: dir.join("key"),
         file: FileSettings {
@@ -56,7 +57,7 @@ impl CapturingAuditSink {
         let settings = audit_log_settings(dir.path(), Mode::Required);
         let figures = metrics.enable_audit_metrics();
         let watch = ActorExitGuard::new("audit log", |_| {});
-        let trail = writer::start(settings, figures, watch).expect("a log");
+        let trail = writer::start(settings, |_| None, figures, watch).expect("a log");
         let (queue, events) = mpsc::channel(room);
         Self {
             dir,

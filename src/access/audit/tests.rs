@@ -88,6 +88,7 @@ impl TestLog {
     pub(super) fn audit_log_settings(&self, mode: Mode) -> AuditLogSettings {
         AuditLogSettings {
             previous_chain: None,
+            has_worked: false,
             file: self.settings.clone(),
             ..audit_log_settings(self.dir.path(), mode)
         }
@@ -549,7 +550,7 @@ fn start_writer(log: &TestLog, mode: Mode) -> (AuditLog, Metrics) {
     let settings = log.audit_log_settings(mode);
     let watch = ActorExitGuard::new("audit log", |_| {});
     (
-        writer::start(settings, figures, watch).expect("started"),
+        writer::start(settings, |_| None, figures, watch).expect("started"),
         metrics,
     )
 }

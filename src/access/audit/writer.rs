@@ -4,15 +4,17 @@
 //! A batch that can't be written stays in memory and is retried. As long as the buffers have space,
 //! no record is lost when the disk recovers.
 
+mod start;
+
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use keswick_base::tasks::exit::ActorExitGuard;
-use keswick_telemetry::audit::AuditMetrics;
 use tokio::sync::oneshot;
 
-use super::audit_log::{AuditLog, AuditLogState, StopRequest, UnrecordedRequestCounts};
+pub use self::start::start;
+use super::audit_log::{AuditLogState, StopRequest, UnrecordedRequestCounts};
 use super::error::AuditLogError;
 use super::file::archive::RotatedFileArchiver;
 use super::file::key::KeyFile;
@@ -40,61 +42,6 @@ const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long the writer thread sleeps if nothing is due.
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);
-
-/// How many times longer than a failed attempt to open the audit log the following pause is. Each
-/// attempt may read the whole log file.
-const OPEN_PAUSE_FACTOR: u32 = 10;
-
-/// Opens the audit log and starts its writer thread. A full, read-only or failing disk is not an
-/// error here: the thread retries until it is writable, so that the node can take part in its
-/// cluster in the meantime.
-///
-/// # Errors
-///
-/// [`AuditLogError`] if the key or the file is permanently unusable, or the thread can't be
-/// started. Also fails if the key can't be created, because a disk that was never writable suggests
-/// a wrong setting.
-pub fn start(
-    settings: AuditLogSettings,
-    figures: Arc<AuditMetrics>,
-    mut watch: ActorExitGuard,
-) -> Result<AuditLog, AuditLogError> {
-    let mut syslog = match settings.syslog.clone() {
-        Some(syslog) => Some(Syslog::start(syslog, &settings.node, Arc::clone(&figures))?),
-        None => None,
-    };
-
-    let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, figures));
-    let opened = match open(&settings, &shared, &mut syslog) {
-        Ok(writer) => Some(writer),
-        Err(error) if error.is_transient() && settings.key.try_exists().unwrap_or(true) => {
-            report_open_failure(&shared, &error);
-            None
-        }
-        Err(error) => return Err(error),
-    };
-
-    let audit_log = AuditLog::new(Arc::clone(&shared));
-    let run = move || {
-        shared.intake.register_writer();
-        match opened.map_or_else(|| retry_open(&settings, &shared, syslog), Ok) {
-            Ok(writer) => writer.run(watch),
-            Err(request) => {
-                watch.disarm();
-                if let StopRequest::Close(closed) = request {
-                    tracing::error!(
-                        "the audit log was never opened, so its buffered records are lost"
-                    );
-                    let _ = closed.send(());
-                }
-            }
-        }
-    };
-
-    let thread = std::thread::Builder::new().name("audit-writer".to_owned());
-    thread.spawn(run).map_err(AuditLogError::Thread)?;
-    Ok(audit_log)
-}
 
 /// Opens the audit log, logs the public key that verifies its signatures, and takes `syslog`.
 /// Submitted records are not written until the returned writer runs.
@@ -146,58 +93,6 @@ fn open(
         writer.failed(&error.to_string(), false);
     }
     Ok(writer)
-}
-
-/// Tries to open the audit log until that succeeds. Returns the request to stop if one arrives
-/// first.
-fn retry_open(
-    settings: &AuditLogSettings,
-    shared: &Arc<AuditLogState>,
-    mut syslog: Option<Syslog>,
-) -> Result<Writer, StopRequest> {
-    let failed_at = Instant::now();
-    let mut retry_at = failed_at + AUDIT_RETRY_INTERVAL;
-    let mut logged_at = failed_at;
-
-    loop {
-        shared.intake.fail_waiters();
-        if let Some(request) = shared.take_stop_request() {
-            return Err(request);
-        }
-
-        let began = Instant::now();
-        if began < retry_at {
-            std::thread::park_timeout(retry_at - began);
-            continue;
-        }
-
-        match open(settings, shared, &mut syslog) {
-            Ok(mut writer) => {
-                writer.lost_since = failed_at;
-                // Continue as after any failure: write what is buffered, and then accept requests
-                // again.
-                writer.failure.get_or_insert(Failure {
-                    is_ahead: false,
-                    retry_at,
-                    logged_at,
-                });
-                return Ok(writer);
-            }
-            Err(error) if logged_at.elapsed() >= ERROR_LOG_INTERVAL => {
-                report_open_failure(shared, &error);
-                logged_at = began;
-            }
-            Err(_) => {}
-        }
-
-        retry_at = Instant::now() + AUDIT_RETRY_INTERVAL.max(began.elapsed() * OPEN_PAUSE_FACTOR);
-    }
-}
-
-fn report_open_failure(shared: &AuditLogState, error: &AuditLogError) {
-    shared.set_writable(false);
-    let effect = shared.mode.failure_consequence(false);
-    tracing::error!("failed to open the audit log: {error}; {effect}");
 }
 
 struct Writer {
@@ -538,6 +433,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
+    use crate::audit::AuditLog;
     use crate::audit::tests::{TestLog, audit_metrics, record};
     use crate::limits::AUDIT_WRITE_TIMEOUT;
 

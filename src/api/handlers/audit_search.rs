@@ -96,7 +96,10 @@ fn run(
     send: impl Fn(SearchPart) -> bool,
 ) {
     let Some(location) = log.and_then(AuditLog::location) else {
-        gaps.push("has no audit log; see 'Turn it on' in operate/audit.md".to_owned());
+        gaps.push(match log {
+            Some(_) => "has not opened its audit log, because the folder is unavailable".to_owned(),
+            None => "has no audit log; see 'Turn it on' in operate/audit.md".to_owned(),
+        });
         send(SearchPart {
             server: Some(server),
             gaps,

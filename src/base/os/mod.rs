@@ -4,6 +4,7 @@
 //! have the same public items.
 
 pub mod atomic_file;
+pub mod device;
 pub mod free_space;
 pub mod host_name;
 pub mod input_file;

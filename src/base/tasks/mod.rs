@@ -2,6 +2,7 @@
 
 pub mod background;
 pub mod backoff;
+pub mod detached;
 pub mod exit;
 pub mod pool;
 pub mod published;

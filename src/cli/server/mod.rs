@@ -114,10 +114,13 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
         _ if args.dev => start_development(args, telemetry, reloader, &mut banner).await?,
         config => {
             let path = config.clone().unwrap_or_default();
-            // Loading may block on the keystore, so listen for stop signals too. With our handlers
+            let logs = telemetry.clone();
+            let load = async move || PreparedConfig::load_to_start(&path, &logs).await;
+
+            // Loading may block on a mount, so listen for stop signals too. With our handlers
             // installed, they no longer terminate the process by default.
             let mut prepared = tokio::select! {
-                prepared = PreparedConfig::load_to_start(&path, &telemetry) => prepared?,
+                prepared = reload::prepare_off_thread(load) => prepared?,
                 () = signals.stop() => return Ok(StopReason::Signal),
             };
             prepared.warnings.extend(hardening.warning());

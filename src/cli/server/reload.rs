@@ -117,7 +117,10 @@ async fn reload(
     };
 
     consoles.print_stderr(&format!("{trigger} received. Reloading configuration...\n"));
-    let prepared = match prepare_off_thread(path, node).await {
+    let path = path.to_owned();
+    let settings = node.applied_settings();
+    let load = async move || PreparedConfig::load(&path, &settings).await;
+    let prepared = match prepare_off_thread(load).await {
         Ok(prepared) => prepared,
         Err(error) => return fail("Failed to reload server config", &error),
     };
@@ -179,12 +182,12 @@ fn report_of(applied: &AppliedReload) -> ReloadReport {
     }
 }
 
-/// Loads the configuration on a blocking thread, so that file reads don't stall the actors.
-async fn prepare_off_thread(path: &Path, node: &Node) -> Result<PreparedConfig, NodeError> {
-    let path = path.to_owned();
-    let applied = node.applied_settings();
+/// Runs `load` on a blocking thread, so that file reads stall neither the actors nor a stop.
+pub(super) async fn prepare_off_thread(
+    load: impl AsyncFnOnce() -> Result<PreparedConfig, NodeError> + Send + 'static,
+) -> Result<PreparedConfig, NodeError> {
     let runtime = Handle::current();
-    task::spawn_blocking(move || runtime.block_on(PreparedConfig::load(&path, &applied)))
+    task::spawn_blocking(move || runtime.block_on(load()))
         .await
         .unwrap_or(Err(NodeError::ActorUnresponsive("configuration")))
 }

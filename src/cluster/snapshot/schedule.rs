@@ -10,17 +10,18 @@
 
 mod bucket;
 mod directory;
+mod operations;
 mod predecessor;
 mod retention;
 mod storage;
 
 use std::cmp::Reverse;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
+use keswick_base::limits::HUNG_DISK_TIME;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::{ClusterId, RootKeyId};
 use keswick_keystore::bucket::Bucket;
@@ -29,11 +30,11 @@ use keswick_state_machine::State;
 use keswick_storage::NodeId;
 use keswick_wire::diagnosis::{BucketEncryption, ScheduledSnapshots, SnapshotFile, SnapshotState};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use self::bucket::SnapshotBucket;
 use self::directory::SnapshotDirectory;
+use self::operations::FileOperations;
 use self::predecessor::PredecessorSearch;
 pub use self::retention::scheduled_snapshot_time;
 use self::retention::{
@@ -187,6 +188,7 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     write_duration: Duration,
     /// Result of the last search for a predecessor, or `None` if a search is due.
     predecessor: Option<PredecessorSearch>,
+    operations: FileOperations,
 }
 
 impl<N: SnapshotNode> SnapshotScheduler<N> {
@@ -221,6 +223,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             clock_correction: 0,
             write_duration: Duration::ZERO,
             predecessor: None,
+            operations: FileOperations::default(),
         }
     }
 
@@ -281,7 +284,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let search = move || Ok(last.unwrap_or_default().repeat(&*storage, &state, &seals));
         // After an error, keep the last result. The files of another cluster may be unreadable,
         // which must not count as a failure of this cluster's snapshots.
-        let Some(Ok(search)) = self.run_file_operation(search).await else {
+        let Some(Ok(search)) = self
+            .run_file_operation(FILE_OPERATION_TIMEOUT, search)
+            .await
+        else {
             return;
         };
 
@@ -300,6 +306,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             cluster,
             keep: schedule.keep,
         };
+        self.operations.set_place(snapshots.storage.to_string());
+
         let others = self.refresh(schedule, &snapshots).await;
         if self.update_clock_correction(&others) || self.is_pausing(schedule) {
             return;
@@ -349,7 +357,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let now = self.node.now() + self.clock_correction;
         let began = Instant::now();
 
-        let added = self.run_file_operation(move || snapshots.add(kind, &state, &seals, now));
+        let added = self.run_file_operation(FILE_OPERATION_TIMEOUT, move || {
+            snapshots.add(kind, &state, &seals, now)
+        });
         if let Some(cleanup_failure) = added.await {
             self.cleanup_failure = cleanup_failure;
             self.write_duration = began.elapsed();
@@ -377,16 +387,21 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         schedule: &SnapshotSchedule,
         snapshots: &ClusterSnapshots,
     ) -> Option<Vec<SnapshotFile>> {
-        let age_max = match schedule.destination {
-            SnapshotDestination::Directory(_) => Duration::ZERO,
-            SnapshotDestination::Bucket(_) => (schedule.interval / 10).min(BUCKET_LISTING_AGE_MAX),
+        let (age_max, limit) = match schedule.destination {
+            SnapshotDestination::Directory(_) => (Duration::ZERO, HUNG_DISK_TIME),
+            SnapshotDestination::Bucket(_) => (
+                (schedule.interval / 10).min(BUCKET_LISTING_AGE_MAX),
+                FILE_OPERATION_TIMEOUT,
+            ),
         };
 
         let snapshots = snapshots.clone();
         let now = self.node.now();
         let is_recent = |(at, _): &(i64, _)| now.abs_diff(*at) < age_max.as_secs();
         if !self.listing.as_ref().is_some_and(is_recent) {
-            let files = self.run_file_operation(move || snapshots.list()).await;
+            let files = self
+                .run_file_operation(limit, move || snapshots.list())
+                .await;
             self.listing = files.map(|files| (now, files));
         }
 
@@ -533,8 +548,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 let snapshots = snapshots.clone();
                 let name = file.name.clone();
                 let seals = Arc::clone(&self.seals);
-                self.run_file_operation(move || Ok(snapshots.inspect_latest(&name, &seals)))
-                    .await
+                self.run_file_operation(FILE_OPERATION_TIMEOUT, move || {
+                    Ok(snapshots.inspect_latest(&name, &seals))
+                })
+                .await
             }
             None => Some(LatestFile::default()),
         };
@@ -651,31 +668,14 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             .is_some_and(|(at, _)| self.node.now().abs_diff(*at) < pause)
     }
 
-    /// Runs `work` on its own thread, which a stopping node doesn't wait for. Returns `None` after
-    /// a recorded failure.
+    /// Runs `work`, which uses the directory or bucket, on its own thread. Returns `None` after a
+    /// recorded failure, which includes that the work takes longer than `limit`.
     async fn run_file_operation<T: Send + 'static>(
         &mut self,
+        limit: Duration,
         work: impl FnOnce() -> Result<T, SnapshotFileError> + Send + 'static,
     ) -> Option<T> {
-        let (sender, receiver) = oneshot::channel();
-        // Ignore the errors: without a thread the receiver fails, and without a receiver the node
-        // has stopped.
-        let _ = std::thread::Builder::new()
-            .name("snapshots".to_owned())
-            .spawn(move || drop(sender.send(work())));
-
-        let mut done = pin!(async { receiver.await.unwrap_or(Err(SnapshotFileError::NoThread)) });
-        let result = match timeout(FILE_OPERATION_TIMEOUT, &mut done).await {
-            Ok(result) => result,
-            Err(_) => {
-                self.record_failure(&SnapshotFileError::TimedOut);
-                // Withdraw the announcement, whose age no longer advances. Keep waiting, so that
-                // threads don't pile up.
-                self.node.announce(None);
-                done.await
-            }
-        };
-
+        let result = self.operations.run(limit, work).await;
         result.inspect_err(|error| self.record_failure(error)).ok()
     }
 

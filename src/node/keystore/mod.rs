@@ -30,7 +30,7 @@ use super::cluster::{
     RunningCluster,
 };
 use super::error::NodeError;
-use super::startup::waiting::{connect_in_background, retry_while_unavailable};
+use super::startup::waiting::{SlowStepNotice, connect_in_background, retry_while_unavailable};
 
 /// Name of the configuration section with the old keystore of a migration.
 pub(crate) const MIGRATE_FROM: &str = "migrate.from";
@@ -303,6 +303,9 @@ impl PreparedKeystore {
         on_wait: impl Fn(&NodeError),
     ) -> Result<StartedKeystore, NodeError> {
         let allow_missing_keys = self.allow_missing_keys;
+        let is_standalone = self.store.standalone_keystore().is_some();
+        let _notice = is_standalone.then(|| SlowStepNotice::new("the keystore"));
+
         let store: Arc<dyn KeyStore> = match self.store {
             PreparedKeyLocation::Open(keystore) => {
                 let connect = async || connect_for_use(keystore.clone(), allow_missing_keys).await;

@@ -17,6 +17,7 @@ use keswick_keystore::encrypted_fs::EncryptedFsStore;
 use keswick_keystore::migration::{check_in_use, check_pair};
 use keswick_keystore::{Extension, KeyStore, StoreError};
 use keswick_storage::{DataDir, DirError};
+use keswick_wire::diagnosis::FolderFacts;
 
 use crate::error::NodeError;
 use crate::keystore::{MIGRATE_FROM, open};
@@ -48,7 +49,10 @@ pub struct Findings {
 ///
 /// [`NodeError`] if a server would fail to start with this configuration.
 pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeError> {
-    let config = config::load(path)?;
+    let mut config = config::load(path)?;
+    let resources = crate::resources::check(&config).await;
+    skip_unresponsive_folders(&mut config, &resources.folders);
+
     let files = WrittenFiles {
         data: config.cluster.as_ref().map(|cluster| cluster.path.clone()),
         audit_log: audit_log::settings(&config).map(|audit| audit.file.path),
@@ -62,10 +66,31 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
     });
 
     let checked = check_config(config, address).await;
-    let mut findings = checked.map_err(|error| files.explain(error))?;
+    let mut findings = match checked {
+        Ok(findings) => findings,
+        Err(error) => return Err(files.explain(error).await),
+    };
+    findings
+        .warnings
+        .extend(resources.warnings(Timestamp::now().seconds));
     findings.warnings.extend(files.warnings());
     findings.warnings.extend(plain_copy);
     Ok(findings)
+}
+
+/// Removes the audit log and the snapshots from `config` if their `folders` hang. A server starts
+/// without them, and their checks would never end.
+fn skip_unresponsive_folders(config: &mut Config, folders: &[FolderFacts]) {
+    let hangs = |kind| {
+        folders
+            .iter()
+            .any(|folder| folder.unresponsive && folder.kind == kind)
+    };
+
+    config.audit.take_if(|_| hangs(FolderFacts::AUDIT));
+    if let Some(cluster) = &mut config.cluster {
+        cluster.snapshots.take_if(|_| hangs(FolderFacts::SNAPSHOTS));
+    }
 }
 
 async fn check_config(config: Config, address: Option<&str>) -> Result<Findings, NodeError> {
@@ -87,9 +112,6 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         .validity_seconds()
         .and_then(certificate_expiry::warning);
     findings.warnings.extend(validity);
-    findings
-        .warnings
-        .extend(crate::resources::of(&config).warnings());
 
     parts.logins.probe().await;
     findings.warnings.extend(parts.logins.issuer_problems());

@@ -1,7 +1,7 @@
 //! Starts the actors of a node, layer by layer.
 
 use std::net::{SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use actix::{Actor, Addr};
@@ -18,6 +18,7 @@ use keswick_api::{
     Api, ConfigHealth, ConfigSummary, Draining, PeriodicCheck, PortApis, Reloader,
     RouteSettingsTable,
 };
+use keswick_base::os::device::device_of;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::pulse::ThreadHeartbeat;
@@ -179,8 +180,10 @@ impl Node {
             audit_log: prepared.audit.as_ref().map(|audit| audit.file.path.clone()),
         };
 
-        let started = Self::start_components(prepared, address, telemetry, reloader).await;
-        started.map_err(|error| files.explain(error))
+        match Self::start_components(prepared, address, telemetry, reloader).await {
+            Ok(node) => Ok(node),
+            Err(error) => Err(files.explain(error).await),
+        }
     }
 
     async fn start_components(
@@ -227,7 +230,8 @@ impl Node {
                 data.as_deref(),
                 &metrics,
                 &watch,
-            )?,
+            )
+            .await?,
             telemetry,
             metrics,
             routes: Published::new(prepared.routes),
@@ -276,7 +280,7 @@ impl Node {
         let config_health = prepared
             .path
             .map(|path| monitor_config(path, cluster.as_ref()));
-        let resources = monitor_resources(&common);
+        let resources = monitor_resources(&common, data.as_deref());
         drop(task::spawn(monitor_issuers(common.routes.clone())));
 
         let api = Api::new(keswick_api::Context {
@@ -386,11 +390,18 @@ fn monitor_config(path: PathBuf, cluster: Option<&RunningCluster>) -> Arc<Config
 }
 
 /// Spawns the periodic check of the node's resources, and returns a handle to its results.
-fn monitor_resources(common: &CommonParts) -> Arc<PeriodicCheck<ResourceFacts>> {
+fn monitor_resources(
+    common: &CommonParts,
+    data: Option<&Path>,
+) -> Arc<PeriodicCheck<ResourceFacts>> {
     let results = Arc::default();
-    let audit_log = audit_log::path(&common.audit).map(PathBuf::from);
-    let monitor =
-        crate::resources::monitor(common.summary.clone(), audit_log, Arc::clone(&results));
+    let data_device = data.and_then(device_of);
+    let monitor = crate::resources::monitor(
+        common.summary.clone(),
+        common.audit.clone(),
+        data_device,
+        Arc::clone(&results),
+    );
     drop(task::spawn(monitor));
     results
 }

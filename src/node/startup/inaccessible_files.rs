@@ -6,7 +6,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use keswick_base::limits::HUNG_DISK_TIME;
 use keswick_base::os::atomic_file::parent_of;
+use keswick_base::tasks::detached::DetachedWork;
 use rustix::fs::{Access, access};
 use rustix::process::{getegid, geteuid};
 
@@ -35,11 +37,14 @@ impl WrittenFiles {
     }
 
     /// Adds the [warnings](Self::warnings) to the `error` of a start, because they are its likely
-    /// cause. Blocks.
-    pub(crate) fn explain(&self, error: NodeError) -> NodeError {
-        match self.warnings() {
-            warnings if warnings.is_empty() => error,
-            warnings => NodeError::InaccessibleFiles(Box::new(error), warnings.join("; ")),
+    /// cause. Returns the error alone if a folder hangs.
+    pub(crate) async fn explain(self, error: NodeError) -> NodeError {
+        let mut search = DetachedWork::start("folder-check", move || self.warnings());
+        match search.result_by(HUNG_DISK_TIME).await {
+            Some(Ok(warnings)) if !warnings.is_empty() => {
+                NodeError::InaccessibleFiles(Box::new(error), warnings.join("; "))
+            }
+            _ => error,
         }
     }
 

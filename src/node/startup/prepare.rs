@@ -33,6 +33,7 @@ use crate::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
 use crate::logs::{Telemetry, error_levels, format};
 use crate::secrets::protection::repetition;
 use crate::secrets::unseal::ConfigFile;
+use crate::startup::waiting::SlowStepNotice;
 use crate::tls::TlsSettings;
 use crate::{audit_log, config_summary, logins, policies, routes};
 
@@ -183,8 +184,10 @@ impl PreparedConfig {
     ///
     /// [`NodeError`] if the configuration is invalid or the keystore can't be opened.
     pub async fn load_to_start(path: &Path, telemetry: &Telemetry) -> Result<Self, NodeError> {
+        let notice = SlowStepNotice::new(format!("the configuration file '{}'", path.display()));
         let file = ConfigFile::watch(path);
         let config = config::load(path)?;
+        drop(notice);
         telemetry.configure(error_levels(&config), format(&config));
 
         let prepared = Self::of(config, file, telemetry.started_at, None).await?;
@@ -214,6 +217,10 @@ impl PreparedConfig {
         started_at: Timestamp,
         applied: Option<&AppliedSettings>,
     ) -> Result<Self, NodeError> {
+        let notice_at_start = |awaited| applied.is_none().then(|| SlowStepNotice::new(awaited));
+        let notice =
+            notice_at_start("the TLS files, the root key or another file of the configuration");
+
         let mut tls_settings = TlsSettings::of(&config);
         let other_addresses = routes::checked_addresses(&config)?;
         let with_other_ports = applied.filter(|applied| applied.other_addresses != other_addresses);
@@ -246,7 +253,9 @@ impl PreparedConfig {
         let metric_keys = config.telemetry.metric_keys;
         let allow_missing_keys = config.allow_missing_keys;
         let exports = export::settings(config.telemetry, node_name)?;
+        drop(notice);
 
+        let _notice = notice_at_start("the keystore");
         let opening = match applied {
             None => KeystoreOpening::Start,
             Some(applied) if applied.keystore.has_same_authoritative_store(&prints) => {

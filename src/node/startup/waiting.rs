@@ -1,6 +1,7 @@
 //! Lets a starting node wait for what it depends on, so that the order in which machines start
 //! doesn't matter.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_keystore::KeyStore;
 use keswick_keystore::connecting::ConnectingKeyStore;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::error::NodeError;
@@ -18,6 +20,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How often a node logs again that it is still waiting.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Duration of a step of the start after which the node logs what it is waiting for.
+const NOTICE_DELAY: Duration = Duration::from_secs(10);
 
 /// Logs why a node is waiting: the first error, and then one error in each `REMINDER_INTERVAL`.
 #[derive(Default)]
@@ -40,6 +45,30 @@ impl WaitLog {
 
 /// Text for the log of a node that can't finish its start.
 pub(crate) const NODE_WAITS: &str = "the node waits, and serves nothing until then";
+
+/// Logs what the start is waiting for, unless this value is dropped within [`NOTICE_DELAY`]. It has
+/// its own task, because the starting thread may be blocked.
+pub(crate) struct SlowStepNotice(JoinHandle<()>);
+
+impl SlowStepNotice {
+    pub(crate) fn new(awaited: impl Into<String>) -> Self {
+        let awaited = awaited.into();
+        Self(task::spawn(async move {
+            sleep(NOTICE_DELAY).await;
+            tracing::warn!("the start has been waiting {NOTICE_DELAY:?} for {awaited}");
+        }))
+    }
+
+    pub(crate) fn for_data_directory(path: &Path) -> Self {
+        Self::new(format!("the data directory '{}'", path.display()))
+    }
+}
+
+impl Drop for SlowStepNotice {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
 
 /// Repeats `attempt` for as long as it fails with a transient error, and passes each of these
 /// errors to `on_wait`.

@@ -11,6 +11,7 @@ pub struct ResourceStats {
     certificates: BTreeMap<String, (i64, u32)>,
     /// Free bytes, and the number of bytes that should be free.
     folders: BTreeMap<String, (u64, u64)>,
+    unresponsive_folders: Vec<String>,
 }
 
 impl ResourceStats {
@@ -24,6 +25,11 @@ impl ResourceStats {
     /// Adds a folder that should have `low_bytes` free. `kind` becomes a label.
     pub fn add_folder(&mut self, kind: String, free_bytes: u64, low_bytes: u64) {
         self.folders.insert(kind, (free_bytes, low_bytes));
+    }
+
+    /// Adds a folder whose check does not end. `kind` becomes a label.
+    pub fn add_unresponsive_folder(&mut self, kind: String) {
+        self.unresponsive_folders.push(kind);
     }
 
     /// Returns the earliest expiry of each kind of certificate.
@@ -45,6 +51,18 @@ impl ResourceStats {
             },
         );
 
+        families.gauges(
+            "kes_folder_responding",
+            "0 if a check of a folder that this server writes to does not end, otherwise 1.",
+            |family| {
+                for kind in self.folders.keys() {
+                    family.add(&[("folder", kind)], 1.0);
+                }
+                for kind in &self.unresponsive_folders {
+                    family.add(&[("folder", kind)], 0.0);
+                }
+            },
+        );
         families.gauges(
             "kes_folder_free_bytes",
             "Free space on the file system of a folder that this server writes to.",

@@ -69,6 +69,9 @@ pub struct FolderFacts {
     pub free_bytes: u64,
     /// Free space below which an operator should act.
     pub low_bytes: u64,
+    /// Whether a check of the folder does not end, so that both sizes are 0; omitted if it ends.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unresponsive: bool,
 }
 
 impl FolderFacts {
@@ -79,9 +82,13 @@ impl FolderFacts {
     /// Kind of a folder with key files.
     pub const KEYSTORE: &str = "keystore";
 
-    /// Returns a warning, or `None` if there is enough space.
+    /// Returns a warning, or `None` if the folder responds and has enough space.
     pub fn warning(&self) -> Option<String> {
         let Self { kind, path, .. } = self;
+        if self.unresponsive {
+            return Some(format!("the {kind} folder '{path}' is not responding"));
+        }
+
         let free = self.free_bytes >> 20;
         let low = self.low_bytes >> 20;
         (self.free_bytes < self.low_bytes).then(|| {

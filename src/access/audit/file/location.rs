@@ -18,7 +18,8 @@ pub struct LogLocation {
     pub id: u64,
     /// Path of the current file.
     pub path: PathBuf,
-    configured: PathBuf,
+    /// Value of `audit.file.path`.
+    pub configured: PathBuf,
     _lock: Option<File>,
 }
 

@@ -126,7 +126,7 @@ async fn assert_copied(target: SyslogTarget, mut receive: impl FnMut() -> Vec<u8
     let mut trail_settings = log.audit_log_settings(Mode::Required);
     trail_settings.syslog = Some(settings(target));
     let watch = ActorExitGuard::new("audit log", |_| {});
-    let trail = writer::start(trail_settings, figures, watch).expect("started");
+    let trail = writer::start(trail_settings, |_| None, figures, watch).expect("started");
     for number in 0..50 {
         write_one(&trail, number).await.expect("written");
     }

@@ -48,8 +48,8 @@ pub(super) enum SnapshotFileError {
          removed"
     )]
     NotListed(String, String),
-    #[error("the directory or bucket does not respond")]
-    TimedOut,
+    #[error("{0} does not respond")]
+    TimedOut(String),
     #[error("failed to run a thread")]
     NoThread,
 }

@@ -1,0 +1,202 @@
+//! Opens the audit log on its writer thread, so that a folder that hangs or fails doesn't keep the
+//! node out of its cluster.
+
+use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_telemetry::audit::AuditMetrics;
+
+use super::{AUDIT_RETRY_INTERVAL, ERROR_LOG_INTERVAL, Failure, Writer, open};
+use crate::audit::audit_log::{AuditLog, AuditLogState, StopRequest};
+use crate::audit::error::AuditLogError;
+use crate::audit::file::location::LogLocation;
+use crate::audit::settings::AuditLogSettings;
+use crate::audit::syslog::Syslog;
+use crate::limits::AUDIT_WRITE_TIMEOUT;
+
+/// How many times longer than a failed attempt to open the audit log the following pause is. Each
+/// attempt may read the whole log file.
+const OPEN_PAUSE_FACTOR: u32 = 10;
+
+/// Longest pause between two attempts to open the audit log.
+const OPEN_PAUSE_MAX: Duration = Duration::from_secs(20);
+
+/// Function that locks the log, and completes the settings that depend on its folder.
+type Locate = Box<dyn Fn(&mut AuditLogSettings) -> Option<LogLocation> + Send>;
+
+/// Starts the writer thread, which calls `locate` and opens the audit log. Blocks until the log is
+/// open, for at most `AUDIT_WRITE_TIMEOUT`. A hung, full, read-only or failing disk is not an error
+/// here: the thread retries, and the log counts as unwritable in the meantime.
+///
+/// # Errors
+///
+/// [`AuditLogError`] if the key or the file is permanently unusable, or the thread can't be
+/// started. Also fails if the key of a new log can't be created, because a disk that was never
+/// writable suggests a wrong setting.
+pub fn start(
+    settings: AuditLogSettings,
+    locate: impl Fn(&mut AuditLogSettings) -> Option<LogLocation> + Send + 'static,
+    figures: Arc<AuditMetrics>,
+    watch: ActorExitGuard,
+) -> Result<AuditLog, AuditLogError> {
+    let syslog = match settings.syslog.clone() {
+        Some(syslog) => Some(Syslog::start(syslog, &settings.node, Arc::clone(&figures))?),
+        None => None,
+    };
+
+    let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, figures));
+    let problem = format!(
+        "disk is not responding: {} is not open yet",
+        settings.file.path.display()
+    );
+    shared.last_error.publish(problem.clone());
+    shared.set_writable(false);
+
+    let opener = Opener {
+        settings,
+        locate: Box::new(locate),
+        shared: Arc::clone(&shared),
+        syslog,
+    };
+    // Without a buffer, the thread learns whether its result has arrived in time.
+    let (reply, first_result) = sync_channel(0);
+    let thread = std::thread::Builder::new().name("audit-writer".to_owned());
+    thread
+        .spawn(move || opener.run(&reply, watch))
+        .map_err(AuditLogError::Thread)?;
+
+    match first_result.recv_timeout(AUDIT_WRITE_TIMEOUT) {
+        Ok(result) => result?,
+        Err(_) => log_failure(&shared, &problem),
+    }
+    Ok(AuditLog::new(shared))
+}
+
+fn log_failure(shared: &AuditLogState, problem: &str) {
+    let effect = shared.mode.failure_consequence(false);
+    tracing::error!("failed to open the audit log: {problem}; {effect}");
+}
+
+/// The writer thread before the audit log is open.
+struct Opener {
+    settings: AuditLogSettings,
+    locate: Locate,
+    shared: Arc<AuditLogState>,
+    syslog: Option<Syslog>,
+}
+
+impl Opener {
+    /// Opens and writes the audit log. `reply` gets an error if the start of the server must fail.
+    fn run(mut self, reply: &SyncSender<Result<(), AuditLogError>>, mut watch: ActorExitGuard) {
+        self.shared.intake.register_writer();
+        let began = Instant::now();
+
+        // Ignore the errors of `reply`: the server has started without waiting any longer.
+        let opened = match self.try_open() {
+            Ok(writer) => {
+                self.shared.set_writable(writer.failure.is_none());
+                let _ = reply.send(Ok(()));
+                Ok(writer)
+            }
+            Err(error) => {
+                let result = if self.is_outage(&error) {
+                    Ok(())
+                } else {
+                    Err(error)
+                };
+                let is_fatal = result.is_err();
+                if reply.send(result).is_ok() && is_fatal {
+                    return watch.disarm();
+                }
+                self.retry()
+            }
+        };
+
+        match opened {
+            Ok(mut writer) => {
+                writer.lost_since = began;
+                writer.run(watch);
+            }
+            Err(request) => {
+                watch.disarm();
+                if let StopRequest::Close(closed) = request {
+                    tracing::error!(
+                        "the audit log was never opened, so its buffered records are lost"
+                    );
+                    let _ = closed.send(());
+                }
+            }
+        }
+    }
+
+    fn try_open(&mut self) -> Result<Writer, AuditLogError> {
+        let location = match self.shared.location.get() {
+            Some(_) => None,
+            None => (self.locate)(&mut self.settings),
+        };
+        let opened = open(&self.settings, &self.shared, &mut self.syslog);
+
+        // A missing folder can't be locked, so repeat that step when it is back.
+        if let Some(location) = location
+            && (opened.is_ok() || location.conflict().is_some() || location.path.exists())
+        {
+            self.shared.location.get_or_init(|| location);
+        }
+        opened.inspect_err(|error| self.shared.last_error.publish(error.to_string()))
+    }
+
+    /// Returns whether `error` is a failure of the disk or mount, as opposed to a wrong setting.
+    fn is_outage(&self, error: &AuditLogError) -> bool {
+        let settings = &self.settings;
+        let has_failed = error.is_transient() && settings.key.try_exists().unwrap_or(true);
+        let is_unmounted = settings.has_worked
+            && matches!(error, AuditLogError::Io { .. })
+            && !settings.file.path.exists();
+        has_failed || is_unmounted
+    }
+
+    /// Tries to open the audit log until that succeeds. Returns the request to stop if one arrives
+    /// first.
+    fn retry(&mut self) -> Result<Writer, StopRequest> {
+        log_failure(&self.shared, &self.shared.last_error.load());
+        let mut logged_at = Instant::now();
+        let mut retry_at = logged_at + AUDIT_RETRY_INTERVAL;
+
+        loop {
+            self.shared.intake.fail_waiters();
+            if let Some(request) = self.shared.take_stop_request() {
+                return Err(request);
+            }
+
+            let began = Instant::now();
+            if began < retry_at {
+                std::thread::park_timeout(retry_at - began);
+                continue;
+            }
+
+            match self.try_open() {
+                Ok(mut writer) => {
+                    // Continue as after any failure: write what is buffered, and then accept
+                    // requests again.
+                    writer.failure.get_or_insert(Failure {
+                        is_ahead: false,
+                        retry_at,
+                        logged_at,
+                    });
+                    return Ok(writer);
+                }
+                Err(error) if logged_at.elapsed() >= ERROR_LOG_INTERVAL => {
+                    log_failure(&self.shared, &error.to_string());
+                    logged_at = began;
+                }
+                Err(_) => {}
+            }
+
+            // An attempt on a hung mount may have taken hours, so the pause has a limit.
+            let pause = began.elapsed() * OPEN_PAUSE_FACTOR;
+            retry_at = Instant::now() + pause.clamp(AUDIT_RETRY_INTERVAL, OPEN_PAUSE_MAX);
+        }
+    }
+}

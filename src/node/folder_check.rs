@@ -1,0 +1,77 @@
+//! Measures a folder on its own thread, so that a hung mount delays nothing else, and is noticed.
+
+use std::path::Path;
+use std::time::Duration;
+
+use keswick_access::audit::search::oldest_record;
+use keswick_api::resources::{Folder, ResourceFacts};
+use keswick_base::limits::HUNG_DISK_TIME;
+use keswick_base::tasks::detached::DetachedWork;
+use keswick_wire::diagnosis::FolderFacts;
+
+/// The repeated measurement of one folder.
+pub(crate) struct FolderCheck {
+    folder: Folder,
+    running: Option<DetachedWork<Measurement>>,
+    last: Measurement,
+}
+
+#[derive(Default)]
+struct Measurement {
+    /// `None` if the folder is missing.
+    facts: Option<FolderFacts>,
+    oldest_audit_record: Option<String>,
+}
+
+impl FolderCheck {
+    pub(crate) fn new(folder: Folder) -> Self {
+        Self {
+            folder,
+            running: None,
+            last: Measurement::default(),
+        }
+    }
+
+    /// Returns a check for each of `folders`. Reuses the `former` ones, which may still be running.
+    pub(crate) fn for_folders(folders: &[Folder], mut former: Vec<Self>) -> Vec<Self> {
+        let checks = folders.iter().map(|folder| {
+            match former.iter().position(|check| check.folder == *folder) {
+                Some(index) => former.swap_remove(index),
+                None => Self::new(folder.clone()),
+            }
+        });
+        checks.collect()
+    }
+
+    /// Starts a measurement, unless one is running. In the audit folder, it also finds the oldest
+    /// record of `audit_log`.
+    pub(crate) fn start(&mut self, data_device: Option<u64>, audit_log: Option<&Path>) {
+        let folder = self.folder.clone();
+        let audit_log = audit_log
+            .filter(|_| folder.kind == FolderFacts::AUDIT)
+            .map(Path::to_owned);
+        let measure = move || Measurement {
+            facts: folder.measure(data_device),
+            oldest_audit_record: audit_log.as_deref().and_then(oldest_record),
+        };
+        self.running
+            .get_or_insert_with(|| DetachedWork::start("folder-check", measure));
+    }
+
+    /// Waits until the running measurement has the age `limit`, and adds the last result to `all`.
+    pub(crate) async fn report(&mut self, limit: Duration, all: &mut ResourceFacts) {
+        if let Some(running) = &mut self.running {
+            if let Some(result) = running.result_by(limit).await {
+                self.last = result.unwrap_or_default();
+                self.running = None;
+            } else if running.age() >= HUNG_DISK_TIME {
+                self.last.facts = Some(self.folder.unresponsive_facts());
+            }
+        }
+
+        all.folders.extend(self.last.facts.clone());
+        if let Some(time) = &self.last.oldest_audit_record {
+            all.oldest_audit_record = Some(time.clone());
+        }
+    }
+}
