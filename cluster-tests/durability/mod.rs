@@ -6,6 +6,7 @@ mod crash_loop;
 mod deleted_directory;
 mod disk;
 mod former_members;
+mod hangs;
 mod old_disks;
 mod recovery;
 mod scheduled_snapshots;

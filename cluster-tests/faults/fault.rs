@@ -81,7 +81,7 @@ impl Fault {
             true => (0..size).collect(),
             false => vec![pick_victim(rng, leader, size)],
         };
-        Self::Disks(nodes, *rng.pick(&DiskFault::ALL))
+        Self::Disks(nodes, *rng.pick(&DiskFault::RANDOM))
     }
 
     /// Injects the fault. Nodes that are down stay down, unless the fault is `Crash`.

@@ -1,4 +1,4 @@
-/* Library for LD_PRELOAD that slows or fails disk writes while a file with the name of the fault exists in the working
+/* Library for LD_PRELOAD that delays or fails disk writes while a file with the name of the fault exists in the working
  * directory. See faulty_disk.rs. */
 
 #define _GNU_SOURCE
@@ -20,6 +20,7 @@ static int fail(int error) {
 
 static int synchronize(long call, int file) {
     if (is_active("slow-fsyncs")) sleep(1);
+    while (is_active("hanging-fsyncs")) usleep(100000);
     return is_active("failing-fsyncs") ? fail(EIO) : syscall(call, file);
 }
 

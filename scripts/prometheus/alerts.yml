@@ -310,6 +310,7 @@ groups:
       - alert: KesFsyncSlow
         expr: >-
           histogram_quantile(0.99, sum by (instance, le) (rate(kes_storage_fsync_seconds_bucket{job="kes"}[5m]))) > 0.1
+          or max by (instance) (kes_storage_pending_write_seconds{job="kes"}) > 10
         for: 5m
         labels:
           severity: warning

@@ -175,9 +175,9 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
         return Some(Finding::new(Warning, "snapshots_kept", message, action));
     }
 
-    let is_short = folders
-        .iter()
-        .any(|folder| folder.kind == FolderFacts::SNAPSHOTS && folder.warning().is_some());
+    let is_short = folders.iter().any(|folder| {
+        folder.kind == FolderFacts::SNAPSHOTS && folder.free_bytes < folder.low_bytes
+    });
     let message = format!(
         "snapshots in '{directory}' that are marked as unverified, and stay until you remove them: \
          {}, with {} KiB",

@@ -408,6 +408,7 @@ fn kept_snapshots_are_a_note_until_space_is_short() {
                 path: String::new(),
                 free_bytes,
                 low_bytes: 2,
+                unresponsive: false,
             });
         });
     }
@@ -487,4 +488,53 @@ fn a_node_without_a_cluster_gets_no_advice_about_the_network_or_snapshots() {
     assert_eq!(codes(&findings), [(Critical, "starting")]);
     assert_eq!(findings[0].message, reason);
     assert!(!findings[0].action.contains("contact"), "{findings:?}");
+}
+
+#[test]
+fn a_hung_disk_folder_or_name_server_is_named() {
+    check(&[(Critical, "disk_not_responding")], |node| {
+        set_phase(node, "disk not responding")
+    });
+    check(&[(Warning, "name_lookup")], |node| {
+        node.lookup_problems.push("slow".to_owned())
+    });
+    check(&[(Warning, "folder_not_responding")], |node| {
+        node.folders.push(FolderFacts {
+            unresponsive: true,
+            ..FolderFacts::default()
+        });
+    });
+}
+
+#[test]
+fn failed_lookups_are_no_lost_majority() {
+    let mut alone = survey(healthy("a"), [("b", None), ("c", None)]);
+    for member in &mut alone.members {
+        member.error = format!("the lookup of the name '{}' has failed", member.name);
+        alone.server.lookup_problems.push(member.error.clone());
+    }
+
+    let findings = findings_of([alone]);
+    assert_eq!(findings.len(), 3);
+    assert!(
+        findings
+            .iter()
+            .all(|finding| finding.action.starts_with("check the name servers"))
+    );
+}
+
+#[test]
+fn a_follower_that_misses_only_the_leader_is_not_named_alone() {
+    let mut follower = healthy("c");
+    set_phase(&mut follower, "no quorum");
+    facts(&mut follower).leader = Some("a".to_owned());
+
+    for (other, named) in [(Some(healthy("b")), &["a", "c"][..]), (None, &["c"])] {
+        let findings = findings_of([survey(
+            follower.clone(),
+            [("a", Some(healthy("a"))), ("b", other)],
+        )]);
+        assert_eq!(findings[0].code, "node_without_quorum");
+        assert!(findings[0].nodes.iter().eq(named));
+    }
 }

@@ -61,8 +61,8 @@ pub struct StatusResponse {
     /// not by MinIO KES.
     ///
     /// One of `ready`, `starting`, `no quorum`, `stale`, `sealed`, `outdated`, `excluded`,
-    /// `removed`, `restoring`, `draining`, `disk full`, `keystore unreachable`,
-    /// `keystore unavailable` or `overloaded`.
+    /// `removed`, `restoring`, `draining`, `disk full`, `disk not responding`,
+    /// `keystore unreachable`, `keystore unavailable` or `overloaded`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub phase: String,
     /// Further reasons why the server can't serve requests, as names of phases. Only sent to

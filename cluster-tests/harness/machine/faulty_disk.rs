@@ -14,10 +14,14 @@ pub(crate) enum DiskFault {
     FailingFsyncs,
     /// Each write to the database fails with `ENOSPC`.
     FailingWrites,
+    /// Each fsync waits until the fault ends.
+    HangingFsyncs,
 }
 
 impl DiskFault {
-    pub(crate) const ALL: [Self; 3] = [Self::SlowFsyncs, Self::FailingFsyncs, Self::FailingWrites];
+    /// The faults that the random rounds choose from.
+    pub(crate) const RANDOM: [Self; 3] =
+        [Self::SlowFsyncs, Self::FailingFsyncs, Self::FailingWrites];
 
     /// Returns the name of the file whose existence activates the fault.
     fn file(self) -> &'static str {
@@ -25,6 +29,7 @@ impl DiskFault {
             Self::SlowFsyncs => "slow-fsyncs",
             Self::FailingFsyncs => "failing-fsyncs",
             Self::FailingWrites => "failing-writes",
+            Self::HangingFsyncs => "hanging-fsyncs",
         }
     }
 

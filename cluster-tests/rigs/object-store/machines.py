@@ -55,11 +55,11 @@ class Service(Process):
 
 
 class Machine:
-    def __init__(self, number: int) -> None:
+    def __init__(self, number: int, domain: str = "") -> None:
         self.name = f"node{number}"
         self.address = f"10.77.0.{number}"
         self.mac = f"02:00:00:00:00:0{number}"
-        self.url = f"https://{self.address}:7373"
+        self.url = f"https://{self.name}.{domain}:7373" if domain else f"https://{self.address}:7373"
         self.directory = Path("kes-cluster", self.name).absolute()
         self.node = Service(self.name)
         self.namespace = Service(f"{self.name}-network")
@@ -102,9 +102,9 @@ class Machine:
 
 
 class Cluster:
-    def __init__(self, init: str | None = None) -> None:
+    def __init__(self, init: str | None = None, domain: str = "") -> None:
         """Starts a new cluster. The shell script `init` writes `kes-cluster` instead of a plain `kes init`."""
-        self.machines = [Machine(number) for number in (1, 2, 3)]
+        self.machines = [Machine(number, domain) for number in (1, 2, 3)]
         shell(init or "kes init --audit --hosts " + ",".join(machine.address for machine in self.machines))
         self.boot()
 
