@@ -7,7 +7,7 @@ use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 #[test]
 fn one_command_adds_each_node() {
-    let (cluster, mut first) = NewCluster::running();
+    let (cluster, mut first) = NewCluster::init_with_snapshots(1, &[]).start_single_node();
     let add = |node: u16| format!("kes cluster add --directory \"$1\" node{node}");
     cluster.succeeds("kes key create k; kes cluster save-id \"$1\"");
     let _others = [2, 3].map(|node| {

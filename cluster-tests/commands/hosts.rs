@@ -23,7 +23,7 @@ pub(super) struct Hosts {
 impl Hosts {
     /// Starts three nodes, saves the cluster's ID, and copies the directory to `old`.
     pub(super) fn start() -> Self {
-        let shell = NewCluster::init(1);
+        let shell = NewCluster::init(3);
         let port = shell.port_of(1);
         shell.succeeds(&format!(
             "kes init --hosts 127.0.0.11,127.0.0.12,127.0.0.13 --port {port}"

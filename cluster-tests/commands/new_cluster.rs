@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::sync::Arc;
 
+use crate::harness::cluster_limit::ClusterPermit;
 use crate::harness::ports::free_ports;
 use crate::harness::pty::Terminal;
 use crate::harness::server::{Server, TestDirectory, output_within};
@@ -15,6 +16,7 @@ pub(super) const DIRECTORY: &str = "Zoë's \"keys\": #1 $HOME";
 pub(super) struct NewCluster {
     pub(super) run: Arc<TestDirectory>,
     port: u16,
+    _turn: ClusterPermit,
 }
 
 impl NewCluster {
@@ -33,6 +35,7 @@ impl NewCluster {
 
     /// Runs `kes init` with `flags`. The nodes will write their first scheduled snapshot at an unknown time.
     pub(super) fn init_with_snapshots(nodes: u16, flags: &[&str]) -> Self {
+        let turn = ClusterPermit::acquire(nodes.into());
         let (run, port) = (TestDirectory::new(), free_ports(10 * nodes.max(3)));
         let args = [
             "init",
@@ -44,7 +47,11 @@ impl NewCluster {
         ];
         let output = output_within(run.command(&args).args(flags), WAIT_TIMEOUT);
         assert!(output.status.success(), "{output:?}");
-        Self { run, port }
+        Self {
+            run,
+            port,
+            _turn: turn,
+        }
     }
 
     /// Starts a new cluster of one node, and waits until it is healthy.

@@ -235,7 +235,7 @@ fn start_servers(
 async fn killing_active_nodes_loses_no_key_and_locks_out_no_role() {
     let run = TestDirectory::new();
     let first = Bao::start(&run);
-    let _turn = ClusterPermit::acquire();
+    let _turn = ClusterPermit::acquire(3);
     let (second, third) = (first.add_standby("second"), first.add_standby("third"));
     first.wait_for_voters(3);
     first.mount("kv", "2");

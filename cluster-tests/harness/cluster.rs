@@ -278,7 +278,7 @@ impl Node {
 impl Cluster {
     /// Configures `count` founding members without starting them.
     pub(crate) fn prepare(count: usize) -> Self {
-        let turn = ClusterPermit::acquire();
+        let turn = ClusterPermit::acquire(count);
         let first = TestDirectory::new();
         generate_root_key(&first, "root.key");
         let root_key = first.read("root.key");

@@ -8,7 +8,11 @@ use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::thread::{self, ThreadId};
 
-const CLUSTERS_MAX: usize = 4;
+/// Number of processes for each processor: two clusters of three nodes, each with a client.
+const PROCESSES_PER_PROCESSOR: usize = 8;
+
+/// Maximum number of processors that count. The clusters also share a disk.
+const PROCESSORS_MAX: usize = 2;
 
 static CLUSTERS: Mutex<RunningClusterTracker> = Mutex::new(RunningClusterTracker {
     tests: Vec::new(),
@@ -17,8 +21,8 @@ static CLUSTERS: Mutex<RunningClusterTracker> = Mutex::new(RunningClusterTracker
 static CHANGED: Condvar = Condvar::new();
 
 struct RunningClusterTracker {
-    /// Test thread of each running cluster.
-    tests: Vec<ThreadId>,
+    /// Test thread and number of processes of each running cluster.
+    tests: Vec<(ThreadId, usize)>,
     /// Test threads that wait for a permit, oldest first.
     waiting: VecDeque<ThreadId>,
 }
@@ -26,35 +30,41 @@ struct RunningClusterTracker {
 impl RunningClusterTracker {
     /// Returns whether `test` may start a cluster. A test that already has a cluster never waits, because other tests
     /// may be waiting for that cluster to stop.
-    fn admits(&self, test: ThreadId) -> bool {
-        self.tests.contains(&test)
-            || self.waiting.front() == Some(&test) && self.tests.len() < CLUSTERS_MAX
+    fn admits(&self, test: ThreadId, processes: usize) -> bool {
+        let processors = thread::available_parallelism().map_or(1, usize::from);
+        let limit = PROCESSES_PER_PROCESSOR * processors.min(PROCESSORS_MAX);
+        let running: usize = self.tests.iter().map(|(_, processes)| processes).sum();
+        let fits = running == 0 || running + processes <= limit;
+
+        let has_cluster = self.tests.iter().any(|(other, _)| *other == test);
+        has_cluster || self.waiting.front() == Some(&test) && fits
     }
 }
 
 /// Permission to run one cluster.
-pub(crate) struct ClusterPermit(ThreadId);
+pub(crate) struct ClusterPermit(ThreadId, usize);
 
 impl ClusterPermit {
-    /// Waits until the calling test may start a cluster.
-    pub(crate) fn acquire() -> Self {
+    /// Waits until the calling test may start a cluster with that many `nodes`, and a client.
+    pub(crate) fn acquire(nodes: usize) -> Self {
+        let processes = nodes + 1;
         let test = thread::current().id();
         let mut clusters = clusters();
         clusters.waiting.push_back(test);
-        while !clusters.admits(test) {
+        while !clusters.admits(test, processes) {
             clusters = CHANGED.wait(clusters).expect("clusters");
         }
         clusters.waiting.retain(|waiting| *waiting != test);
-        clusters.tests.push(test);
+        clusters.tests.push((test, processes));
         CHANGED.notify_all();
-        Self(test)
+        Self(test, processes)
     }
 }
 
 impl Drop for ClusterPermit {
     fn drop(&mut self) {
         let tests = &mut clusters().tests;
-        if let Some(at) = tests.iter().position(|test| *test == self.0) {
+        if let Some(at) = tests.iter().position(|test| *test == (self.0, self.1)) {
             tests.swap_remove(at);
         }
         CHANGED.notify_all();

@@ -19,10 +19,13 @@ async fn of_64_clients_that_create_one_name_exactly_one_succeeds() {
         let start = Arc::new(Barrier::new(CLIENTS));
         let mut clients = JoinSet::new();
         for _ in 0..CLIENTS {
-            let (dial, start) = (dial.clone(), Arc::clone(&start));
+            // The server closes a new connection whose first request takes 5 s to arrive.
+            let mut connection = dial.connect().await.expect("connect");
+            connection.exchange(&Request::new("GET", "/v1/status")).await.expect("answer");
+
+            let start = Arc::clone(&start);
             let request = Request::new("PUT", &path);
             clients.spawn(async move {
-                let mut connection = dial.connect().await.expect("connect");
                 start.wait().await;
                 let answer = connection.exchange(&request).await.expect("answer");
                 (answer.status, answer.text())

@@ -329,7 +329,16 @@ async fn concurrent_rotations_on_all_nodes_succeed_with_different_versions() {
     cluster.nodes[0].kes_ok("key create app");
     let (dials, request) = (cluster.dials(), Request::new("PUT", "/v1/key/rotate/app"));
     let rotations = dials.iter().cycle().take(18).map(async |dial| {
-        let response = dial.request(&request).await.expect("a response");
+        let wait = Wait::up_to(WAIT_TIMEOUT);
+        let response = loop {
+            // A rotation that has waited this long for its turn is rejected, and has no effect.
+            let turn = Wait::up_to(Duration::from_secs(5));
+            let response = dial.request(&request).await.expect("a response");
+            match turn.is_over() && response.text().contains("overloaded") {
+                true => wait.retry(response.text()).await,
+                false => break response,
+            }
+        };
         assert_eq!(response.status, 200, "{}", response.text());
         response.json()["version"].as_u64().expect("a version")
     });

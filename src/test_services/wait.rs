@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 /// shorter timeout only where the duration distinguishes two outcomes.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Polls `probe` until it returns a value. Panics with `what` after `limit`.
 #[track_caller]
@@ -25,13 +26,16 @@ pub fn wait_for<T>(what: &str, limit: Duration, probe: impl FnMut() -> Option<T>
 pub fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + limit;
     loop {
+        let began = Instant::now();
         if let Some(value) = probe() {
             return Some(value);
         }
         if Instant::now() >= deadline {
             return None;
         }
-        std::thread::sleep(PAUSE);
+
+        // A probe that starts a process must leave processor time to the server that it waits for.
+        std::thread::sleep(began.elapsed().clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 

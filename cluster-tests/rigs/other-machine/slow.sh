@@ -7,6 +7,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../../.."
 # In microseconds. With a short period, the processes are slow all the time, instead of pausing now and then.
 period=20000 quota=10000
+# Use one processor. With several, the threads on one of them can get no share of the quota for seconds.
+processor=$(sed -En 's/^Cpus_allowed_list:\s*([0-9]+).*/\1/p' /proc/self/status)
 
 set_quota() {
     if [ -e "$group/cpu.max" ]; then
@@ -19,7 +21,7 @@ remove_group() {
     for _ in {1..100}; do
         [ -d "$group" ] || return 0
         xargs -r kill -KILL <"$group/cgroup.procs" 2>/dev/null || true
-        rmdir "$group" 2>/dev/null || sleep 0.1
+        scripts/testing/isolate.sh rmdir "$group" 2>/dev/null || sleep 0.1
     done
 }
 
@@ -33,5 +35,5 @@ trap remove_group EXIT
 cargo test --locked --quiet --no-run
 (
     echo "$BASHPID" >"$group/cgroup.procs"
-    exec cargo test --locked --no-fail-fast "$@"
+    exec taskset --cpu-list "$processor" cargo test --locked --no-fail-fast "$@"
 )
