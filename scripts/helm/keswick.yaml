@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/deploy/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 235775575 34994
+# Chart: 3861486741 34994
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
