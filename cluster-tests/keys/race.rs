@@ -21,7 +21,10 @@ async fn of_64_clients_that_create_one_name_exactly_one_succeeds() {
         for _ in 0..CLIENTS {
             // The server closes a new connection whose first request takes 5 s to arrive.
             let mut connection = dial.connect().await.expect("connect");
-            connection.exchange(&Request::new("GET", "/v1/status")).await.expect("answer");
+            connection
+                .exchange(&Request::new("GET", "/v1/status"))
+                .await
+                .expect("answer");
 
             let start = Arc::clone(&start);
             let request = Request::new("PUT", &path);

@@ -58,6 +58,7 @@ pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
     let settings = AuditLogSettings {
         mode: Mode::Required,
         previous_chain: None,
+        has_worked: false,
         key: args.path.with_extension("key"),
         file: FileSettings {
             path: args.path.clone(),
@@ -74,7 +75,7 @@ pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
     };
     let watch = ActorExitGuard::new("audit log", |_| {});
     let began = Instant::now();
-    let trail = writer::start(settings, metrics.enable_audit_metrics(), watch)?;
+    let trail = writer::start(settings, |_| None, metrics.enable_audit_metrics(), watch)?;
     for number in 0..args.records {
         let written = match (number + 1) % RECORDS_PER_BATCH {
             0 => trail.submit_change(&record(number)),

@@ -799,3 +799,16 @@ async fn a_change_that_may_have_caused_its_own_conflict_has_an_unknown_result() 
         );
     }
 }
+
+#[tokio::test]
+async fn a_503_is_repeated_only_after_the_other_servers_have_failed() {
+    let servers = [
+        Server::start(|_, _| refusal(503, "not ready")).await,
+        Server::start(|_, _| refusal(503, "not ready")).await,
+    ];
+    let (client, pauses) = client(&servers.each_ref());
+    client.create_key("k").await.expect_err("503");
+
+    assert_eq!(servers.map(|server| server.request_lines().len()), [3, 3]);
+    assert_eq!(pauses.load(Ordering::Relaxed), 2, "one between two rounds");
+}

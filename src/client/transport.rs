@@ -215,7 +215,9 @@ impl Transport {
 
         match request.send().await {
             Ok(response) => Ok(response),
-            Err(error) => Err(to_client_error(&call.method, endpoint, &call.path, &error).await),
+            Err(error) => {
+                Err(Box::pin(to_client_error(&call.method, endpoint, &call.path, &error)).await)
+            }
         }
     }
 }
@@ -334,9 +336,13 @@ impl ServerResponse {
     pub(crate) async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
         match self.response.chunk().await {
             Ok(chunk) => Ok(chunk),
-            Err(error) => {
-                Err(to_client_error(&self.method, &self.endpoint, &self.path, &error).await)
-            }
+            Err(error) => Err(Box::pin(to_client_error(
+                &self.method,
+                &self.endpoint,
+                &self.path,
+                &error,
+            ))
+            .await),
         }
     }
 
