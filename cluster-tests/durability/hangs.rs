@@ -172,7 +172,7 @@ async fn a_missing_audit_folder_fails_a_start_only_if_its_path_is_new() {
     std::fs::rename(node.run.path("log"), node.run.path("unmounted")).expect("moved");
     node.start();
     until_status(node, "PUT", GENERATE, 200).await;
-    assert!(printed(node.server(), "audit search").contains("has not opened its audit log"));
+    assert!(printed(node.server(), "audit search").contains("cannot read its audit log"));
 
     std::fs::rename(node.run.path("unmounted"), node.run.path("log")).expect("moved");
     node.until_printed("audit search", "generate");

@@ -143,6 +143,23 @@ def audit_folder(_: list[NameServer]) -> None:
         assert search.returncode == 1 and "decrypt" in search.stdout, search
 
 
+def audit_remount(_: list[NameServer]) -> None:
+    """The mount of a required audit log fails, and is mounted again. One node starts in between."""
+    with mounted("logs") as mount:
+        site = Site(f"s|/var/log/kes/audit|{Path.cwd()}/logs/NODE|; s|best-effort|required|")
+        mount.unmount()
+        site.machines[2].restart()
+        site.machines[2].until_ready()
+        mount.mount()
+
+        for machine in site.machines:
+            wait_for("a data key", partial(succeeds, f"kes key dek --server {machine.url} minio-default"))
+        site.store.check()
+        for machine in site.machines:
+            machine.node.stop()
+            shell(f"grep -q /generate/ logs/{machine.name}.jsonl; kes audit verify logs/{machine.name}.jsonl")
+
+
 def bucket(_: list[NameServer]) -> None:
     with silent_service() as address:
         settings = {"url": "s3://backups/kes", "endpoint": f"http://{address}", "credentials": {"accesskey": "a", "secretkey": "b"}}
@@ -229,6 +246,7 @@ EVENTS: dict[str, Callable[[list[NameServer]], None]] = {
     "name-server": first_name_server,
     "snapshot-folder": snapshot_folder,
     "audit-folder": audit_folder,
+    "audit-remount": audit_remount,
     "bucket": bucket,
     "collector": collector,
     "syslog": syslog,

@@ -59,6 +59,15 @@ def start_name_servers() -> list[NameServer]:
 class Mount(Service):
     """The server of a FUSE mount. While it is stopped, every access waits, as on a hard NFS mount."""
 
+    def mount(self) -> None:
+        name = self.log.stem
+        self.run(f"exec bindfs -f {name}-files {name}")
+        wait_for(f"the mount {name}", Path(name).is_mount)
+
+    def unmount(self) -> None:
+        self.kill()
+        shell(f"umount --lazy {self.log.stem}")
+
     def hang(self) -> None:
         os.kill(self.pid, signal.SIGSTOP)
 
@@ -71,13 +80,11 @@ def mounted(name: str) -> Iterator[Mount]:
     """Provides a new folder `name` on its own mount."""
     mount = Mount(name)
     shell(f"mkdir {name} {name}-files")
-    mount.run(f"exec bindfs -f {name}-files {name}")
-    wait_for(f"the mount {name}", Path(name).is_mount)
+    mount.mount()
     try:
         yield mount
     finally:
-        mount.kill()
-        shell(f"umount --lazy {name}")
+        mount.unmount()
 
 
 @contextmanager

@@ -283,6 +283,11 @@ impl AuditLog {
         shared.mode == Mode::Required && (hangs || is_full || !is_writable)
     }
 
+    /// Returns whether the disk of the open audit log is not responding.
+    pub fn is_hung(&self) -> bool {
+        self.shared().is_writer_hung(Instant::now())
+    }
+
     /// Submits a record without waiting for the write.
     pub fn submit(&self, record: &RequestRecord<'_>) {
         self.push(record, None);

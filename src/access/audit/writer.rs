@@ -83,7 +83,7 @@ fn open(
         shared: Arc::clone(shared),
         group: RecordBatch::default(),
         failure: None,
-        sync: settings.file.sync,
+        settings: settings.clone(),
         sync_due: None,
         lost_since: Instant::now(),
         denials_reported_at: None,
@@ -102,7 +102,7 @@ struct Writer {
     /// The batch that is being written, or whose write has failed.
     group: RecordBatch,
     failure: Option<Failure>,
-    sync: SyncPolicy,
+    settings: AuditLogSettings,
     sync_due: Option<Instant>,
     lost_since: Instant,
     /// When rate-limited requests from unknown clients were last reported in a `lost` line.
@@ -172,6 +172,10 @@ impl Writer {
 
         let shared = Arc::clone(&self.shared);
         let _calling = shared.begin_disk_operation();
+        if let Err(error) = self.reopen_if_remounted() {
+            self.failed(&error.to_string(), false);
+            return false;
+        }
 
         let has_records = !self.group.is_empty() || shared.intake.take(&mut self.group);
         let tells_denials = self.denials_due().is_some_and(|due| due <= now);
@@ -185,6 +189,28 @@ impl Writer {
         }
 
         has_records && !self.is_blocked()
+    }
+
+    /// Continues with the log that a new mount has brought to the path. That log gets a gap if it
+    /// lacks any line of this run.
+    fn reopen_if_remounted(&mut self) -> Result<(), AuditLogError> {
+        if !self.log.is_remounted() {
+            return Ok(());
+        }
+
+        let mut syslog = None;
+        self.log.swap_syslog(&mut syslog);
+        self.settings.previous_chain = Some(self.log.chain_end());
+        let opened = open(&self.settings, &self.shared, &mut syslog);
+        // After a failure, the former log keeps the connection.
+        self.log.swap_syslog(&mut syslog);
+
+        let opened = opened?;
+        tracing::warn!("the folder of the audit log was mounted again; continuing the log in it");
+        self.log = opened.log;
+        self.key_file = opened.key_file;
+        self.failure = opened.failure.or(self.failure.take());
+        Ok(())
     }
 
     /// Returns the time until the next retry, signature or `lost` line is due.
@@ -271,7 +297,7 @@ impl Writer {
             self.denials_reported_at = Some(began);
         }
 
-        let is_synced = match self.sync {
+        let is_synced = match self.settings.file.sync {
             SyncPolicy::Always => self.log.sync_data(),
             SyncPolicy::Interval(_) | SyncPolicy::Never => Ok(()),
         };
@@ -289,7 +315,7 @@ impl Writer {
     fn preallocate(&mut self) -> io::Result<()> {
         let has_room = self.log.reserve(self.shared.mode)?;
         self.shared
-            .set_responses_wait(self.sync == SyncPolicy::Always || !has_room);
+            .set_responses_wait(self.settings.file.sync == SyncPolicy::Always || !has_room);
         Ok(())
     }
 
@@ -305,7 +331,7 @@ impl Writer {
         }
 
         if self.sync_due.is_none() && self.log.is_dirty() {
-            let interval = match self.sync {
+            let interval = match self.settings.file.sync {
                 SyncPolicy::Interval(interval) => interval,
                 SyncPolicy::Always | SyncPolicy::Never => AUDIT_SEAL_INTERVAL,
             };
@@ -357,6 +383,8 @@ impl Writer {
     }
 
     fn close_log(&mut self) -> io::Result<()> {
+        self.reopen_if_remounted().map_err(io::Error::other)?;
+
         let dropped = match (self.is_blocked(), self.shared.mode) {
             (false, _) => 0,
             (true, Mode::Required) => return Err(io::Error::other("the file is not writable")),

@@ -95,9 +95,12 @@ fn run(
     mut gaps: Vec<String>,
     send: impl Fn(SearchPart) -> bool,
 ) {
-    let Some(location) = log.and_then(AuditLog::location) else {
+    let Some(location) = log
+        .filter(|log| !log.is_hung())
+        .and_then(AuditLog::location)
+    else {
         gaps.push(match log {
-            Some(_) => "has not opened its audit log, because the folder is unavailable".to_owned(),
+            Some(_) => "cannot read its audit log, because the folder is unavailable".to_owned(),
             None => "has no audit log; see 'Turn it on' in operate/audit.md".to_owned(),
         });
         send(SearchPart {

@@ -47,6 +47,8 @@ pub(in crate::audit) struct LogFile {
     /// Identifies the last log file that was moved away: device, inode and header sequence number.
     /// The file may reappear, for example if it was only hidden by a mount.
     moved: Option<((u64, u64), u64)>,
+    /// Device of the last file that was open.
+    device: Option<u64>,
     /// Whether another process has changed, replaced or deleted the file since
     /// [`Self::take_foreign_change`].
     has_foreign_change: bool,
@@ -113,6 +115,7 @@ impl LogFile {
             is_dirty: false,
             aside: None,
             moved: None,
+            device: None,
             has_foreign_change: false,
             syslog: None,
             archive,
@@ -233,6 +236,18 @@ impl LogFile {
     /// call.
     pub(in crate::audit) fn take_foreign_change(&mut self) -> bool {
         std::mem::take(&mut self.has_foreign_change)
+    }
+
+    /// Returns whether the path leads to a log on another mount than before, which must be opened
+    /// as at a start. Writing on would overwrite the head file of that log.
+    pub(in crate::audit) fn is_remounted(&self) -> bool {
+        let Ok(there) = std::fs::metadata(&self.settings.path) else {
+            return false;
+        };
+
+        let has_reappeared = self.moved.is_some_and(|(moved, _)| moved == inode(&there));
+        let is_elsewhere = self.device.is_some_and(|device| device != there.dev());
+        is_elsewhere && there.len() > 0 && !has_reappeared
     }
 
     /// Returns whether [`Self::sync`] has work to do.
@@ -431,6 +446,7 @@ impl LogFile {
         let Some(open) = &mut self.open else {
             return Ok(());
         };
+        self.device = Some(open.inode.0);
         match open.is_torn {
             true => open.truncate_to_valid(),
             false => Ok(()),
