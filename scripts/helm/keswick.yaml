@@ -259,7 +259,7 @@ metadata:
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.8.0"
   annotations:
-    checksum/template: ccb74c05479b7cc24d27c4ad443959cac88ef03e186fb83984b8ce740d9b3849
+    checksum/template: 999d70b26eb48979e718461999ae271953eb499edf3b8bb10e09ae3224ac5317
 spec:
   replicas: 3
   serviceName: keswick-nodes
