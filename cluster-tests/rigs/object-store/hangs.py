@@ -61,12 +61,14 @@ class Mount(Service):
 
     def mount(self) -> None:
         name = self.log.stem
-        self.run(f"exec bindfs -f {name}-files {name}")
-        wait_for(f"the mount {name}", Path(name).is_mount)
+        self.run(f"exec bindfs -f {name}-files {name}-empty")
+        wait_for(f"the mount {name}", Path(f"{name}-empty").is_mount)
+        # FUSE 2 mounts only on an empty folder.
+        shell(f"mount --no-mtab --move {name}-empty {name}")
 
     def unmount(self) -> None:
         self.kill()
-        shell(f"umount --lazy {self.log.stem}")
+        shell(f"umount --no-mtab --lazy {self.log.stem}")
 
     def hang(self) -> None:
         os.kill(self.pid, signal.SIGSTOP)
@@ -79,7 +81,7 @@ class Mount(Service):
 def mounted(name: str) -> Iterator[Mount]:
     """Provides a new folder `name` on its own mount."""
     mount = Mount(name)
-    shell(f"mkdir {name} {name}-files")
+    shell(f"mkdir {name} {name}-files {name}-empty")
     mount.mount()
     try:
         yield mount
