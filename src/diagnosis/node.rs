@@ -8,6 +8,7 @@ use keswick_wire::diagnosis::{MemberFacts, NodeReport, Usage, WRAP_OR_REMOVE_SER
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};
 use crate::observations::Observations;
+use crate::readiness::{CHECK_DISK, has_hung_disk};
 
 const DAY: i64 = 24 * 60 * 60;
 
@@ -338,11 +339,17 @@ fn disk_space(report: &NodeReport) -> Option<Finding> {
 }
 
 fn slow_disk(report: &NodeReport) -> Option<Finding> {
-    let slow = report.cluster.as_ref()?.slow_fsyncs;
-    let message = format!("{slow} of its last 64 fsyncs took longer than {SLOW_FSYNC:?}");
-    let action =
-        "check the disk and what else uses it; see 'Slow networks and disks' in deploy/cluster.md";
-    (slow >= SLOW_FSYNCS_MIN).then(|| Finding::new(Warning, "slow_disk", message, action))
+    let facts = report.cluster.as_ref().filter(|_| !has_hung_disk(report))?;
+    let message = match (facts.slow_fsyncs, facts.slow_write_seconds) {
+        (slow @ SLOW_FSYNCS_MIN.., _) => {
+            format!("{slow} of its last 64 fsyncs took longer than {SLOW_FSYNC:?}")
+        }
+        (_, seconds) => format!(
+            "a write to the disk of {} has taken {} s",
+            facts.directory, seconds?
+        ),
+    };
+    Some(Finding::new(Warning, "slow_disk", message, CHECK_DISK))
 }
 
 /// Returns the used amount and the limit, or `None` if the usage is not close to a limit.

@@ -9,7 +9,7 @@ use keswick_wire::error::AbsenceCause;
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};
 use crate::observations::{Observations, SurveyFailure};
-use crate::readiness::{REPAIR_DISK, has_hung_disk};
+use crate::readiness::{CHECK_DISK, REPAIR_DISK, has_hung_disk, waits_for_disk};
 use crate::sites::must_rejoin;
 
 /// Action for members whose names can't be looked up. A stopped container has no name either.
@@ -150,6 +150,9 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
                 true => {
                     "if a takeover has excluded it, run 'kes cluster site rejoin' before you start \
                      it; otherwise see 'KesDown' in repair/alerts.md"
+                }
+                false if AbsenceCause::of(error) == Some(AbsenceCause::Lookup) => {
+                    CHECK_NAME_SERVERS
                 }
                 false => {
                     "check that the server runs, and the network and TLS settings; see 'KesDown' \
@@ -336,6 +339,8 @@ fn no_quorum_action(observed: &Observations<'_>) -> &'static str {
 
     if observed.nodes.values().copied().any(has_hung_disk) {
         REPAIR_DISK
+    } else if observed.nodes.values().copied().any(waits_for_disk) {
+        CHECK_DISK
     } else if has_lookup_error && has_second_site {
         "check the name servers; if the site of these members is lost, see 'Take over' in \
          deploy/two-sites.md"
@@ -380,6 +385,7 @@ fn accepts_changes(report: &NodeReport) -> bool {
         .as_ref()
         .is_some_and(|facts| !facts.rejects_leader);
     follows
+        && !waits_for_disk(report)
         && ![
             Phase::DiskFull,
             Phase::DiskHung,

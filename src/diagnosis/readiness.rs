@@ -10,8 +10,12 @@ use crate::observations::Observations;
 use crate::sites::{REJOIN, must_rejoin};
 
 /// Action for a node whose disk hangs.
-pub(crate) const REPAIR_DISK: &str = "repair the disk or its mount, and the node resumes by itself; \
-                                      see 'A disk that hangs' in repair/dependencies.md";
+pub(crate) const REPAIR_DISK: &str = "repair the disk or its mount, and the node resumes by \
+                                      itself; see 'A disk that hangs' in repair/dependencies.md";
+
+/// Action for a node whose disk is slow.
+pub(crate) const CHECK_DISK: &str =
+    "check the disk and what else uses it; see 'Slow networks and disks' in deploy/cluster.md";
 
 pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     let of_nodes = observed.nodes.iter().flat_map(|(name, report)| {
@@ -19,7 +23,9 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         phases.filter_map(|(phase, details)| {
             let finding = not_ready(report, phase, details)?.on([*name]);
             Some(match Phase::parse(phase) {
-                Some(Phase::NoQuorum) => with_silent_leader(observed, name, finding),
+                Some(Phase::NoQuorum) if !waits_for_disk(report) => {
+                    with_silent_leader(observed, name, finding)
+                }
                 _ => finding,
             })
         })
@@ -30,6 +36,13 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 /// Returns whether a write to the node's disk does not end.
 pub(crate) fn has_hung_disk(report: &NodeReport) -> bool {
     report.not_ready.contains_key(Phase::DiskHung.as_str())
+}
+
+/// Returns whether the node's disk is so slow that the node has lost contact with a quorum.
+pub(crate) fn waits_for_disk(report: &NodeReport) -> bool {
+    let facts = report.cluster.as_ref();
+    facts.is_some_and(|facts| facts.slow_write_seconds.is_some())
+        && report.not_ready.contains_key(Phase::NoQuorum.as_str())
 }
 
 /// Adds the leader to the `finding` about the follower `name`, which has no quorum, if another
@@ -93,6 +106,7 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
     };
     let action = match phase {
         _ if must_rejoin(report) => REJOIN,
+        Some(Phase::NoQuorum) if waits_for_disk(report) => CHECK_DISK,
         Some(Phase::Starting | Phase::Stale | Phase::DecryptOnly) if has_hung_disk(report) => {
             REPAIR_DISK
         }

@@ -493,10 +493,10 @@ fn a_node_without_a_cluster_gets_no_advice_about_the_network_or_snapshots() {
 #[test]
 fn a_hung_disk_folder_or_name_server_is_named() {
     check(&[(Critical, "disk_not_responding")], |node| {
-        set_phase(node, "disk not responding")
+        set_phase(node, "disk not responding");
     });
     check(&[(Warning, "name_lookup")], |node| {
-        node.lookup_problems.push("slow".to_owned())
+        node.lookup_problems.push("slow".to_owned());
     });
     check(&[(Warning, "folder_not_responding")], |node| {
         node.folders.push(FolderFacts {
@@ -537,4 +537,20 @@ fn a_follower_that_misses_only_the_leader_is_not_named_alone() {
         assert_eq!(findings[0].code, "node_without_quorum");
         assert!(findings[0].nodes.iter().eq(named));
     }
+}
+
+#[test]
+fn a_voter_that_has_lost_the_quorum_to_its_slow_disk_is_no_reserve() {
+    let expected = [
+        (Critical, "node_without_quorum"),
+        (Warning, "failure_tolerance"),
+        (Warning, "slow_disk"),
+    ];
+    check(&expected[2..], |node| {
+        facts(node).slow_write_seconds = Some(4)
+    });
+    check(&expected, |node| {
+        facts(node).slow_write_seconds = Some(4);
+        set_phase(node, "no quorum");
+    });
 }

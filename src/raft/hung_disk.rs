@@ -53,7 +53,7 @@ pub(crate) async fn log_hung_disk(local: Arc<LocalNode>) {
                 "the disk of the data directory is not responding; rejecting changes"
             ),
             (true, false) => {
-                tracing::warn!(%path, "the disk is responding again; accepting changes")
+                tracing::warn!(%path, "the disk is responding again; accepting changes");
             }
             _ => {}
         }

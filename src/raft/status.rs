@@ -2,6 +2,7 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use keswick_base::limits::RECENT_PERIOD;
 use keswick_base::phase::Phase;
@@ -11,6 +12,9 @@ use keswick_telemetry::metrics::ClusterStats;
 use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope};
 
 use crate::handle::RaftHandle;
+
+/// Duration from which a single write is reported. Raft handles no message during a write.
+const SLOW_WRITE: Duration = Duration::from_secs(2);
 
 /// Callback that returns this node's report, or `None` if the node is stopping.
 pub(crate) type ReportSource = Box<dyn Fn(ReportScope) -> Option<NodeReport> + Send + Sync>;
@@ -58,6 +62,7 @@ impl RaftHandle {
         let stats = self.metrics();
         let view = self.local().view();
         let cluster_id = self.local().with_state(State::cluster_id);
+        let write_time = self.local().storage.current_write_time();
 
         MemberFacts {
             cluster_id: cluster_id.map(|id| id.to_string()).unwrap_or_default(),
@@ -79,6 +84,7 @@ impl RaftHandle {
             free_bytes: stats.storage.free_bytes,
             needed_bytes: stats.storage.needed_bytes,
             slow_fsyncs: stats.storage.slow_fsyncs,
+            slow_write_seconds: (write_time >= SLOW_WRITE).then_some(write_time.as_secs()),
             certificate_expires: stats.certificates.iter().map(|(_, end)| *end).min(),
             duplicate: self
                 .recovery()

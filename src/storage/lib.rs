@@ -360,6 +360,12 @@ impl StorageHandle {
         self.disk.pending_writes().age()
     }
 
+    /// Returns how long the disk currently takes: for the unfinished write, or for a recent fsync.
+    pub fn current_write_time(&self) -> Duration {
+        self.pending_write_age()
+            .max(self.disk.figures().recent_sync_time())
+    }
+
     /// Measures the free disk space. Queries the file system, so it may block briefly.
     ///
     /// # Errors

@@ -8,6 +8,9 @@ use keswick_base::tasks::published::Published;
 use keswick_telemetry::metrics::histogram::{Histogram, LATENCY};
 use tokio::time::Instant;
 
+/// How long a single slow fsync describes the disk of an idle node.
+const SLOW_SYNC_LIFETIME: Duration = Duration::from_secs(30);
+
 /// Metrics for fsyncs and for writing Raft snapshots.
 pub(crate) struct DiskMetrics {
     sync_times: Histogram,
@@ -79,6 +82,14 @@ impl DiskMetrics {
     /// otherwise count for days.
     pub(crate) fn slow_syncs(&self) -> u32 {
         self.recent_slow_syncs().count_ones()
+    }
+
+    /// Returns the duration of the last fsync, or zero if no slow one has ended recently.
+    pub(crate) fn recent_sync_time(&self) -> Duration {
+        match **self.last_slow_sync.load() {
+            Some(at) if at.elapsed() < SLOW_SYNC_LIFETIME => self.load().sync_time_last,
+            _ => Duration::ZERO,
+        }
     }
 
     fn recent_slow_syncs(&self) -> u64 {

@@ -257,6 +257,9 @@ pub struct MemberFacts {
     pub needed_bytes: u64,
     /// Number of slow fsyncs among the last 64.
     pub slow_fsyncs: u32,
+    /// Seconds that the current or last write of the log has taken; omitted below 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slow_write_seconds: Option<u64>,
     /// Unix time at which the node's certificate for the cluster port expires, if known.
     pub certificate_expires: Option<i64>,
     /// Why the node couldn't load a root key or join secret at a restart.

@@ -313,7 +313,7 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
         release.send(()).expect("test");
     };
     let all = async { tokio::join!(state.apply([late]), renewal.finish(), voting) };
-    let all = tokio::time::timeout(std::time::Duration::from_secs(60), all).await;
+    let all = tokio::time::timeout(Duration::from_secs(60), all).await;
     let (applied, renewed, ()) = all.expect("votes wait for the state");
     applied.expect("applied");
     assert!(renewed.expect("renewed").is_none());
