@@ -32,7 +32,8 @@ use crate::peers::NodeDescription;
 use crate::recovery::log_divergence::LeaderRejectionTracker;
 use crate::requests::messages::CommittedBatch;
 use crate::root_keys::request::RootKeyRequest;
-use crate::transport::dial::{DialAddressMapper, Dialer};
+use crate::transport::channel::{Connection, Connector, DialError};
+use crate::transport::dial::{DialAddressMapper, Dialer, TcpConnector};
 use crate::transport::network::{Network, NodeClient};
 use crate::transport::serve::{ControlRpc, NodeServer, RpcFuture};
 use crate::transport::tls::{Authority, ClusterTls};
@@ -73,12 +74,23 @@ impl TestAddressMapper {
 
 impl DialAddressMapper for TestAddressMapper {
     fn route(&self, address: &str) -> String {
-        self.dialed.fetch_add(1, Ordering::SeqCst);
         let detours = self.detours.lock().expect("a lock");
         detours
             .get(address)
             .map_or(address, String::as_str)
             .to_owned()
+    }
+}
+
+impl Connector for TestAddressMapper {
+    fn connect<'a>(
+        &'a self,
+        address: &'a str,
+        tls: &'a ClusterTls,
+        expected: Option<NodeId>,
+    ) -> RpcFuture<'a, Result<Connection, DialError>> {
+        self.dialed.fetch_add(1, Ordering::SeqCst);
+        TcpConnector.connect(address, tls, expected)
     }
 }
 
@@ -254,7 +266,8 @@ impl Node {
         };
         let tls = ClusterTls::new(id, authorities(&[7])).expect("settings");
         let map = Arc::new(TestAddressMapper::default());
-        let dialer = Dialer::new(tls.clone(), Handle::current(), Arc::clone(&map) as Arc<_>);
+        let dialer = Dialer::new(tls.clone(), Handle::current(), Arc::clone(&map) as Arc<_>)
+            .with_connector(Arc::clone(&map) as Arc<_>);
         let contact = Arc::new(QuorumContactTracker::new());
         let network = wrap(Network::new(
             dialer.clone(),
