@@ -547,7 +547,7 @@ fn a_voter_that_has_lost_the_quorum_to_its_slow_disk_is_no_reserve() {
         (Warning, "slow_disk"),
     ];
     check(&expected[2..], |node| {
-        facts(node).slow_write_seconds = Some(4)
+        facts(node).slow_write_seconds = Some(4);
     });
     check(&expected, |node| {
         facts(node).slow_write_seconds = Some(4);
