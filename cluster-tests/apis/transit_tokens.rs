@@ -109,6 +109,9 @@ async fn a_child_token_expires_on_an_open_connection() {
         .connect()
         .await
         .expect("a connection");
+    // The server closes a connection whose first request is late.
+    let first = connection.exchange(&Request::new("GET", "/version")).await;
+    assert_eq!(first.expect("a response").status, 200);
     let child = child_of(&Client::admin(server.port), &json!({ "ttl": "5s" })).await;
     let request =
         Request::new("GET", "/v1/transit/keys/none").header("X-Vault-Token", &child.token);
