@@ -175,6 +175,8 @@ async fn a_silent_member_with_newer_data_rejoins_while_the_cluster_serves() {
     cluster.nodes[2].start();
     let diagnosis = until_advised(&cluster.nodes[2], "site rejoin");
     assert!(!diagnosis.contains("start the node"), "{diagnosis}");
+    let log = cluster.nodes[2].server().stderr();
+    assert!(!log.contains("10s for the data directory"), "{log}");
     cluster.nodes[1].until_printed("cluster status", "site rejoin");
     cluster.nodes[2].stop();
     let report = rejoin(&mut cluster, 2);

@@ -211,7 +211,7 @@ impl RunningCluster {
         ))
         .await?;
 
-        let _notice = SlowStepNotice::for_data_directory(&path);
+        let notice = SlowStepNotice::for_data_directory(&path);
         start_listening(&listener, listen)?;
         let issuer_seed = authority_seeds.first().cloned();
         let parts = RaftNodeParts {
@@ -227,11 +227,14 @@ impl RunningCluster {
         let node = ClusterNode::start(parts, &Handle::current(), watch)
             .await
             .map_err(|error| NodeError::ClusterComponent(error.into()))?;
+        drop(notice);
 
         if is_alone && !awaits_volume {
+            let _notice = SlowStepNotice::new("a leader");
             node.until_bootstrapped().await;
         }
 
+        let _notice = SlowStepNotice::for_data_directory(&path);
         let running = Self {
             snapshots: SnapshotTask::start(
                 node.handle().clone(),
