@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use tokio::net::TcpSocket;
 
 use crate::harness::certs::{api_key, server_pem, server_tls};
@@ -81,19 +82,19 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
         "    protocol: grpc\n    sampling: 0\n",
     ));
     cluster.start_all();
-    cluster.until_all_ready().await;
+    cluster.until_founded().await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[follower]);
 
-    assert_eq!(
-        send_traced_request(follower, "PUT", "/v1/key/create/unsampled", "00").await,
-        200
-    );
-    assert_eq!(
-        send_traced_request(follower, "PUT", "/v1/key/create/my-key", "01").await,
-        200
-    );
+    // The follower forwards concurrent creates in batches, so the traced one is rarely the first of its batch.
+    let unsampled = (0..8).map(|number| (format!("unsampled-{number}"), "00"));
+    let creates = unsampled
+        .chain([("my-key".to_owned(), "01")])
+        .map(async |(name, flags)| {
+            send_traced_request(follower, "PUT", &format!("/v1/key/create/{name}"), flags).await
+        });
+    assert_eq!(join_all(creates).await, [200; 9]);
     let spans = receiver.trace(TRACE, is_complete_trace).await;
     assert!(is_complete_trace(&spans), "{spans:#?}");
 

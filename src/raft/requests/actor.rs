@@ -22,6 +22,7 @@ use keswick_base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX, MAILBOX_CAPACIT
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_state_machine::{Command, Outcome, Proposal, Reply};
 use keswick_storage::{Member, NodeId, TypeConfig};
+use keswick_telemetry::traces::context_of;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{Mutex, MutexGuard, oneshot};
 use tokio::time::Instant;
@@ -253,7 +254,7 @@ impl RaftStoreActor {
             return;
         };
         let leader = first.leader.clone();
-        let span = first.span.clone();
+        let mut span = first.span.clone();
         let mut until = first.until;
         let leader_id = leader.as_ref().map(|(id, _)| *id);
 
@@ -276,6 +277,10 @@ impl RaftStoreActor {
             bytes += next_bytes;
             self.proposals_waiting -= waiter.proposals.len();
             until = until.max(waiter.until);
+            // A call to the leader has one parent span. Use that of the first traced request.
+            if context_of(&span).is_none_or(|context| !context.is_sampled) {
+                span = waiter.span;
+            }
             replies.push((waiter.proposals.len(), waiter.reply));
             proposals.extend(waiter.proposals);
         }
