@@ -96,6 +96,7 @@ impl Client {
         let attempt = async |groups| {
             self.send(path, &vec![with_size(groups); self.items])
                 .await
+                .inspect_err(|reason| eprintln!("{path} with {groups} groups: {reason}"))
                 .ok()
         };
         let (groups, results) = largest(guess, attempt).await;

@@ -23,6 +23,10 @@ const LONG_TIMEOUTS: &str = "api:
   /v1/key/encrypt/: { timeout: 2m }
   /v1/key/decrypt/: { timeout: 2m }
   /v1/key/rewrap/: { timeout: 2m }
+  /v1/key/generate/: { timeout: 2m }
+  /v1/key/hmac/: { timeout: 2m }
+  /v1/key/sign/: { timeout: 2m }
+  /v1/key/verify/: { timeout: 2m }
 ";
 
 pub(super) fn single_node_server(run: &Arc<TestDirectory>) -> Server {

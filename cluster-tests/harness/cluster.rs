@@ -351,18 +351,20 @@ impl Cluster {
         }
     }
 
-    /// Waits until all nodes of a new cluster are ready, and have the feature level, which a timer sets a little later.
+    /// Waits until all nodes of a new cluster are ready. Also waits for the feature level and the predefined key, which
+    /// timers write a little later.
     pub(crate) async fn until_founded(&self) {
         self.until_all_ready().await;
 
         let wait = Wait::up_to(WAIT_TIMEOUT);
         for node in &self.nodes {
-            while node
-                .status()
-                .await
-                .is_none_or(|status| status["level"] != FEATURE_LEVEL)
-            {
-                wait.retry(format!("{} lacks the feature level", node.name))
+            let expects_key = node.config.contains("name: predefined-key")
+                && !node.config.contains("\nkeystore:");
+            let is_founded = |status: Value| {
+                status["level"] == FEATURE_LEVEL && (!expects_key || status["keys"] != 0)
+            };
+            while !node.status().await.is_some_and(is_founded) {
+                wait.retry(format!("{} lacks the feature level or its key", node.name))
                     .await;
             }
         }

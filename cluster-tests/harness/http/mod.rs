@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use keswick_base::limits::TLS_HANDSHAKE_TIMEOUT;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
@@ -162,10 +163,18 @@ impl ClientSettings {
         let hints_seen = Arc::new(AtomicBool::new(false));
         let connector = TlsConnector::from(Arc::new(self.config(&hints_seen)));
         let shake = async {
-            let tcp = TcpStream::connect(address).await?;
-            tcp.set_nodelay(true)?;
-            let name = ServerName::try_from("127.0.0.1").expect("name");
-            connector.connect(name, tcp).await
+            loop {
+                let began = Instant::now();
+                let tcp = TcpStream::connect(address).await?;
+                tcp.set_nodelay(true)?;
+                let name = ServerName::try_from("127.0.0.1").expect("name");
+                let stream = connector.connect(name, tcp).await;
+                // A server's first handshake seeds its random number generator. On a slow machine, the server's timer can
+                // end that handshake, even after it has succeeded for the client.
+                if began.elapsed() < TLS_HANDSHAKE_TIMEOUT / 2 {
+                    return stream;
+                }
+            }
         };
         match timeout(RESPONSE_TIMEOUT, shake).await {
             Ok(stream) => Ok(Connection::new(stream?, hints_seen)),
