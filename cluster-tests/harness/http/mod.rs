@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use keswick_base::limits::TLS_HANDSHAKE_TIMEOUT;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
@@ -24,6 +23,9 @@ use tokio_rustls::TlsConnector;
 use super::certs::{Credentials, RESPONSE_TIMEOUT};
 pub(crate) use connection::{ChunkedLineBuffer, Connection};
 use tls::{AcceptAnyServer, FixedClientCertificate};
+
+/// Time that a server allows for a TLS handshake.
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a connection didn't deliver the expected response.
 #[derive(Clone, Debug, PartialEq, Eq)]
