@@ -153,9 +153,16 @@ impl<'a> Host<'a> {
 
     /// Returns the name of the root key file, or `None` if the directory doesn't deploy one.
     pub(super) fn root_key_file(&self) -> Option<String> {
+        self.configured_root_key_file()
+            .filter(|file| self.wanted.contains_key(file))
+    }
+
+    /// Returns the name of the root key file in the configuration, or `None` if it names no such
+    /// file in `/etc/kes`.
+    pub(super) fn configured_root_key_file(&self) -> Option<String> {
         let path = self.config.get("cluster.root_key.file")?;
         let file = Path::new(&path).strip_prefix(SERVICE_HOME).ok()?.to_str()?;
-        self.wanted.contains_key(file).then(|| file.to_owned())
+        Some(file.to_owned())
     }
 }
 

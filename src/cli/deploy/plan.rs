@@ -76,12 +76,21 @@ struct HostPlan {
     undo: SecretText,
 }
 
-/// Reads the request, and returns the plan. Unless it is a check, the directory then knows the
-/// planned files, and has archived their root keys.
+/// Reads the request, queries the cluster, and returns the plan.
 pub(super) async fn run(nodes: &Nodes<'_>) -> Result<Plan, Failure> {
     let request = read_request()?;
-    let mut hosts = read_hosts(nodes, &request)?;
-    let cluster = nodes.cluster().await;
+    let hosts = read_hosts(nodes, &request)?;
+    decide(nodes.directory, &request, hosts, nodes.cluster().await)
+}
+
+/// Returns the plan for `request`. Unless it is a check, the `directory` then knows the planned
+/// files, and has archived their root keys.
+fn decide(
+    directory: &Path,
+    request: &Request,
+    mut hosts: Vec<Host<'_>>,
+    cluster: Result<RunningCluster, UnknownCluster>,
+) -> Result<Plan, Failure> {
     let former_keys = cluster
         .as_ref()
         .map(RunningCluster::former_root_keys)
@@ -95,7 +104,7 @@ pub(super) async fn run(nodes: &Nodes<'_>) -> Result<Plan, Failure> {
     let cluster = cluster.map(|cluster| cluster.status);
     let status = cluster.as_ref().ok();
     check_members(&mut hosts, &cluster)?;
-    check_package(&hosts, &request)?;
+    check_package(&hosts, request)?;
     if let Job::Rotation(stage) = request.job {
         let status = check_all_healthy(&hosts, &cluster)?;
         root_keys::advance(
@@ -108,16 +117,16 @@ pub(super) async fn run(nodes: &Nodes<'_>) -> Result<Plan, Failure> {
     }
     root_keys::check_changes(&hosts, status)?;
 
-    let mut notes = root_keys::notes(nodes.directory, &hosts);
+    let mut notes = root_keys::notes(directory, &hosts);
     if request.job == Job::Deploy {
-        notes.extend(connections::check_certificates(nodes.directory, &hosts)?);
+        notes.extend(connections::check_certificates(directory, &hosts)?);
         notes.extend(root_keys::rotation_note(&hosts, status.is_some()));
     }
     notes.extend(replaced.keys().map(|file| {
         format!("the replaced {file} goes to '{REPLACED_FOLDER}'; delete it when all is well")
     }));
     if !request.is_check && request.job != Job::Upgrade {
-        write_directory(nodes.directory, &mut hosts, &replaced)?;
+        write_directory(directory, &mut hosts, &replaced)?;
     }
 
     // Failed members come first, because a restart needs them. New nodes come last, so that a
@@ -434,3 +443,6 @@ impl HostPlan {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -68,6 +68,17 @@ pub(super) fn check_changes(
     let is_protected = installed.iter().any(|keys| !keys.iter().any(is_plain));
 
     for host in hosts {
+        if let Some(file) = host.configured_root_key_file()
+            && !host.wanted.contains_key(&file)
+            && host.changes().contains(&&*file)
+        {
+            return Err(refused(&format!(
+                "the directory has lost {}/{file}; add '-e kes_keep=hosts' to take the files from \
+                 the hosts",
+                host.name
+            )));
+        }
+
         let has_changed = host
             .root_key_file()
             .is_some_and(|file| host.changes().contains(&&*file));
@@ -220,6 +231,11 @@ pub(super) fn advance(
             RotationStage::AddKey => lines = vec![lines[0], new_line],
             RotationStage::PreferKey => lines.insert(0, new_line),
             RotationStage::DropFormer if lines.is_empty() => continue,
+            RotationStage::DropFormer if needs_former_key(status) => {
+                return Err(refused(
+                    "the cluster still needs the former root key; repeat the playbook",
+                ));
+            }
             RotationStage::DropFormer => lines = vec![new_line],
         }
         lines.push("");
@@ -227,6 +243,11 @@ pub(super) fn advance(
             .insert(name, SecretBytes::new(lines.join("\n").into_bytes()));
     }
     Ok(())
+}
+
+/// Returns whether a member may have records that only the former root key opens.
+fn needs_former_key(status: &ClusterStatus) -> bool {
+    status.root_key.rotating || !status.root_key.old_records.is_empty()
 }
 
 /// Returns how far a file with `keys` is in the rotation to `new`, or `None` if it lacks that key.

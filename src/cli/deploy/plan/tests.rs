@@ -1,0 +1,255 @@
+//! Table tests of the plan. In the tables, a word stands for a root key file, and a letter for a
+//! key: `a` is a plain key, `A` is that key wrapped by a service, and `S` has key shares.
+
+mod files;
+mod members;
+mod root_keys;
+
+use std::fs;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use keswick_base::secret::Key256;
+use keswick_client::{Client, ClientConfig, Credentials, TrustedServerCertificates};
+use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::at_rest::key_share::split;
+use keswick_crypto::at_rest::{RootKey, WrappedRootKey};
+use keswick_wire::cluster::{ClusterHealth, MemberStatus};
+use keswick_wire::diagnosis::{NodeReport, SecretFacts};
+use tempfile::TempDir;
+
+use super::*;
+
+const NAMES: [&str; 3] = ["node1", "node2", "node3"];
+
+/// Change that a row of a table makes to a [`Deployment`].
+type Change = fn(&mut Deployment);
+
+fn key(letter: char) -> RootKey {
+    let bytes = [u8::try_from(letter.to_ascii_lowercase()).unwrap(); 32];
+    RootKey::from_bytes(Key256::from_slice(&bytes).unwrap())
+}
+
+/// Returns the content of the root key file for which `letters` stands.
+fn key_file(letters: &str) -> String {
+    let lines = letters.chars().map(|letter| {
+        let key = key(letter);
+        let wrapped = WrappedRootKey::new(key.id(), vec![("service".to_owned(), vec![1; 60])]);
+        match letter {
+            'S' => wrapped.with_shares(split(&key, 2, 3).unwrap().0).to_text(),
+            'A'..='Z' => wrapped.to_text(),
+            _ => key.to_text().expose().to_owned(),
+        }
+    });
+    lines.map(|line| line + "\n").collect()
+}
+
+fn config(name: &str) -> String {
+    format!(
+        "version: v1\naddress: ':7373'\nadmin:\n  identity: disabled\n\
+         tls:\n  key: /etc/kes/server.key\n  cert: /etc/kes/server.crt\n\
+         cluster:\n  name: {name}\n  address: ':7374'\n  advertise: '{name}:7374'\n  \
+         path: /var/lib/kes/data\n  root_key:\n    file: /etc/kes/root.key\n"
+    )
+}
+
+/// What `inspect.sh` finds on a host.
+#[derive(Default)]
+struct Inspected {
+    /// Some of the words `package`, `running` and `data`.
+    state: &'static str,
+    files: BTreeMap<String, String>,
+}
+
+impl Inspected {
+    fn report(&self) -> SecretText {
+        let mut lines = Vec::from_iter(self.state.split(' ').map(str::to_owned));
+        for (file, content) in &self.files {
+            lines.push(format!("file:{} {file}", STANDARD.encode(content)));
+        }
+        SecretText(lines.join("\n") + "\nend")
+    }
+
+    /// Does what `write.sh` does with `input`.
+    fn apply(&mut self, input: &SecretText) {
+        for line in input.0.lines() {
+            let [_, digest, content, file] = Vec::from_iter(line.split(':'))[..] else {
+                panic!("invalid line")
+            };
+            let content = String::from_utf8(STANDARD.decode(content).unwrap()).unwrap();
+            match digest {
+                "" => self.files.remove(file),
+                _ => self.files.insert(file.to_owned(), content),
+            };
+        }
+    }
+}
+
+/// A directory, its three hosts, and what their cluster reports.
+struct Deployment {
+    directory: TempDir,
+    hosts: [Inspected; 3],
+    request: Request,
+    status: ClusterStatus,
+    secrets: SecretFacts,
+    /// Reason why the next plan gets no status.
+    unknown: Option<UnknownCluster>,
+}
+
+impl Deployment {
+    /// Returns a healthy cluster with the leader `node1`, the active root key `a`, and the three
+    /// `root_key_files`.
+    fn new(root_key_files: &str) -> Self {
+        let directory = TempDir::new().unwrap();
+        let member = |name: &str| MemberStatus {
+            name: name.to_owned(),
+            voter: true,
+            reachable: true,
+            ..MemberStatus::default()
+        };
+        let mut this = Self {
+            hosts: Default::default(),
+            request: Request {
+                job: Job::Deploy,
+                is_check: false,
+                keep: String::new(),
+                package: directory.path().join("kes.deb"),
+                new_root_key: directory.path().join("new.key"),
+                hosts: BTreeMap::new(),
+            },
+            status: ClusterStatus {
+                cluster_id: "01".to_owned(),
+                leader: "node1".to_owned(),
+                health: ClusterHealth::Healthy,
+                members: NAMES.map(member).into(),
+                ..ClusterStatus::default()
+            },
+            secrets: SecretFacts::default(),
+            unknown: None,
+            directory,
+        };
+
+        this.activate('a');
+        this.secrets.join_secrets.loaded = vec!["root-key".to_owned()];
+        this.write("kes.deb", "");
+        for (index, keys) in root_key_files.split(' ').enumerate() {
+            this.hosts[index].state = "package running data";
+            this.deploy(index, CONFIG_FILE, &config(NAMES[index]));
+            this.deploy(index, "root.key", &key_file(keys));
+        }
+        this
+    }
+
+    fn activate(&mut self, letter: char) {
+        self.status.root_key.key_id = key(letter).id().to_string();
+    }
+
+    fn make_unreachable(&mut self) {
+        self.unknown = Some(UnknownCluster::Unreachable("timed out".to_owned()));
+    }
+
+    /// Writes the file at `path` in the directory.
+    fn write(&self, path: &str, content: &str) {
+        let path = self.directory.path().join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+
+    fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.directory.path().join(path)).unwrap()
+    }
+
+    /// Appends `line` to the configuration of the node `name` in the directory.
+    fn configure(&self, name: &str, line: &str) {
+        self.write(&format!("{name}/{CONFIG_FILE}"), &(config(name) + line));
+    }
+
+    /// Gives the host `index` a file, as a finished run of a playbook does.
+    fn deploy(&mut self, index: usize, file: &str, content: &str) {
+        self.write(&format!("{}/{file}", NAMES[index]), content);
+        self.hosts[index]
+            .files
+            .insert(file.to_owned(), content.to_owned());
+
+        let digests = [Some(crate::files::digest(content.as_bytes()))].into();
+        let record = |deployed: &mut Deployed| {
+            deployed
+                .node(NAMES[index])
+                .files
+                .insert(file.to_owned(), digests);
+        };
+        Deployed::edit(self.directory.path(), record).unwrap();
+    }
+
+    fn running_cluster(&self) -> RunningCluster {
+        let client = Client::new(ClientConfig {
+            credentials: Credentials::ApiKey(ApiKey::generate().unwrap()),
+            endpoints: vec!["https://127.0.0.1:1".to_owned()],
+            trust: TrustedServerCertificates::Insecure,
+        });
+        let mut report = NodeReport::default();
+        report.cluster.get_or_insert_default().secrets = Some(self.secrets.clone());
+
+        RunningCluster {
+            client: client.unwrap(),
+            status: self.status.clone(),
+            reports: NAMES.map(|name| (name.to_owned(), report.clone())).into(),
+        }
+    }
+
+    /// Returns the plan, or the refusal. Checks that a refusal or `--check` changes no file.
+    fn plan(&mut self) -> Result<Plan, String> {
+        let reports = self.hosts.iter().map(Inspected::report);
+        self.request.hosts = NAMES.map(str::to_owned).into_iter().zip(reports).collect();
+        let cluster = self.unknown.take().map_or(Ok(self.running_cluster()), Err);
+        let directory = self.directory.path();
+        let nodes = Nodes {
+            directory,
+            configs: NodeConfig::read_all(directory).unwrap(),
+            timeout: Duration::ZERO,
+        };
+
+        let before = contents(directory);
+        let plan = read_hosts(&nodes, &self.request)
+            .and_then(|hosts| decide(directory, &self.request, hosts, cluster));
+        if plan.is_err() || self.request.is_check {
+            assert_eq!(contents(directory), before);
+        }
+        plan.map_err(|failure| failure.to_string())
+    }
+
+    /// Returns the refusal, or the changes in their order followed by the notes.
+    fn describe_plan(&mut self) -> String {
+        let describe = |plan: Plan| {
+            let changes = plan
+                .order
+                .iter()
+                .map(|name| format!("{name} [{}]", plan.hosts[name].summary.join("; ")));
+            Vec::from_iter(changes.chain(plan.notes)).join(" ")
+        };
+        self.plan()
+            .map_or_else(|refusal| format!("refused: {refusal}"), describe)
+    }
+}
+
+/// Returns all files at or below `path`.
+fn contents(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries
+            .flat_map(|entry| contents(&entry.unwrap().path()))
+            .collect(),
+        Err(_) => [(path.to_owned(), fs::read(path).unwrap())].into(),
+    }
+}
+
+/// Checks that the plan's description has the text of a row after its change to a healthy cluster.
+#[track_caller]
+fn check_table(rows: &[(Change, &str)]) {
+    for (change, expected) in rows {
+        let mut deployment = Deployment::new("a a a");
+        change(&mut deployment);
+        let described = deployment.describe_plan();
+        assert!(described.contains(expected), "{expected}: {described}");
+    }
+}

@@ -1,0 +1,137 @@
+//! Tests conflicts between the directory and the hosts, and new certificates and join secrets.
+
+use keswick_crypto::at_rest::JoinSecret;
+use keswick_node::KeptConfig;
+
+use super::*;
+use crate::directory::certificates::{encode_certificates, names_for, new_authority, new_key_pair};
+
+fn edit_on_host(cluster: &mut Deployment) {
+    let text = config("node2") + "# by hand";
+    cluster.hosts[1].files.insert(CONFIG_FILE.to_owned(), text);
+}
+
+#[test]
+fn only_named_files_are_deployed_and_only_known_ones_replaced() {
+    check_table(&[
+        (
+            |cluster| cluster.configure("node2", "# edited"),
+            "node2 [write config.yml; reload",
+        ),
+        (
+            |cluster| cluster.write("node2/root.key.bak", "x"),
+            "node2 []",
+        ),
+        (
+            |cluster| cluster.deploy(1, "unused.key", "x"),
+            "node2 [remove unused.key",
+        ),
+        (edit_on_host, "node2: config.yml differs from line 15 on"),
+        (
+            |cluster| drop(cluster.hosts[1].files.remove("root.key")),
+            "node2: root.key is missing",
+        ),
+        (
+            |cluster| cluster.request.keep = "both".to_owned(),
+            "refused: 'kes_keep' must be",
+        ),
+        (
+            |cluster| {
+                cluster.request.keep = "hosts".to_owned();
+                cluster.hosts.swap(0, 1);
+            },
+            "refused: the host of node1 has the files of node2",
+        ),
+    ]);
+}
+
+#[test]
+fn the_side_that_loses_a_conflict_is_archived() {
+    for (keep, kept, replaced) in [("hosts", "# by hand", ""), ("directory", "", "# by hand")] {
+        let mut cluster = Deployment::new("a a a");
+        edit_on_host(&mut cluster);
+        cluster.request.keep = keep.to_owned();
+
+        let plan = cluster.plan().unwrap();
+        cluster.hosts[1].apply(&plan.hosts["node2"].write);
+        assert_eq!(cluster.hosts[1].files[CONFIG_FILE], config("node2") + kept);
+        assert_eq!(cluster.read("node2/config.yml"), config("node2") + kept);
+
+        let archived = contents(&cluster.directory.path().join(REPLACED_FOLDER));
+        assert!(
+            archived
+                .into_values()
+                .eq([(config("node2") + replaced).into_bytes()])
+        );
+    }
+}
+
+#[test]
+fn an_interrupted_run_is_continued_without_a_conflict() {
+    let mut cluster = Deployment::new("a a a");
+    cluster.configure("node2", "# edited");
+    let plan = cluster.plan().unwrap();
+    assert!(cluster.describe_plan().contains("node2 [write config.yml"));
+
+    cluster.hosts[1].apply(&plan.hosts["node2"].write);
+    assert!(cluster.describe_plan().contains("node2 [reload"));
+}
+
+#[test]
+fn clients_must_trust_a_new_certificate() {
+    let [current, next, foreign] = [(); 3].map(|()| new_authority().unwrap());
+    let trusted = [&current, &next].map(|authority| authority.certificate().clone());
+    let issue = |authority| {
+        let (_, chain) = new_key_pair(Some(authority), &names_for("node1")).unwrap();
+        encode_certificates(&chain)
+    };
+
+    for (issuer, end) in [
+        (&current, "if a setting needs that]"),
+        (&next, "will be locked out"),
+        (&foreign, "to all clients first. Nothing was changed"),
+    ] {
+        let mut cluster = Deployment::new("a a a");
+        cluster.write("servers.crt", &encode_certificates(&trusted));
+        cluster.deploy(0, CERTIFICATE_FILE, &issue(&current));
+        cluster.write("node1/server.crt", &issue(issuer));
+
+        let described = cluster.describe_plan();
+        assert!(described.ends_with(end), "{described}");
+    }
+}
+
+#[test]
+fn a_join_secret_is_used_only_after_all_nodes_accept_it() {
+    let secrets = [(); 2].map(|()| JoinSecret::generate().unwrap().to_text());
+    let [old, new] = secrets.each_ref().map(SecretString::expose);
+
+    let rows: [(&[&str], &[&str], bool); 6] = [
+        (&[old], &[old, new], true),
+        (&[old, new], &[new, old], true),
+        (&[new, old], &[new], true),
+        (&[old], &[new], false),
+        (&[old], &[new, old], false),
+        (&[old, new], &[new], false),
+    ];
+    for (row, (loaded, wanted, is_safe)) in rows.into_iter().enumerate() {
+        let mut cluster = Deployment::new("a a a");
+        for (index, name) in NAMES.into_iter().enumerate() {
+            let text = config(name) + "  join_secret:\n    file: /etc/kes/join.secret\n";
+            cluster.deploy(index, CONFIG_FILE, &text);
+            cluster.deploy(index, "join.secret", &loaded.join("\n"));
+
+            let kept = KeptConfig::evaluate(&text, &cluster.directory.path().join(name));
+            cluster.secrets.join_secrets.loaded = kept.unwrap().join_secrets.unwrap();
+            cluster.write(&format!("{name}/join.secret"), &wanted.join("\n"));
+        }
+
+        let expected = if is_safe {
+            "write join.secret"
+        } else {
+            "would cut node1 off"
+        };
+        let described = cluster.describe_plan();
+        assert!(described.contains(expected), "row {row}: {described}");
+    }
+}
