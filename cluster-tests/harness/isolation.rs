@@ -25,10 +25,11 @@ fn tests_cannot_change_the_system_or_the_checkout() {
 
 /// Runs a copy of `scripts/testing/isolate.sh`, placed in the directory `checkout` of `run`.
 fn isolate(run: &TestDirectory, arguments: &[&str]) -> Output {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/testing/isolate.sh");
-    let copy = "checkout/scripts/testing/isolate.sh";
-    run.write(copy, std::fs::read(script).expect("the script"));
-    let mut command = run.program("bash", &[copy]);
+    for file in ["scripts/testing/isolate.sh", "scripts/testing/supervise.py"] {
+        let script = std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join(file));
+        run.write(&format!("checkout/{file}"), script.expect("the script"));
+    }
+    let mut command = run.program("bash", &["checkout/scripts/testing/isolate.sh"]);
     output_within(command.args(arguments), WAIT_TIMEOUT)
 }
 
@@ -94,4 +95,22 @@ fn a_command_has_its_own_mounts_and_keeps_its_user() {
     assert_eq!(user, rustix::process::geteuid().as_raw().to_string());
     let own = std::fs::read_link("/proc/self/ns/mnt").expect("a namespace");
     assert_ne!(Path::new(namespace), own);
+}
+
+#[test]
+#[ignore = "needs a mount namespace and Python"]
+fn a_script_that_fails_or_is_interrupted_cleans_up_and_leaves_no_process() {
+    for (end, code) in [("exit 3", 3), ("kill $PPID; sleep 100", 143)] {
+        let run = TestDirectory::new();
+        run.write("checks.sh", include_str!("../rigs/common/checks.sh"));
+        let script = format!(
+            "set -e; . ./checks.sh; trap 'retry 1 true; touch cleaned' EXIT; \
+             setsid sleep 100 &>/dev/null & echo $! >daemon; {end}"
+        );
+
+        let output = isolate(&run, &["bash", "-c", &script]);
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert!(run.path("cleaned").exists(), "{end}");
+        assert!(!Path::new("/proc").join(run.read("daemon").trim()).exists());
+    }
 }

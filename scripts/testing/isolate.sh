@@ -10,8 +10,8 @@
 #     --caches      Also lets cargo, Go and pip write to their caches.
 #     --write       Also lets the command write to DIRECTORY, which is created if it is missing.
 #
-# The command keeps the process ID and the user, and has KES_ISOLATED=1 in its environment. If that variable is
-# already set, the command runs without a new namespace. Needs root or user namespaces.
+# The command keeps its user, and has KES_ISOLATED=1 in its environment. If that variable is already set, the command runs
+# without a new namespace. Needs root or user namespaces. Without --tests-only, no process outlives the command (needs Python).
 set -euo pipefail
 self=$(realpath "$0")
 checkout=${self%/scripts/*}
@@ -89,4 +89,9 @@ END
 fi
 mkdir -p "${writable[@]}"
 mapfile -t writable < <(realpath "${writable[@]}" | sort -u)
-exec "${unshare[@]}" bash "$self" --inside "$ip" "${writable[@]}" -- "${as_user[@]}" "$@"
+supervise=()
+# Prefer the system's Python, because the launchers of version managers change PATH.
+if [ -z "$tests_only" ] && python=$(PATH=/usr/bin:$PATH command -v python3); then
+    supervise=("$python" -IS "$checkout/scripts/testing/supervise.py")
+fi
+exec "${supervise[@]}" "${unshare[@]}" bash "$self" --inside "$ip" "${writable[@]}" -- "${as_user[@]}" "$@"

@@ -26,7 +26,8 @@ mentions() { # PATTERN COMMAND...
 retry() { # SECONDS COMMAND...
     local began=$SECONDS
     while [ $((SECONDS - began)) -lt "$1" ]; do
-        if last_output=$("${@:2}" 2>/dev/null); then return; fi
+        # In a trap, `return` without a number returns the exit code of the script.
+        if last_output=$("${@:2}" 2>/dev/null); then return 0; fi
         if [ $((SECONDS - began)) -lt 3 ]; then sleep 0.1; else sleep 0.5; fi
     done
     last_output=$("${@:2}") || { printf '%s\nwaited %s s for: %s\n' "$last_output" "$1" "${*:2}" >&2 && return 1; }
