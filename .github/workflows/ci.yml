@@ -13,9 +13,15 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  ci:
+  suites:
+    name: ${{ matrix.group }}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        # The groups of `.ci/run --list`. A group leaves out `released-programs`, which builds these programs only if it is named.
+        group: [lints, rust, stores, operations, platforms, timed, released-programs]
     env:
       # The sandbox for Docker needs cgroup v1, which these runners lack. Their own engine also tests the public images.
       KES_TEST_OWN_DOCKER: "1"
@@ -25,6 +31,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The released programs are built from their commits.
+          fetch-depth: 0
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
@@ -33,8 +41,19 @@ jobs:
         with:
           init-shell: none
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      # Only what takes long to build. The other folders have downloads, and root file systems that must keep their owners.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/keswick-ci/bare
+            ~/.cache/keswick-ci/debug
+            ~/.cache/keswick-ci/jaeger
+            ~/.cache/keswick-ci/release
+            ~/.cache/keswick-ci/released
+          key: ${{ matrix.group }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', '.ci/setup', 'docker-compose.yml') }}
+          restore-keys: ${{ matrix.group }}-${{ env.RUSTUP_TOOLCHAIN }}-
       # As root, because the script installs packages and some tests mount file systems.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run ${{ matrix.group }}
 
   macos:
     runs-on: macos-15

@@ -45,8 +45,37 @@ jobs:
           name: linux
           path: target/dist
           if-no-files-found: error
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cluster-tests/rigs/packages/check.sh target/dist
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cluster-tests/rigs/packages/check-publishing.sh target/dist
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run packages
+
+  # Upgrades clusters of all released programs to the program of this release.
+  upgrade:
+    needs: linux
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # The released programs are built from their commits.
+          fetch-depth: 0
+      - run: |
+          tag=$(git describe --tags --abbrev=0 --match 'v*' HEAD^) || exit 0
+          commit=$(git rev-parse "$tag^{commit}")
+          if [ ! -d "cluster-tests/rigs/compatibility/releases/${commit:0:7}" ]; then
+            echo "::error::Add the last release, $tag, to cluster-tests/rigs/compatibility/releases: see the README there."
+            exit 1
+          fi
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: actions/download-artifact@v5
+        with:
+          name: linux
+          path: target/dist
+      - run: tar -xf target/dist/keswick-*-linux-amd64.tar.gz -C target --strip-components=1
+      # The command fails if it has to leave out a named suite.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" KES_TEST_PROGRAM=target/kes .ci/run released-data released-programs
 
   macos:
     runs-on: macos-15
@@ -67,7 +96,7 @@ jobs:
   # Only this job has the secret key. It builds nothing, so no dependency's build script can read the key.
   draft:
     if: github.event_name == 'push'
-    needs: [linux, macos]
+    needs: [linux, macos, upgrade]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     environment: release

@@ -30,7 +30,5 @@ jobs:
         with:
           init-shell: none
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      # The suite `ceph` downloads packages of Debian.
-      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends debian-archive-keyring
       # As root, because the script installs packages and some tests mount file systems.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/search 180

@@ -1,5 +1,5 @@
-//! Tests servers with external keystores. Tests against real services are skipped unless the environment names their
-//! programs; `cluster-tests/rigs/keystores/run.sh` installs and runs all of them. Services that can't run locally are faked
+//! Tests servers with external keystores. Tests against real services are ignored, because they need the programs that
+//! `cluster-tests/rigs/keystores/servers.sh` installs. Services that can't run locally are faked
 //! ([`keswick_test_services`]).
 
 mod aws_credentials;

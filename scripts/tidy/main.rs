@@ -9,6 +9,7 @@ mod links;
 mod proto_digest;
 mod real_time;
 mod shells;
+mod suites;
 mod test_folders;
 mod width;
 

@@ -2,18 +2,26 @@
 # Runs each job of the playbooks on hosts with the real systemd, sshd and packages, while MinIO is under load. Needs root.
 #
 #     cluster-tests/rigs/ansible/check.sh KES RELEASED-KES.xz MINIO MC OPENBAO [JOB]...
+#     cluster-tests/rigs/ansible/check.sh KES
 #
-# All paths are absolute. Without a JOB, all of them run. The installation and the upgrade always come first.
+# All paths are absolute. Without a JOB, all of them run. The installation and the upgrade always come first. The second form
+# only installs KES, and changes a setting.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/ansible/hosts.sh
 : "${KES_ISOLATED:?}"
-xz --decompress --stdout "$2" >released-kes
-chmod +x released-kes
-ln -s "$1" bin/kes && ln -s "$3" bin/minio && ln -s "$4" bin/mc && ln -s "$5" bin/bao
-pack "$work/released-kes" old.deb
+ln -s "$1" bin/kes
 pack "$1" new.deb
 dpkg-deb --extract new.deb unpacked
+first_package=new.deb load='' chosen=(installation restart)
+if [ $# -gt 1 ]; then
+    xz --decompress --stdout "$2" >released-kes
+    chmod +x released-kes
+    pack "$work/released-kes" old.deb
+    ln -s "$3" bin/minio && ln -s "$4" bin/mc && ln -s "$5" bin/bao
+    first_package=old.deb chosen=(installation start_minio upgrade "${@:6}")
+    [ $# -gt 5 ] || chosen+=(restart settings renewal growth rotation wrapped_keys restore)
+fi
 
 # Runs a playbook of the package. All output is also kept, for the search for secrets.
 play() { # NAME ARGUMENT...
@@ -53,7 +61,7 @@ has_restarted_last() { # NODE
 installation() {
     for number in 1 2 3; do boot $number; done
     prints 'ansible-playbook -i kes-cluster/inventory.yml' kes init --hosts 10.77.0.11,10.77.0.12,10.77.0.13 --audit
-    succeeds deploy -e kes_package=old.deb
+    succeeds deploy -e kes_package=$first_package
     as_admin
     are_equal 1 2 3
     grep -q "id: $(healthy | jq .cluster_id)" host3/root/etc/kes/config.yml
@@ -89,7 +97,7 @@ upgrade() {
     changes_no_host stops_with "data needs [0-9.]+ or newer" upgrade -e kes_package=old.deb
 }
 
-settings() {
+restart() {
     set_in_cluster 'stale_reads: 6m'
     changes_no_host succeeds deploy --check
     grep -q 'write config.yml' last.log
@@ -99,6 +107,10 @@ settings() {
     has_restarted_last "$leader"
     are_equal 1 2 3
     kes reload
+}
+
+settings() {
+    grep -q stale_reads kes-cluster/node1/config.yml || restart
 
     step "a rejected file, and an outdated copy"
     set_in_cluster 'keep_deleted: soon'
@@ -250,9 +262,7 @@ restore() {
     retry 60 prints first mc cat store/bucket/first
 }
 
-chosen=("${@:6}")
-[ $# -gt 5 ] || chosen=(settings renewal growth rotation wrapped_keys restore)
-for job in installation start_minio upgrade "${chosen[@]}"; do
+for job in "${chosen[@]}"; do
     step "$job"
     "$job"
     decrypts

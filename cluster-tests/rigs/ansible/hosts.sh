@@ -6,12 +6,18 @@ cache=$(realpath -m "${CARGO_TARGET_DIR:-target}")/hosts
 . cluster-tests/rigs/ansible/install.sh
 . cluster-tests/rigs/common/checks.sh
 
+# Prints the cgroups of host N, below those of this script, in the hierarchies that systemd uses.
+cgroups_of() { # N
+    local unified=/sys/fs/cgroup
+    [ -e $unified/cgroup.controllers ] || unified+=/unified
+    sed -n "s|^0::\(.*\)|$unified\1/kes-host-$$-$1|p; s|^[0-9]*:name=systemd:\(.*\)|/sys/fs/cgroup/systemd\1/kes-host-$$-$1|p" /proc/$$/cgroup
+}
+
 if [ -z "${KES_ISOLATED:-}" ]; then
-    mkdir -p "$cache"
-    { command -v systemd-nspawn && command -v ssh; } >/dev/null || apt-get install -y --no-install-recommends systemd-container openssh-client
-    [ -x "$cache/nfpm" ] || GOBIN=$cache go install "$(grep -o 'github.com/goreleaser/nfpm.*' scripts/release.sh)"
-    [ -d "$cache/debian/release" ] || scripts/testing/isolate.sh --caches bash -c \
-        '. cluster-tests/rigs/packages/debian.sh && create_debian "$@"' - "$cache/debian" openssh-server,python3,sudo,rpm
+    for cgroup in $(cgroups_of 1); do
+        [ "$EUID" = 0 ] && [ -w "${cgroup%/*}" ] || { echo "containers need root, and write access to ${cgroup%/*}" >&2 && exit 77; }
+    done
+    cluster-tests/rigs/ansible/install-hosts.sh
     exec scripts/testing/isolate.sh --loopback "$0" "$@"
 fi
 
@@ -20,7 +26,7 @@ mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs "$work"
 cd "$work" || exit
 mkdir bin
-export HOME=$work PATH=$work/bin:$ansible:$PATH LC_ALL=C.UTF-8
+export HOME=$work PATH=$work/bin:$ansible:$cache/systemd/wrappers:$PATH LC_ALL=C.UTF-8
 ip link add hosts type bridge
 ip address add 10.77.0.1/24 dev hosts
 ip link set hosts up
@@ -37,13 +43,6 @@ ControlPath $work/%h.socket
 ControlPersist 600
 END
 export ANSIBLE_SSH_ARGS="-F $work/ssh.conf" ANSIBLE_PYTHON_INTERPRETER=auto_silent
-
-# Prints the cgroups of host N, below those of this script, in the hierarchies that systemd uses.
-cgroups_of() { # N
-    local unified=/sys/fs/cgroup
-    [ -e $unified/cgroup.controllers ] || unified+=/unified
-    sed -n "s|^0::\(.*\)|$unified\1/kes-host-$$-$1|p; s|^[0-9]*:name=systemd:\(.*\)|/sys/fs/cgroup/systemd\1/kes-host-$$-$1|p" /proc/$$/cgroup
-}
 
 declare -A containers=()
 
@@ -76,8 +75,11 @@ boot() { # N
 # Cuts the power of a host, and destroys its disk.
 destroy() { # N
     local cgroup
-    pkill -KILL -P "${containers[$1]}" || true
-    wait "${containers[$1]}" || true
+    # Kill by cgroup, which also works while the host is starting.
+    for cgroup in $(cgroups_of "$1"); do
+        grep -rhx --include=cgroup.procs '[1-9][0-9]*' "$cgroup" | xargs -r kill -KILL 2>/dev/null || true
+    done
+    wait "${containers[$1]}" 2>/dev/null || true
     unset "containers[$1]"
     for cgroup in $(cgroups_of "$1"); do retry 10 find "$cgroup" -depth -type d -delete; done
     umount "$work/host$1/root"
@@ -89,7 +91,7 @@ on() { ssh -n -F "$work/ssh.conf" "10.77.0.1$1" sudo "${@:2}"; }
 
 clean_up() {
     local number
-    for number in "${!containers[@]}"; do destroy "$number"; done
+    for number in "${!containers[@]}"; do destroy "$number" || true; done
     jobs -p | xargs -r kill 2>/dev/null || true
     cd / && umount --lazy "$work" && rmdir "$work"
 }

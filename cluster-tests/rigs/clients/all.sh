@@ -8,18 +8,19 @@ kes=$(realpath "$1") clients=$(realpath "$2")
 cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/clients/versions.sh
 
-runs=(bao-{cli,kv} hvac{,-kv} mariadb aws-cli encryption-sdk mongodb ansible-{vault,aws} {sops,tink,terraform}\ {transit,aws} ceph\ {sse-s3,sse-kms,kv})
-for version in "${kube_apiserver_versions[@]}" "${apiserver_library_versions[@]}"; do runs+=("kubernetes $version"); done
-runs+=("login ${kube_apiserver_versions[-1]}" spring opentofu two-mounts rustfs\ {transit,kv2} go-clients)
+runs=(bao-cli.sh bao-kv.sh hvac.sh hvac-kv.sh libraries.sh mariadb.sh aws-cli.sh encryption-sdk.sh mongodb.sh ansible-vault.sh
+    ansible-aws.sh {sops.sh,tink.sh,terraform.sh}\ {transit,aws} ceph.sh\ {sse-s3,sse-kms,kv} openbao.sh\ {transit,awskms})
+for version in "${kube_apiserver_versions[@]}" "${apiserver_library_versions[@]}"; do runs+=("kubernetes.sh $version"); done
+runs+=("login.sh ${kube_apiserver_versions[-1]}" spring.sh opentofu.sh two-mounts.sh rustfs.sh\ {transit,kv2} go-clients.sh)
 
 passed=0 failed=0
 for run in "${runs[@]}"; do
-    [[ $run =~ ${3:-.} ]] || continue
+    [[ ${run/.sh/} =~ ${3:-.} ]] || continue
     read -r script variant <<<"$run"
     location=$clients SECONDS=0
     [[ $script != bao-* ]] || location=$clients/python/bin/bao
-    [ "$script" != mariadb ] || variant=$clients/python/bin/bao
-    if output=$("cluster-tests/rigs/clients/$script.sh" "$kes" "$location" ${variant:+"$variant"} 2>&1 </dev/null); then
+    [ "$script" != mariadb.sh ] || variant=$clients/python/bin/bao
+    if output=$("cluster-tests/rigs/clients/$script" "$kes" "$location" ${variant:+"$variant"} 2>&1 </dev/null); then
         echo "ok      $run ($SECONDS s)"
         passed=$((passed + 1))
     else

@@ -4,6 +4,8 @@ conda_packages=(
     awscli=2.36.47 etcd=3.4.16 go-sops=3.13.1 python=3.12
     terraform=1.15.5 terraform-provider-aws=6.46.0 terraform-provider-vault=5.9.0
 )
+# The last OpenBao that has the seal `awskms`.
+openbao_awskms_version=2.6.2
 opentofu_version=1.11.5
 mongodb_version=8.0.23
 # Releases of kube-apiserver that conda-forge has. Newer releases are tested through their library, k8s.io/apiserver.

@@ -2,12 +2,13 @@
 # Checks that clock jumps cause no election and no failed request in a three-node cluster. Uses libfaketime to move the
 # clocks forward and back by an hour, one at a time and in opposite directions. Takes about half a minute.
 #
-#     cluster-tests/rigs/crash/clock.sh
+#     cluster-tests/rigs/crash/clock.sh KES
 #
 # `scripts/tidy/main.rs` already enforces that consensus, storage and caches don't depend on the wall clock. This script
 # covers the rest: certificates and libraries.
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --caches bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --loopback bash "$0" "$@"
+kes=$(realpath "${1:?name the program kes}")
 cd "$(dirname "$0")/../../.."
 library=$(find /usr/lib -maxdepth 3 -name libfaketimeMT.so.1 -print -quit)
 [ -n "$library" ] || { echo "libfaketime is missing (Debian: faketime)" >&2; exit 1; }

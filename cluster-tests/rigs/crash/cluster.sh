@@ -1,7 +1,6 @@
-# Builds the program, configures three nodes and enters their folder. Sourced by the other scripts in this folder.
+# Configures three nodes of $kes, and enters their folder. Sourced by the other scripts in this folder.
 
-cargo build --locked --bin kes
-kes=$(realpath "${CARGO_TARGET_DIR:-target}")/debug/kes
+: "${kes:?}"
 . cluster-tests/rigs/common/cluster.sh
 configure_nodes
 cd "$work/nodes" || exit

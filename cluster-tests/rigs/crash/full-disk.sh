@@ -2,16 +2,17 @@
 # Runs three nodes, each on its own small disk (tmpfs), and fills the leader's disk. Needs permission to mount, as root
 # or in a user namespace. Takes about a minute.
 #
-#     cluster-tests/rigs/crash/full-disk.sh
+#     cluster-tests/rigs/crash/full-disk.sh KES
 #
 # While its disk is nearly full, a node accepts no log entries, and doesn't lead if another node can. The cluster keeps
 # working, and the node catches up when it has space again.
 # `cluster-tests/durability/disk.rs` tests that a failed write makes a node exit with code 75.
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --caches bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --loopback bash "$0" "$@"
+kes=$(realpath "${1:?name the program kes}")
 cd "$(dirname "$0")/../../.."
 if [ -z "${IN_NAMESPACE:-}" ]; then
-    exec env IN_NAMESPACE=1 unshare --mount --map-root-user "$0" "$@"
+    exec env IN_NAMESPACE=1 unshare --mount --map-root-user cluster-tests/rigs/crash/full-disk.sh "$kes"
 fi
 . cluster-tests/rigs/crash/cluster.sh
 release_files() { umount "$work"/nodes/data?; }

@@ -1,10 +1,16 @@
 #!/usr/bin/env bash
 # Renders the Helm chart, and validates the result against the Kubernetes schemas: cluster-tests/rigs/helm/check.sh
 #
-# Needs Go and Python. cluster-tests/rigs/containers/kubernetes.sh runs the chart.
+# Needs Go, Python and micromamba. cluster-tests/rigs/containers/kubernetes.sh runs the chart.
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")
-cd "$here/../../../scripts/helm"
+cd "$here/../../.."
+. scripts/testing/conda.sh
+. scripts/testing/pip.sh
+HELM=${HELM:-$(conda_install helm kubernetes-helm=3.19.0)/helm}
+python=$(realpath -m "${CARGO_TARGET_DIR:-target}")/helm/python
+pip_install "$python" "$here/requirements.txt"
+cd scripts/helm
 
 # shellcheck source=cluster-tests/rigs/common/checks.sh
 . "$here/../common/checks.sh"
@@ -15,15 +21,7 @@ trap '"$isolate" rm -rf "$work"' EXIT
 export HELM_CONFIG_HOME=$work HELM_CACHE_HOME=$work HELM_DATA_HOME=$work KUBECONFIG=$work/none
 
 step "tools"
-HELM=${HELM:-$(./build.sh)}
-export HELM
 "$HELM" version
-folder=$(realpath -m "${CARGO_TARGET_DIR:-../../target}")/helm
-if ! python3 -c 'import jsonschema, yaml' 2>/dev/null; then
-    [ -x "$folder/python/bin/python3" ] || python3 -m venv "$folder/python"
-    PATH=$folder/python/bin:$PATH
-    python3 -c 'import jsonschema, yaml' 2>/dev/null || pip install --quiet jsonschema==4.26.0 PyYAML==6.0.3
-fi
 module() { go mod download -json "$1" | sed -n 's/.*"Dir": "\(.*\)",*$/\1/p'; }
 kubernetes=$(module k8s.io/kubernetes@v1.37.3)
 oldest=$(module k8s.io/kubernetes@v1.30.14) # oldest version that the chart's `kubeVersion` allows
@@ -67,7 +65,7 @@ done <<OPTIONS
 --values $work/init.yaml
 OPTIONS
 for version in "$kubernetes" "$oldest"; do
-    "$here/schemas.py" "$version/api/openapi-spec/swagger.json" "${crds[@]}" <"$work/manifests.yaml"
+    "$python/bin/python" "$here/schemas.py" "$version/api/openapi-spec/swagger.json" "${crds[@]}" <"$work/manifests.yaml"
 done
 
 step "values that cannot work are refused"
@@ -80,6 +78,6 @@ for values in replicas=2 replicas=0 tls.source=init serviceMonitor.enabled=true 
 done
 
 step "keswick.yaml is what the chart says"
-cp keswick.yaml "$work/"
-./render.sh
-diff "$work/keswick.yaml" keswick.yaml || { echo "keswick.yaml was outdated, and is written now" >&2; exit 1; }
+cp -R . "$work/copy"
+HELM=$HELM "$work/copy/render.sh"
+diff keswick.yaml "$work/copy/keswick.yaml" || fail "keswick.yaml is outdated: run scripts/helm/render.sh"

@@ -4,7 +4,7 @@
 
 schemas.py SWAGGER.json [CRD.yaml...] < MANIFESTS
 
-Unknown fields are errors, as with `kubectl apply --validate=strict`.
+Unknown and duplicate fields are errors, as with `kubectl apply --validate=strict`.
 """
 
 import json
@@ -12,6 +12,16 @@ import sys
 
 import jsonschema
 import yaml
+
+
+class Loader(yaml.CSafeLoader):
+    """Rejects a duplicate key, whose first value PyYAML and Helm would drop."""
+
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict:
+        keys = [key.value for key, _ in node.value]
+        if duplicates := {key for key in keys if keys.count(key) > 1}:
+            sys.exit(f"duplicate keys {duplicates} in a mapping with the keys {keys}")
+        return super().construct_mapping(node, deep)
 
 
 def strict(schema):
@@ -72,8 +82,10 @@ def main():
         kinds.update(kinds_of_crd(path))
     count = 0
     errors = []
-    loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-    for manifest in filter(None, yaml.load_all(sys.stdin, loader)):
+    for manifest in filter(None, yaml.load_all(sys.stdin, Loader)):
+        for file, text in manifest.get("data", {}).items():
+            if file.endswith(".yml"):
+                yaml.load(text, Loader)
         name = f"{manifest['kind']}/{manifest['metadata']['name']}"
         schema = kinds.get((manifest["apiVersion"], manifest["kind"]))
         if schema is None:

@@ -1,25 +1,13 @@
 #!/usr/bin/env bash
 # Tests the dashboard and the alert rules with Debian's Prometheus, which scrapes a cluster over mTLS.
-# Every dashboard query must return data, and every alert must fire.
+# Every dashboard query must return data, and every alert must fire. Needs prometheus, strace and faketime.
 # Usage: cluster-tests/rigs/prometheus/check.sh [PICTURE]    PICTURE: output file for an SVG of the dashboard's panels
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
 . cluster-tests/rigs/common/checks.sh
-need() { command -v "$1" >/dev/null 2>&1; }
 
 if [ -z "${KES_ISOLATED:-}" ]; then
-    # Mask the service before installing Prometheus, or the package would start a server on a machine with systemd.
-    if ! need prometheus || ! need promtool; then
-        step "prometheus, from Debian"
-        apt-get update
-        systemctl mask prometheus.service >/dev/null 2>&1 || true
-        apt-get install -y --no-install-recommends prometheus
-    fi
-    need strace || { apt-get update && apt-get install -y --no-install-recommends strace; }
-    need faketime || { apt-get update && apt-get install -y --no-install-recommends faketime; }
-    need python3 || { apt-get update && apt-get install -y --no-install-recommends python3; }
-
     step "rules and configuration"
     promtool check rules scripts/prometheus/alerts.yml
     promtool check config --syntax-only scripts/prometheus/prometheus.yml

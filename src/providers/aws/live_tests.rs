@@ -1,5 +1,5 @@
 //! Tests against moto, an emulator of Secrets Manager. `KES_TEST_MOTO` is the path of its
-//! executable. `cluster-tests/rigs/keystores/run.sh` installs moto and runs these tests.
+//! executable. `cluster-tests/rigs/keystores/servers.sh` installs moto.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Tests of the keystore against a real OpenBao. `KES_TEST_OPENBAO` is the path of its executable.
-//! `cluster-tests/rigs/keystores/run.sh` fetches OpenBao and runs them.
+//! `cluster-tests/rigs/keystores/servers.sh` installs OpenBao.
 
 mod bao;
 mod changed;
