@@ -75,12 +75,12 @@ pub(super) fn unseal(
 ) -> Result<Value, String> {
     let servers = nodes.iter().map(|node| format!("127.0.0.1:{}", node.port));
     let servers = servers.collect::<Vec<_>>().join(",");
-    let entered = kes(
-        run,
-        &["cluster", "unseal", "-k", "--server", &servers],
-        shares,
-    );
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    // With several servers, `kes` connects for only 2.5 s, and then asks the holder to enter the share again.
+    let entered = wait_for("connections in time", WAIT_TIMEOUT, || {
+        let args = ["cluster", "unseal", "-k", "--server", &servers];
+        Some(kes(run, &args, shares)).filter(|output| !text(&output.stdout).contains("i/o timeout"))
+    });
     match entered.status.success() {
         true => Ok(serde_json::from_slice(&entered.stdout).expect("JSON")),
         false => Err(text(&entered.stdout) + &text(&entered.stderr)),
