@@ -77,8 +77,8 @@ destroy() { # N
     local cgroup
     # Kill by cgroup, which also works while the host is starting.
     for cgroup in $(cgroups_of "$1"); do
-        grep -rhx --include=cgroup.procs '[1-9][0-9]*' "$cgroup" | xargs -r kill -KILL 2>/dev/null || true
-    done
+        grep -rhx --include=cgroup.procs '[1-9][0-9]*' "$cgroup" | xargs -r kill -KILL || true
+    done 2>/dev/null
     wait "${containers[$1]}" 2>/dev/null || true
     unset "containers[$1]"
     for cgroup in $(cgroups_of "$1"); do retry 10 find "$cgroup" -depth -type d -delete; done

@@ -6,6 +6,7 @@ set -euo pipefail
 # shellcheck source=cluster-tests/rigs/clients/steps.sh
 . "$(dirname "$0")/steps.sh"
 
+connect 2
 "$kes" key create library
 while sleep 0.2; do "$kes" key rotate library >/dev/null || true; done &
 eval "$(aws_credentials | sed 's/^/export /')"

@@ -13,6 +13,7 @@ awskms) tools=$clients/openbao-awskms ;;
 *) fail "no such seal: $seal" ;;
 esac
 
+connect 2
 "$kes" key create unseal
 credentials=$(aws_credentials)
 port=$((first + 25))

@@ -44,11 +44,17 @@ for number in $(seq 20); do
 done
 echo "with room again: it has caught up"
 
-# Fill the disk completely. The node then writes only votes, which fit into pages that it has already allocated.
+# Fill the disk completely. The node exits for a restart if it writes before it has noticed that.
 dd if=/dev/zero of="$ballast" bs=4k status=none 2>/dev/null || true
-for node in 1 2 3; do retry 60 is_full "$node"; done
 for number in $(seq 20); do create "$other" "full-$number" || fail "create $number on a full disk"; done
-kill -0 "${nodes[full]}" || fail "it ended"
+has_exited() { ! kill -0 "${nodes[full]}" 2>/dev/null; }
+has_noticed() { has_exited || is_full "$full"; }
+retry 60 has_noticed
+if has_exited; then
+    code=0 && wait "${nodes[full]}" || code=$?
+    [ $code = 75 ] || fail "the node has exited with $code"
+    start_node "$full"
+fi
 rm "$ballast"
 for node in 1 2 3; do retry 60 is_healthy "$node"; done
 for number in $(seq 20); do dek "$full" "full-$number" || fail "it lacks a key"; done
