@@ -55,6 +55,11 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "needs MinIO: cluster-tests/rigs/object-store/manual.sh",
     ),
     (
+        "deploy/sidecar.md",
+        "",
+        "needs Ceph and SeaweedFS: cluster-tests/rigs/clients/sidecar.sh",
+    ),
+    (
         "deploy/minio.md",
         "",
         "needs MinIO: cluster-tests/rigs/object-store/manual.sh",

@@ -1,9 +1,14 @@
 //! Tests of `kes access grant --sidecar` and `kes sidecar`.
 
+use rustix::process::Signal;
+
 use super::new_cluster::NewCluster;
+use crate::harness::certs::{Credentials, identity};
+use crate::harness::http::{ClientSettings, Request};
 use crate::harness::machine::proxy::{LinkMode, Network};
 use crate::harness::rng::Rng;
 use crate::harness::server::{Server, free_port};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 const GRANT: &str = "kes access grant minio --keys 'minio*' --preset object-store";
 
@@ -13,13 +18,293 @@ const AS_MINIO: &str =
 
 /// Grants access with the further `flags`, and runs a sidecar in a copy of the directory.
 fn start_sidecar(cluster: &NewCluster, flags: &str) -> Server {
+    start_after(cluster, &format!("{GRANT} {flags}"))
+}
+
+/// Runs the command `grant`, and a sidecar in a copy of its directory. Waits until the sidecar has checked a node.
+fn start_after(cluster: &NewCluster, grant: &str) -> Server {
     let port = free_port();
     cluster.succeeds(&format!(
-        "{GRANT} --sidecar-port {port} {flags}; cp -r minio-access copy"
+        "{grant} --sidecar-port {port}; cp -r *-access copy"
     ));
 
     let args = ["sidecar", "copy"].map(str::to_owned);
-    Server::try_start(&cluster.run, port, &args).expect("a sidecar")
+    let sidecar = Server::try_start(&cluster.run, port, &args).expect("a sidecar");
+    let client = application(cluster, port);
+    wait_for("the check of a node", WAIT_TIMEOUT, || {
+        let is_up =
+            |line: &str| line.starts_with("kes_keystore_endpoint_up") && line.ends_with(" 1");
+        metrics(&client).lines().any(is_up).then_some(())
+    });
+    sidecar
+}
+
+/// Returns a client of the server at `port`, with the identity of the application.
+fn application(cluster: &NewCluster, port: u16) -> ClientSettings {
+    let api_key = cluster.run.read("copy/apikey");
+    ClientSettings::with(port, Credentials::of_api_key(api_key.trim()))
+}
+
+/// Returns the status and the text of the response. Also works in an asynchronous test, where it blocks.
+fn send(client: &ClientSettings, request: &Request) -> (u16, String) {
+    let exchange = || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        runtime
+            .expect("a runtime")
+            .block_on(client.request(request))
+    };
+    let response = tokio::task::block_in_place(exchange).expect("a response");
+    (response.status, response.text())
+}
+
+fn metrics(client: &ClientSettings) -> String {
+    send(
+        client,
+        &Request::new("GET", "/v1/metrics").header("Accept", "text/plain;version=0.0.4"),
+    )
+    .1
+}
+
+/// Sends `request` to the node and to the sidecar, and returns their common status. Errors must have the same text.
+#[track_caller]
+fn common_status(clients: &[ClientSettings; 2], request: &Request) -> u16 {
+    let [direct, forwarded] = clients.each_ref().map(|client| {
+        let (status, text) = send(client, request);
+        (status, Some(text).filter(|_| status >= 400))
+    });
+    assert_eq!(direct, forwarded, "{}", request.path);
+    direct.0
+}
+
+#[test]
+fn minio_gets_the_same_responses_as_from_a_node() {
+    let (cluster, node) = NewCluster::running();
+    let sidecar = start_sidecar(&cluster, "");
+    let clients = [node.port, sidecar.port].map(|port| application(&cluster, port));
+    let data_key = cluster.succeeds("kes key create minio-a minio-off other >&2; kes key disable minio-off >&2; kes key dek minio-a");
+
+    for (key, status) in [
+        ("minio-a", 200),
+        ("minio-none", 404),
+        ("minio-off", 403),
+        ("other", 403),
+        ("with.dots", 403),
+    ] {
+        let request =
+            |method, operation| Request::new(method, &format!("/v1/key/{operation}/{key}"));
+        for (method, operation, body) in [
+            // MinIO's first request, whose denial has a text of its own.
+            ("POST", "generate", r#"{"context":"e30="}"#),
+            ("POST", "generate", r#"{"context":"eyJhIjoiYiJ9"}"#),
+            ("POST", "decrypt", &data_key),
+            ("PUT", "hmac", r#"{"message":"YQ=="}"#),
+        ] {
+            assert_eq!(
+                common_status(&clients, &request(method, operation).body(body)),
+                status
+            );
+        }
+
+        for (method, operation) in [("GET", "describe"), ("GET", "list"), ("DELETE", "delete")] {
+            common_status(&clients, &request(method, operation));
+        }
+        if status != 404 {
+            common_status(&clients, &request("POST", "create"));
+        }
+    }
+
+    for path in [
+        "/version",
+        "/v1/status",
+        "/v1/metrics",
+        "/v1/api",
+        "/v1/key/list/*",
+        "/v1/key/list/minio-*",
+    ] {
+        assert_eq!(common_status(&clients, &Request::new("GET", path)), 200);
+    }
+    let diagnosis = cluster.output("kes diagnose --sidecar copy");
+    assert!(
+        !diagnosis.contains("minio-") && !diagnosis.contains("critical"),
+        "{diagnosis}"
+    );
+}
+
+#[test]
+fn a_transit_client_gets_the_same_responses_as_from_a_node() {
+    let (cluster, node) = NewCluster::running();
+    cluster.succeeds(r#"echo 'transit: {enabled: true}' >>"$1/node1/config.yml"; kes reload"#);
+    let sidecar = start_after(
+        &cluster,
+        "kes key create app-a app-off; kes key disable app-off; kes access grant app --keys 'app*'",
+    );
+    sidecar.reload();
+    assert!(
+        !cluster
+            .output("kes sidecar --check copy; kes diagnose --json")
+            .contains("denied")
+    );
+    cluster.until_printed("kes diagnose --sidecar copy | grep -c 'not responded'", "0");
+
+    let variables = cluster.succeeds(
+        r#". copy/env; cmp "$VAULT_CACERT" copy/sidecar.crt; echo $VAULT_ADDR $VAULT_TOKEN"#,
+    );
+    let token = variables
+        .strip_prefix(&format!("https://{}", sidecar.address()))
+        .expect(&variables);
+    let clients = [node.port, sidecar.port].map(ClientSettings::anonymous);
+    for (key, status) in [
+        ("app-a", 200),
+        ("app-none", 400),
+        ("app-off", 403),
+        ("other", 403),
+    ] {
+        let status_of = |path: &str| {
+            let request = Request::new("POST", &format!("/v1/transit/{path}"))
+                .header("X-Vault-Token", token.trim());
+            common_status(&clients, &request.body(r#"{"plaintext":"YQ=="}"#))
+        };
+        assert_eq!(status_of(&format!("encrypt/{key}")), status);
+        assert_eq!(status_of(&format!("datakey/plaintext/{key}")), status);
+        assert_eq!(status_of(&format!("keys/{key}")), 403);
+        assert_eq!(status_of(&format!("keys/{key}/rotate")), 403);
+    }
+}
+
+#[test]
+fn only_a_grant_with_a_sidecar_gains_the_status_and_the_variables_of_vault() {
+    let (cluster, _node) = NewCluster::running();
+    let grant = |flags| {
+        cluster.succeeds(&format!(
+            "kes access grant app {flags}; cat app-access/*env"
+        ))
+    };
+    let direct = grant("--keys a");
+    assert!(!direct.contains("/v1/status") && !direct.contains("VAULT_"));
+    cluster.succeeds("echo VAULT_ADDR=own >>app-access/service.env");
+    assert!(grant("").contains("VAULT_ADDR=own"));
+
+    assert!(grant("--sidecar").contains("new rule /v1/status"));
+    assert!(grant("").contains("Nothing has changed"));
+    assert_eq!(
+        cluster.succeeds("grep VAULT_ADDR app-access/service.env"),
+        "VAULT_ADDR=https://127.0.0.1:7370\n"
+    );
+    assert!(!cluster.succeeds("kes access ls").contains("custom"));
+    cluster.fails(
+        "kes access grant app --kv 'secret/*' --force",
+        "serves no KV",
+    );
+
+    // Running sidecars still need the rule.
+    let without = grant("--no-sidecar --keys a");
+    assert!(without.contains("/v1/status") && !without.contains("VAULT_"));
+}
+
+#[test]
+fn a_sidecar_names_a_node_that_it_does_not_use_and_cannot_reach() {
+    let (cluster, mut node) = NewCluster::running();
+    let sidecar = start_sidecar(&cluster, "--server $KES_SERVER,127.0.0.1:1");
+    let problem = "https://127.0.0.1:1: failed to connect";
+    sidecar.until_logged(&[problem]);
+    assert!(
+        cluster
+            .succeeds("kes sidecar --check copy 2>&1")
+            .contains(problem)
+    );
+    for command in [
+        "kes diagnose --sidecar copy",
+        "unset ${!KES_@}; . copy/env; kes diagnose",
+    ] {
+        cluster.until_printed(command, problem);
+    }
+
+    let policy = format!(
+        "  prometheus: {{allow: [/v1/metrics], identities: [{}]}}",
+        identity("ops")
+    );
+    cluster.succeeds(&format!("echo '{policy}' >>copy/sidecar.yml"));
+    sidecar.reload();
+    let scraped = metrics(&ClientSettings::named(sidecar.port, "ops"));
+    assert!(
+        scraped.contains(r#"_up{endpoint="https://127.0.0.1:1"} 0"#),
+        "{scraped}"
+    );
+
+    cluster.succeeds("sed -i 's/127.0.0.1:1\"/127.0.0.1:2\"/' copy/sidecar.yml");
+    cluster.until_printed("kes diagnose --sidecar copy", "reload the sidecar");
+
+    node.kill();
+    let status = send(
+        &application(&cluster, sidecar.port),
+        &Request::new("GET", "/v1/status"),
+    );
+    assert_eq!(status.0, 503);
+    cluster.fails("kes sidecar --check copy", &node.address().to_string());
+}
+
+#[test]
+fn a_sidecar_keeps_its_identity_when_its_files_are_replaced() {
+    let (cluster, _node) = NewCluster::running();
+    let sidecar = start_sidecar(&cluster, "");
+    assert!(
+        cluster
+            .succeeds("kes access grant minio --out new")
+            .contains("together, host by host")
+    );
+
+    cluster.succeeds("cp new/client.* copy");
+    cluster.fails("kes sidecar --check copy", "different identities");
+    cluster.succeeds("cp new/* copy");
+    cluster.until_printed("kes diagnose --sidecar copy", "still serves the old one");
+    sidecar.signal(Signal::HUP);
+    sidecar.until_logged(&[
+        "restart sidecar and application together",
+        "'client.crt' has another identity",
+    ]);
+
+    cluster.succeeds("unset ${!KES_@}; . minio-access/env; kes key create minio-a");
+    cluster.succeeds("kes key info minio-a | grep $(kes identity of minio-access/apikey)");
+}
+
+#[test]
+fn a_repeated_grant_reads_edited_files() {
+    let (cluster, _node) = NewCluster::running();
+    cluster.succeeds(&format!("{GRANT} --sidecar --service-dir /first"));
+
+    for (file, edit, expected) in [
+        (
+            "sidecar.yml",
+            "s/:7370/:7001 # moved/",
+            "ENDPOINT=https://127.0.0.1:7001\n",
+        ),
+        (
+            "sidecar.yml",
+            r#"s/^address.*/address: ":7002"/"#,
+            "address: 0.0.0.0:7002\n",
+        ),
+        (
+            "service.env",
+            r#"s,DIR=.*,DIR="/a" ,"#,
+            "CAPATH=/a/sidecar.crt\n",
+        ),
+        (
+            "service.env",
+            r#"s,DIR=.*,DIR = "/b c" # moved,"#,
+            "CAPATH='/b c/sidecar.crt'\n",
+        ),
+    ] {
+        let files = cluster.succeeds(&format!(
+            "sed -i '{edit}' minio-access/{file}; {GRANT}; cat minio-access/*"
+        ));
+        assert!(files.contains(expected), "{edit}: {files}");
+    }
+    cluster.fails(
+        &format!("sed -i s/:7002/:x/ minio-access/sidecar.yml; {GRANT}"),
+        "no valid 'address'",
+    );
 }
 
 #[test]
@@ -36,10 +321,7 @@ fn a_sidecar_serves_only_its_application_with_that_identity() {
         sidecar.stderr()
     );
 
-    cluster.fails(
-        &format!("{AS_MINIO}; kes key rm minio-a"),
-        "failed to delete key",
-    );
+    cluster.fails(&format!("{AS_MINIO}; kes key rm minio-a"), "not authorized");
     let as_admin = format!("kes key dek --server {} minio-a", sidecar.address());
     cluster.fails(&as_admin, "certificate");
     cluster.fails(
@@ -69,7 +351,7 @@ fn a_grant_gains_keeps_and_loses_its_sidecar() {
     assert!(grant("--server $KES_SERVER,127.0.0.1:1").contains("added the server"));
     assert!(grant("").contains("WARNING: dropped the server https://127.0.0.1:1:"));
     cluster.fails(
-        "kes access grant minio --preset encrypt --force",
+        "kes access grant minio --preset sign --force",
         "--no-sidecar",
     );
     assert_eq!(files(), with_sidecar);

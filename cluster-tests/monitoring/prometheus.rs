@@ -148,7 +148,8 @@ impl MonitoredSetup {
         let central = &cluster.nodes[leader];
         let ca = central.run.path("server.crt");
         let config = edge_config(
-            &[central.port],
+            // Only an edge server with several endpoints reports each of them.
+            &[central.port; 2],
             ca.to_str().expect("text"),
             &api_key("allowall"),
         );
@@ -616,6 +617,7 @@ async fn lose_nodes(stage: &mut MonitoredSetup) {
     stage
         .until_firing(&[
             "KesErrors",
+            "KesCentralServerDown",
             "KesKeystoreUnreachable",
             "KesKeystoreCircuitOpen",
             "KesCacheOffline",

@@ -163,6 +163,15 @@ groups:
         annotations:
           summary: "The keystore of {{ $labels.instance }} is not responding."
           runbook: src/docs/repair/alerts.md#keskeystoreunreachable
+      - alert: KesCentralServerDown
+        expr: >-
+          kes_keystore_endpoint_up{job="kes"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The sidecar or edge server {{ $labels.instance }} cannot use {{ $labels.endpoint }}."
+          runbook: src/docs/repair/alerts.md#kescentralserverdown
       - alert: KesKeystoreCircuitOpen
         expr: >-
           kes_keystore_circuit_open{job="kes"} == 1

@@ -62,6 +62,13 @@ pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Reply {
         }
     };
 
+    let check_central_servers = async {
+        if let Some(central) = api.gateway.central() {
+            // Ignore a timeout: the report then has the last known state of the silent servers.
+            let _ = tokio::time::timeout(FACTS_TIMEOUT, central.check_servers()).await;
+        }
+    };
+
     let check_files = async {
         if let Some(health) = &api.config_health {
             // Ignore a timeout: the report then has the result of the last check.
@@ -77,8 +84,13 @@ pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Reply {
         let _ = tokio::time::timeout(FACTS_TIMEOUT, api.routes.load_full().logins.probe()).await;
     };
 
-    let (members, (), (), ()) =
-        tokio::join!(members, refresh_keystore_status, check_files, probe_issuers);
+    let (members, ..) = tokio::join!(
+        members,
+        refresh_keystore_status,
+        check_central_servers,
+        check_files,
+        probe_issuers
+    );
     let server = own_report(api, scope);
     Reply::json(to_go_json(&Survey { server, members }))
 }
@@ -135,6 +147,11 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         config: config_facts(api),
         login_problems: login_problems(api),
         lookup_problems: Resolver::system().warnings(),
+        endpoint_problems: api
+            .gateway
+            .central()
+            .map(|central| central.server_problems())
+            .unwrap_or_default(),
         clients,
         more_clients,
         restarts: api.restarts.clone(),

@@ -6,6 +6,7 @@ use keswick_base::clock::Timestamp;
 use keswick_cluster::ClusterAdmin;
 use keswick_keys::cache::KeyCache;
 use keswick_keys::gateway::{KeystoreStatusSnapshot, StoreStatus};
+use keswick_keystore::kes::KesStore;
 use keswick_keystore::migration::MigrationView;
 use keswick_telemetry::keystore::{KeystoreCallStats, KeystoreStats, RemoteKeystoreStats};
 use keswick_telemetry::metrics::{NodeStats, ResourceStats};
@@ -160,7 +161,13 @@ fn keystore_metric_values(api: &Api) -> KeystoreStats {
         })
     };
 
+    let central = api.gateway.central();
+    let endpoints = central.iter().flat_map(KesStore::server_states);
+
     KeystoreStats {
+        endpoints: endpoints
+            .map(|(address, problem)| (address, problem.is_none()))
+            .collect(),
         is_up: api.gateway.status() == StoreStatus::Online,
         is_circuit_open: view.circuit_open_for().is_some(),
         latency: view.health.latency.unwrap_or_default(),

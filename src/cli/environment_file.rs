@@ -29,6 +29,9 @@ pub(crate) const MINIO_VARIABLES: [&str; 3] = [
     "MINIO_KMS_KES_API_KEY",
 ];
 
+/// Variables of a Vault client for the server, the trusted certificates and the API key.
+pub(crate) const VAULT_VARIABLES: [&str; 3] = ["VAULT_ADDR", "VAULT_CACERT", "VAULT_TOKEN"];
+
 /// Content of an environment file. In bash and zsh, it finds the credentials beside itself, so its
 /// directory can move.
 pub(crate) struct EnvironmentFile<'a> {
@@ -53,6 +56,16 @@ impl EnvironmentFile<'_> {
             [KEY_FILE, CERT_FILE].concat().join(" ")
         );
         self.text(&overridden, KES_VARIABLES)
+    }
+
+    /// Returns the shell commands that set the variables of `kes` and of a Vault client.
+    pub(crate) fn for_kes_and_vault(&self) -> String {
+        const END: &str = "\nunset kes_directory\n";
+
+        let pairs = VAULT_VARIABLES.into_iter().zip(KES_VARIABLES);
+        let copies = pairs.map(|(variable, source)| format!("\nexport {variable}=\"${source}\""));
+        self.for_kes()
+            .replace(END, &(String::from_iter(copies) + END))
     }
 
     /// Returns the shell commands that set the variables of MinIO, apart from its default key.
@@ -122,16 +135,17 @@ pub(crate) struct WrittenEnvironment(pub(crate) SecretString);
 
 impl WrittenEnvironment {
     /// Returns the last value that the file assigns to `variable`, without quotes.
-    fn value(&self, variable: &str) -> Option<&str> {
+    pub(crate) fn value(&self, variable: &str) -> Option<&str> {
         let mut lines = self.0.expose().lines().rev();
         let value = lines.find_map(|line| {
             line.trim_start()
                 .trim_start_matches("export ")
                 .trim_start()
                 .strip_prefix(variable)?
+                .trim_start()
                 .strip_prefix('=')
         })?;
-        Some(value.trim_end().trim_matches(['\'', '"']))
+        Some(value.trim().trim_matches(['\'', '"']))
     }
 
     pub(crate) fn is_for_object_store(&self) -> bool {

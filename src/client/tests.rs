@@ -466,6 +466,17 @@ async fn listings_follow_the_redirect_and_the_pages() {
 }
 
 #[tokio::test]
+async fn a_change_on_an_expired_connection_is_repeated() {
+    let server = Server::start(|count, _| match count {
+        0 | 1 => http_response(408, "text/plain", ""),
+        _ => json(200, ""),
+    })
+    .await;
+    let (client, _) = client(&[&server]);
+    client.create_key("k").await.expect("created");
+}
+
+#[tokio::test]
 async fn an_endless_listing_is_aborted() {
     let server =
         Server::start(|_, _| json(200, "{\"names\":[\"a\"],\"continue_at\":\"a\"}\n")).await;

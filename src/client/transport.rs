@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use keswick_base::clock::Timestamp;
 use keswick_base::secret;
-use keswick_http_client::http_proxy;
 use keswick_http_client::tls::TlsConfigs;
+use keswick_http_client::{http_proxy, is_connection_expiry};
 use keswick_resolver::HttpResolver;
 use keswick_wire::cluster::is_cluster_only_path;
 use keswick_wire::error::{NO_EFFECT_HEADER, NOT_ALLOWED, ROUTE_NOT_FOUND, error_message};
@@ -32,7 +32,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 const TCP_KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// How long an idle connection is kept.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Maximum number of redirects per request.
+/// Maximum number of redirects and expired connections per request.
 const REDIRECTS_MAX: usize = 10;
 /// Maximum number of bytes read from an error response.
 const ERROR_BYTES_MAX: usize = 1 << 20;
@@ -160,7 +160,8 @@ impl Transport {
         })
     }
 
-    /// Sends `call` to `endpoint` without retries, and waits for the response headers.
+    /// Sends `call` to `endpoint`, and waits for the response headers. Repeats only a request that
+    /// was redirected, or whose connection had expired.
     pub(crate) async fn send(
         &self,
         endpoint: &Endpoint,
@@ -169,8 +170,12 @@ impl Transport {
         let mut url = Url::parse(&format!("{}{}", endpoint.text, call.path))
             .map_err(|error| ClientError::Setup(error.to_string()))?;
 
-        for _ in 0..=REDIRECTS_MAX {
+        for attempt in 0..=REDIRECTS_MAX {
             let response = self.send_to(url.clone(), endpoint, call).await?;
+            if is_connection_expiry(&response) && attempt < REDIRECTS_MAX {
+                continue;
+            }
+
             match redirect_target(&response, &url, call, endpoint)? {
                 Some(next) => url = next,
                 None => {

@@ -41,6 +41,18 @@ pub fn settings(text: &str, section: &[&str]) -> Result<Vec<(String, String)>, E
         .collect())
 }
 
+/// Returns the scalar items of the list `setting`, or `None` if `text` has no such list.
+pub fn list(text: &str, setting: &[&str]) -> Option<Vec<String>> {
+    let root = parse_document(text).ok()?.root;
+    let Kind::Sequence(items) = &find(&root, setting)?.kind else {
+        return None;
+    };
+    items
+        .iter()
+        .map(|item| Some(item.scalar()?.text.to_string()))
+        .collect()
+}
+
 /// Returns the names of the settings and subsections in `section`.
 ///
 /// # Errors

@@ -34,6 +34,7 @@ const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
     plain_root_key,
     duplicate_cluster,
     keystore,
+    central_servers,
     logins,
     audit_failure,
     audit_changes,
@@ -216,6 +217,13 @@ fn keystore(report: &NodeReport) -> Option<Finding> {
 
     let action = "see 'Keystore outages' in deploy/keystores.md";
     Some(Finding::new(Critical, "keystore", message, action))
+}
+
+fn central_servers(report: &NodeReport) -> Option<Finding> {
+    let message = report.endpoint_problems.join("; ");
+    let action = "check these nodes, the firewall, and the list of addresses; see \
+                  'KesCentralServerDown' in repair/alerts.md";
+    (!message.is_empty()).then(|| Finding::new(Warning, "central_server", message, action))
 }
 
 fn logins(report: &NodeReport) -> Option<Finding> {

@@ -15,6 +15,8 @@ pub(crate) struct Addresses {
     store: &'static str,
     /// At least one address.
     urls: Vec<Url>,
+    /// For each address, whether its last attempt has waited for a response and got none.
+    silent: Vec<AtomicBool>,
     /// Index of the address that requests try first.
     preferred: AtomicUsize,
     /// Index of the address at which the last change has failed, or [`NO_ADDRESS`] if that change
@@ -32,6 +34,7 @@ impl Addresses {
     pub(crate) fn new(store: &'static str, urls: Vec<Url>) -> Option<Self> {
         (!urls.is_empty()).then(|| Self {
             store,
+            silent: urls.iter().map(|_| AtomicBool::new(false)).collect(),
             urls,
             preferred: AtomicUsize::new(0),
             failed_change: AtomicUsize::new(NO_ADDRESS),
@@ -47,6 +50,20 @@ impl Addresses {
     /// Returns the address at `index`, which wraps around at the end of the list.
     pub(crate) fn get(&self, index: usize) -> &Url {
         &self.urls[index % self.urls.len()]
+    }
+
+    /// Returns whether the last attempt at the address at `index` has waited without a response.
+    pub(crate) fn is_silent(&self, index: usize) -> bool {
+        self.silent[index % self.count()].load(Ordering::Relaxed)
+    }
+
+    /// Records the end of an attempt at `address`, unless that address is not configured.
+    pub(crate) fn set_silent(&self, address: &Url, is_silent: bool) {
+        for (url, silent) in self.urls.iter().zip(&self.silent) {
+            if silent.load(Ordering::Relaxed) != is_silent && url == address {
+                silent.store(is_silent, Ordering::Relaxed);
+            }
+        }
     }
 
     /// Returns the index of the address that requests try first.
@@ -140,6 +157,6 @@ impl Addresses {
 
 /// Returns the scheme, host and port of `url`, for messages. Omits the rest, which may contain a
 /// password.
-pub(crate) fn origin(url: &Url) -> String {
+pub fn origin(url: &Url) -> String {
     url.origin().ascii_serialization()
 }

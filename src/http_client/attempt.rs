@@ -2,7 +2,7 @@
 //! response time and size.
 
 use http::StatusCode;
-use http::header::LOCATION;
+use http::header::{CONNECTION, LOCATION};
 use keswick_base::os::os_error;
 use keswick_base::secret;
 use keswick_base::trace::TRACEPARENT;
@@ -38,7 +38,8 @@ impl HttpClient {
             true => self.settings.request_timeout,
             false => self.settings.attempt_timeout,
         };
-        let own_deadline = deadline.min(Instant::now() + limit);
+        let began = Instant::now();
+        let own_deadline = deadline.min(began + limit);
 
         let client = self.connections.client(is_fresh);
         let result = timeout_at(own_deadline, self.exchange(request, address, &client)).await;
@@ -50,6 +51,10 @@ impl HttpClient {
         if let Err(RemoteError::TimedOut { .. } | RemoteError::Broken { .. }) = result {
             self.connections.discard_pool(&client, &self.settings);
         }
+
+        let is_silent = result.as_ref().is_err_and(RemoteError::is_transport_error)
+            && began.elapsed() > self.hedging.delay();
+        self.addresses.set_silent(address, is_silent);
         result
     }
 
@@ -64,6 +69,11 @@ impl HttpClient {
         let url = url.map_err(|error| RemoteError::Unusable(error.to_string()))?;
 
         let mut response = self.send_to(&url, request, client).await?;
+        if is_connection_expiry(&response) {
+            response = self
+                .send_to(&url, request, &self.connections.client(true))
+                .await?;
+        }
         if let Some(next) = self.redirection(&response, &url) {
             response = self.send_to(&next, request, client).await?;
         }
@@ -147,6 +157,15 @@ impl HttpClient {
         };
         is_safe.then_some(to)
     }
+}
+
+/// Returns whether a server has closed the connection before the request arrived. That happens to
+/// a connection that a pool has opened, but not needed for some seconds. The request had no effect.
+pub fn is_connection_expiry(response: &Response) -> bool {
+    let is_close = |value: &http::HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"close");
+    response.status() == StatusCode::REQUEST_TIMEOUT
+        && response.content_length() == Some(0)
+        && response.headers().get(CONNECTION).is_some_and(is_close)
 }
 
 /// Creates the tracing span of an outgoing request. It records the server but not the path, which

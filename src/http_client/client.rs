@@ -4,14 +4,12 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use keswick_base::limits::{REMOTE_ATTEMPT_TIMEOUT, REMOTE_CONNECT_TIMEOUT};
-use keswick_crypto::api_key::ApiKey;
 use reqwest::Url;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::addresses::{Addresses, origin};
+use crate::addresses::Addresses;
 use crate::circuit::{Circuit, CircuitView};
 use crate::connections::Connections;
 use crate::error::RemoteError;
@@ -35,6 +33,9 @@ const REMOTE_REQUESTS_WAITING_MAX: usize = 4096;
 /// Maximum number of concurrent health checks per external keystore. They don't count toward the
 /// limit for normal requests.
 const REMOTE_HEALTH_CHECKS_MAX: usize = 8;
+
+/// Function that receives the index of an address, and its response that is a failure.
+type FailureObserver<'a> = dyn FnMut(usize, &RemoteResponse) + Send + 'a;
 
 /// The redirects that a client follows. Their target receives the credentials.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -127,15 +128,16 @@ impl HttpClient {
         Self::with_tls(settings, tls)
     }
 
-    /// Creates a client that authenticates with a certificate generated from `key`.
+    /// Creates a client that authenticates with `credentials`.
     ///
     /// # Errors
     ///
     /// [`SetUpError`] if a TLS file can't be used or there is no address.
-    pub fn with_api_key(settings: ClientSettings, key: ApiKey) -> Result<Self, SetUpError> {
-        let tls = settings
-            .tls
-            .load_with_credentials(Credentials::ApiKey(key))?;
+    pub fn with_credentials(
+        settings: ClientSettings,
+        credentials: Credentials,
+    ) -> Result<Self, SetUpError> {
+        let tls = settings.tls.load_with_credentials(credentials)?;
         Self::with_tls(settings, tls)
     }
 
@@ -168,13 +170,29 @@ impl HttpClient {
     /// [`RemoteError`] if there is no response. A response with an error status is returned as
     /// `Ok`.
     pub async fn send(&self, request: &Request) -> Result<RemoteResponse, RemoteError> {
+        self.send_observed(request, &mut |_, _| ()).await
+    }
+
+    /// Sends `request` like [`Self::send`]. Passes each response that is a failure to `on_failure`,
+    /// after the index of its address.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError`] if there is no response.
+    pub async fn send_observed(
+        &self,
+        request: &Request,
+        on_failure: &mut FailureObserver<'_>,
+    ) -> Result<RemoteResponse, RemoteError> {
         if !self.has_prefetched.load(Ordering::Relaxed) {
             self.prefetch(self.addresses()).await;
             self.has_prefetched.store(true, Ordering::Relaxed);
         }
 
         let permit = self.circuit.enter()?;
-        let result = self.send_with_retries(request, permit.is_probe()).await;
+        let result = self
+            .send_with_retries(request, permit.is_probe(), on_failure)
+            .await;
 
         match (&result, self.failure_of(&result)) {
             // Any result shows that the service works, even if it rejects the request.
@@ -240,20 +258,19 @@ impl HttpClient {
         self.probe_addresses(request, is_good).await
     }
 
-    /// Sends `request` once to all addresses at the same time, and returns the scheme, host and
-    /// port of each with its result. Bypasses the circuit breaker.
-    pub async fn probe_all(
+    /// Sends the health check `request` once to `address`, on a new connection. Bypasses the
+    /// circuit breaker and the limit on requests.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError`] if there is no response.
+    pub async fn probe(
         &self,
         request: &Request,
-    ) -> Vec<(String, Result<RemoteResponse, RemoteError>)> {
+        address: &Url,
+    ) -> Result<RemoteResponse, RemoteError> {
         let deadline = Instant::now() + self.settings.request_timeout;
-        let probe = async |address| {
-            (
-                origin(address),
-                self.attempt(request, address, true, deadline).await,
-            )
-        };
-        join_all(self.settings.addresses.iter().map(probe)).await
+        self.attempt(request, address, true, deadline).await
     }
 
     /// Returns whether the caller should run [`Self::fail_back`] now, because requests have not
@@ -321,6 +338,7 @@ impl HttpClient {
         &self,
         request: &Request,
         is_probe: bool,
+        on_failure: &mut FailureObserver<'_>,
     ) -> Result<RemoteResponse, RemoteError> {
         let (_slots, deadline) = self.acquire_slot().await?;
 
@@ -337,14 +355,20 @@ impl HttpClient {
         };
         let mut may_have_been_done = false;
         // `rejection` is the last response of a server that works, but can't serve this request.
-        let mut rejection = None;
+        let mut rejection: Option<RemoteResponse> = None;
         for attempt in 1.. {
-            let (responder, result) = self
-                .hedged_attempt(request, at, attempt > addresses, deadline)
-                .await;
+            let is_fresh = attempt > addresses;
+            let (responder, result) = match rejection.is_some() && self.addresses.is_silent(at) {
+                true => Box::pin(self.brief_attempt(request, at, deadline)).await,
+                false => self.hedged_attempt(request, at, is_fresh, deadline).await,
+            };
             at = responder;
 
             let failure = self.failure_of(&result);
+            if let (Ok(response), Some(_)) = (&result, failure) {
+                on_failure(at % addresses, response);
+            }
+
             let is_allowed = retry::is_retry_allowed(request.repeat, &result);
             match failure {
                 None if result.is_ok() => {

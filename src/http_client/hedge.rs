@@ -11,6 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::addresses::origin;
 use crate::client::HttpClient;
 use crate::error::RemoteError;
 use crate::request::Request;
@@ -42,6 +43,9 @@ pub(crate) struct Hedging {
     credit_max: usize,
     /// Limits the hedges in flight. A silent server may occupy all slots of the other requests.
     slots: Semaphore,
+    /// Limits the attempts at silent addresses. Those of requests that fail at all other addresses
+    /// would otherwise occupy the slots of requests that can succeed.
+    brief_slots: Semaphore,
     sent: AtomicU64,
 }
 
@@ -54,6 +58,7 @@ impl Hedging {
             credit: AtomicUsize::new(credit_max),
             credit_max,
             slots: Semaphore::new(slots),
+            brief_slots: Semaphore::new(slots / 2),
             sent: AtomicU64::new(0),
         }
     }
@@ -63,7 +68,8 @@ impl Hedging {
         self.sent.load(Ordering::Relaxed)
     }
 
-    fn delay(&self) -> Duration {
+    /// Returns the time after which a response is overdue.
+    pub(crate) fn delay(&self) -> Duration {
         match self.latency.load(Ordering::Relaxed) {
             UNKNOWN_LATENCY => DELAY_MIN,
             micros => {
@@ -181,13 +187,40 @@ impl HttpClient {
                 slot = admitted, if next < first + self.addresses.count() => {
                     in_flight.push(Either::Right(async move {
                         let _slot = slot;
-                        attempt(next).await
+                        match self.addresses.is_silent(next) {
+                            true => Box::pin(self.brief_attempt(request, next, deadline)).await,
+                            false => attempt(next).await,
+                        }
                     }));
                     next += 1;
                     pause = hedging.delay();
                 }
             }
         }
+    }
+
+    /// Tests with `request` whether the silent address at `index` has recovered, without waiting
+    /// long. A change is not sent, because its result would probably be unknown.
+    pub(crate) async fn brief_attempt(
+        &self,
+        request: &Request,
+        index: usize,
+        deadline: Instant,
+    ) -> AddressResult {
+        let address = self.addresses.get(index);
+        let attempt = self.attempt(request, address, true, deadline);
+        if request.is_read()
+            && let Ok(_slot) = self.hedging.brief_slots.try_acquire()
+            && let Ok(result) = timeout(self.hedging.delay(), attempt).await
+        {
+            return (index, result);
+        }
+
+        let error = RemoteError::Connect {
+            origin: origin(address),
+            reason: "the server still does not respond".into(),
+        };
+        (index, Err(error))
     }
 
     /// Sends a health check to one address after the other, without waiting long for any, until

@@ -3,8 +3,8 @@
 //!
 //! Start with [`HttpClient`], which has the connections, limits, retries, hedges, failover and
 //! circuit breaker of one service. All its requests go through `attempt.rs`. A [`Session`] keeps a
-//! client logged in. The client of the KES API has its own rules for retries, and uses only [`tls`]
-//! and [`http_proxy`].
+//! client logged in. The client of the KES API has its own rules for retries, and uses only
+//! [`tls`], [`http_proxy`] and [`is_connection_expiry`].
 
 mod addresses;
 mod attempt;
@@ -23,6 +23,8 @@ mod session;
 mod tests;
 pub mod tls;
 
+pub use addresses::origin;
+pub use attempt::is_connection_expiry;
 pub use circuit::{CircuitPhase, CircuitView};
 pub use client::{ClientSettings, HttpClient, Redirects};
 pub use error::{Cause, RemoteError};

@@ -222,11 +222,15 @@ fn client_certificate(
     let (chain, key) = match credentials {
         Credentials::None => return Ok(None),
         Credentials::Certificate { chain, key } => (chain, key),
-        Credentials::Files { chain, key } => {
+        Credentials::Files {
+            chain,
+            key,
+            identity,
+        } => {
             let paths = vec![chain.clone(), key.clone()];
             let provider = Arc::clone(provider);
             let read = move || {
-                let (chain, key) = files::client_certificate(&chain, &key)?;
+                let (chain, key) = files::client_certificate(&chain, &key, identity.as_ref())?;
                 certified_key(chain, key, &provider)
             };
 

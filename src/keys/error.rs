@@ -168,6 +168,11 @@ impl KeyError {
         matches!(self, Self::Store(_, error) if error.is_access_denied())
     }
 
+    /// Returns whether this server is a sidecar, and its cluster has denied the client's request.
+    pub fn is_forwarded_denial(&self) -> bool {
+        matches!(self, Self::Store(_, error) if error.is_denial_of_client())
+    }
+
     /// Returns the status and message for the client.
     pub fn status_and_message(&self) -> StatusAndMessage {
         let fixed = |status: u16, message: &'static str| (status, Cow::Borrowed(message));
@@ -338,8 +343,8 @@ impl Failure for KeyError {
         match self {
             Self::Refused(refusal) => refusal.is_denied(),
             Self::ClientsKey => true,
-            // If a central server denies this server's request, the client sees a keystore failure.
-            _ => false,
+            // At other edge servers than sidecars, the client sees a keystore failure.
+            _ => self.is_forwarded_denial(),
         }
     }
 }

@@ -60,7 +60,15 @@ impl Keys {
     pub async fn has_name_with_prefix(&self, prefix: &str) -> Result<bool, KeyError> {
         let current = self.gateway().list(prefix, None, 1).await;
         let current = current.map_err(|error| KeyError::store(StoreCall::List, error))?;
-        Ok(!current.names.is_empty() || !self.first_removed_keys(prefix).await?.is_empty())
+        if !current.names.is_empty() {
+            return Ok(true);
+        }
+
+        match self.first_removed_keys(prefix).await {
+            // The client of a sidecar may list only current keys.
+            Err(error) if error.is_forwarded_denial() => Ok(false),
+            removed => Ok(!removed?.is_empty()),
+        }
     }
 
     /// Returns the first page of the removed keys whose names start with `prefix`, which includes

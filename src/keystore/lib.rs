@@ -42,6 +42,7 @@ use std::time::Duration;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::redaction::redact_urls;
+use keswick_wire::error::NOT_ALLOWED;
 
 use self::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
 pub use self::extension::{Extension, PermissionCheck, VersionedStore};
@@ -163,7 +164,7 @@ impl StoreError {
     /// uses 400.
     pub fn is_access_denied(&self) -> bool {
         let Self::Failed { source, .. } = self else {
-            return false;
+            return self.is_denial_of_client();
         };
         matches!(
             source.downcast_ref(),
@@ -172,6 +173,12 @@ impl StoreError {
                 ..
             })
         )
+    }
+
+    /// Returns whether the cluster has denied a request that a sidecar has sent with the identity
+    /// of its client.
+    pub fn is_denial_of_client(&self) -> bool {
+        matches!(self, Self::RejectedByCentral { message, .. } if message == NOT_ALLOWED)
     }
 
     /// Returns whether a request was sent to a remote keystore, and got no response.

@@ -84,6 +84,11 @@ impl<T> LookupResult<T> {
 /// Returns whether `store` is known to be empty. First looks up `names`, which are likely to exist,
 /// because a listing can be slow.
 pub async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
+    // The application of a sidecar may not list keys, and the nodes would report the denial.
+    if store.central().is_some_and(KesStore::is_sidecar) {
+        return false;
+    }
+
     for name in names.iter().take(KEYS_COMPARED_MAX) {
         if store.central().is_none()
             && !matches!(
@@ -138,10 +143,10 @@ pub async fn ensure_can_replace(
     }
 
     let cluster_of = |store: &dyn KeyStore| store.central()?.cluster_id();
-    let is_other_cluster = cluster_of(current)
-        .zip(cluster_of(next))
-        .is_some_and(|(old, new)| old != new);
-    let other_central = next.central().filter(|_| is_other_cluster);
+    let other_central = match cluster_of(current).zip(cluster_of(next)) {
+        Some((old, new)) if old == new => return Ok(()),
+        ids => ids.and(next.central()),
+    };
 
     let known = sample_names(current).await;
     let problem = match (sample_names(next).await, known) {

@@ -60,6 +60,15 @@ pub enum NodeError {
     /// them and the remedy.
     #[error("{0}; {1}")]
     InaccessibleFiles(Box<Self>, String),
+    /// The configuration of a sidecar and its client certificate have different identities.
+    #[error(
+        "sidecar.yml and client.crt belong to different identities; install all files from one \
+         directory of 'kes access grant'"
+    )]
+    MixedSidecarFiles,
+    /// A reload would change the identity of a sidecar, and lock its running application out.
+    #[error("the files belong to another identity; restart sidecar and application together")]
+    OtherSidecarIdentity,
     /// The keystore cannot be opened.
     #[error("{0}")]
     OpenStore(String),

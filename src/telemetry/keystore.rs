@@ -11,6 +11,8 @@ use crate::metrics::histogram::HistogramView;
 /// Statistics of the keystore and the cache at one point in time.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct KeystoreStats {
+    /// Address of each central server of an edge server, and whether it has passed its last check.
+    pub endpoints: Vec<(String, bool)>,
     /// Whether the last probe reached the keystore.
     pub is_up: bool,
     /// Whether the circuit breaker is open, which pauses calls after repeated failures.
@@ -158,6 +160,15 @@ impl KeystoreStats {
         );
 
         let Some(remote) = self.remote else { return };
+        families.gauges(
+            "kes_keystore_endpoint_up",
+            "1 if a central server of this edge server has passed its last check.",
+            |family| {
+                for (endpoint, is_up) in &self.endpoints {
+                    family.add(&[("endpoint", endpoint)], f64::from(u8::from(*is_up)));
+                }
+            },
+        );
         families.counter(
             "kes_keystore_retries_total",
             "Number of retried keystore requests.",

@@ -116,6 +116,9 @@ pub struct NodeReport {
     /// Slow or failed lookups of host names whose last addresses serve; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lookup_problems: Vec<String>,
+    /// Failed checks of the central servers of an edge server; omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub endpoint_problems: Vec<String>,
     /// The clients that had problems in the last hour. A long list is truncated.
     pub clients: Vec<ClientProblemSummary>,
     /// Number of entries that were truncated from `clients`.

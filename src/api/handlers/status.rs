@@ -114,6 +114,10 @@ pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
         (Phase::Ready, Some(Ok(latency))) => {
             status.keystore_latency = rounded_millis(*latency).max(1);
         }
+        // MinIO shows its KMS as online after any response with status 200.
+        (Phase::StoreUnreachable, _) if api.gateway.is_sidecar() => {
+            return Err(ApiError::NotReady(phase));
+        }
         // A node that is shutting down still serves its open connections, and the keystore is not
         // at fault.
         (Phase::Draining, _) => {}

@@ -211,6 +211,11 @@ impl TlsState {
         })
     }
 
+    /// Keeps the current certificate, even if its files change.
+    pub fn stop_watching_files(&mut self) {
+        self.source = None;
+    }
+
     /// Reads the TLS files again if `is_forced` is set, or if the previous call found a change and
     /// this one finds no further change. A renewal writes several files, one after the other.
     /// Returns `None` if the files are not read. Blocks.

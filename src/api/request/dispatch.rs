@@ -90,6 +90,7 @@ pub(crate) async fn dispatch(
         .receive(declared.min(longest), body_timeout(timeout))
         .await;
     let is_body_lost = longest > 0 && request.head.may_have_lost(&body);
+    let may_start_store = object_store_start::may_be_first_request(request.head, &body);
 
     let mut active = ActiveRequest::start(&api.metrics, request);
     if active.started.duration_since(checked_at) > PERMISSION_AGE_MAX
@@ -141,6 +142,9 @@ pub(crate) async fn dispatch(
             Err(unwritable) => Err(unwritable.into()),
         },
         Err(error) if is_body_lost && error.is_about_body() => Err(ApiError::LostBody),
+        Err(ApiError::Key(error)) if may_start_store && error.is_forwarded_denial() => {
+            Err(ApiError::ObjectStoreDenied)
+        }
         Err(error) => Err(error),
     };
 

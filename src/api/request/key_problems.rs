@@ -23,7 +23,12 @@ pub(crate) fn explain(
     request: &Request<'_>,
     error: &KeyError,
 ) -> Option<(ClientProblemKind, String)> {
-    let path = Some(&request.info.path).filter(|_| request.is_authorized())?;
+    // The nodes report the problems of a sidecar's client, and only they know the causes.
+    if !request.is_authorized() || api.gateway.is_sidecar() {
+        return None;
+    }
+
+    let path = &request.info.path;
     // Clients call the other operations to find out whether a key exists.
     let name = USES
         .iter()
@@ -209,6 +214,7 @@ fn bad_ciphertext(api: &Api, name: &str, usual_cause: &str) -> String {
             "it may belong to the key of this name that was removed at {at}; see 'kes key restore \
              --add {name}'"
         ),
+        None if api.gateway.central().is_some() => "the log of the central server has the cause",
         None => usual_cause,
     };
     format!("key '{name}' cannot decrypt a ciphertext: {cause}")

@@ -10,11 +10,18 @@ use keswick_keys::Operation;
 use crate::context::Api;
 use crate::limits::REQUEST_BODY_TIMEOUT;
 use crate::message::error::ApiError;
-use crate::message::incoming::{Body, BodyReceiver};
+use crate::message::incoming::{Body, BodyReceiver, RequestHead};
 use crate::request::routed_request::RoutedRequest;
 
 /// Body of MinIO's first request. Its context is `{}`.
 const FIRST_BODY: &[u8] = br#"{"context":"e30="}"#;
+
+/// Returns whether a request may be MinIO's first one. A sidecar encodes the `body` again, so the
+/// node that denies the request can't tell.
+pub(super) fn may_be_first_request(head: &RequestHead<'_>, body: &Body) -> bool {
+    (matches!(body, Body::Complete(bytes) if bytes == FIRST_BODY) || head.may_have_lost(body))
+        && head.path.starts_with(Operation::Generate.path())
+}
 
 /// Returns the error for a request that was rejected before its body was read.
 pub(super) async fn error_before_body(

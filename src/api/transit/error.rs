@@ -53,6 +53,7 @@ pub(super) fn status_and_text(
         ApiError::Key(KeyError::Refused(Refusal::NotAllowed) | KeyError::ClientsKey) => {
             fixed(403, "permission denied")
         }
+        ApiError::Key(error) if error.is_forwarded_denial() => fixed(403, "permission denied"),
         ApiError::Key(KeyError::NotAuthentic | KeyError::VersionMissing(_)) => {
             fixed(400, "cipher: message authentication failed")
         }

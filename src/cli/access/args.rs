@@ -58,14 +58,14 @@ pub(crate) struct GrantArgs {
     /// was revoked
     #[arg(long)]
     pub(crate) reuse: bool,
-    /// Connect MinIO through 'kes sidecar' on its own host, so that it doesn't wait for a failed
-    /// machine
+    /// Connect MinIO or a client of Vault transit through 'kes sidecar' on its own host, so that it
+    /// doesn't wait for a failed machine
     #[arg(long)]
     pub(crate) sidecar: bool,
     /// Port of the sidecar on 127.0.0.1; 7370 by default
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) sidecar_port: Option<u16>,
-    /// Remove the sidecar, and connect MinIO to the servers directly
+    /// Remove the sidecar, and connect the application to the servers directly
     #[arg(long, conflicts_with_all = ["sidecar", "sidecar_port"])]
     pub(crate) no_sidecar: bool,
     /// Protect MinIO's existing default key against removal, and make it essential if

@@ -114,7 +114,7 @@ impl Credentials {
             ca_file: ca_file.as_deref(),
         };
         if let Some(sidecar) = &self.sidecar {
-            changes.extend(self.write_sidecar(sidecar, &file)?);
+            changes.extend(self.write_sidecar(sidecar, &file, default_key.is_none())?);
             // MinIO must know only the sidecar, or one error would make it avoid the sidecar.
             file.servers = &sidecar_urls;
             file.ca_file = Some(sidecar::CERTIFICATE_FILE);
@@ -126,10 +126,11 @@ impl Credentials {
             api_key: &self.key,
             default_key,
             directory: self.service_directory.as_deref(),
+            has_vault_variables: self.sidecar.is_some() && default_key.is_none(),
         })?);
 
         if args.no_sidecar && sidecar::remove(&self.directory)? {
-            changes.push("removed the sidecar; stop it after MinIO's restart".to_owned());
+            changes.push("removed the sidecar; stop it after the application's restart".to_owned());
         }
         changes.retain(|_| !self.is_new);
         Ok(changes)
@@ -189,6 +190,7 @@ impl Credentials {
         &self,
         sidecar: &Sidecar,
         direct: &EnvironmentFile<'_>,
+        serves_transit: bool,
     ) -> Result<Vec<String>, Failure> {
         let mut changes = Vec::new();
         if sidecar.has_other_ca_file(direct.ca_file) {
@@ -198,15 +200,19 @@ impl Credentials {
             ));
         }
 
-        if sidecar::create_certificate(&self.directory)? {
+        let has_new_certificate = sidecar::create_certificate(&self.directory)?;
+        if has_new_certificate {
             changes.push(format!("created {}", sidecar::CERTIFICATE_FILE));
         }
 
-        if let Some(config) =
-            sidecar.new_config(&self.key.identity(), direct.servers, direct.ca_file)
-        {
+        let config = sidecar.config(&self.key.identity(), direct, serves_transit);
+        if !sidecar.has_config(&config) {
             replace_or_create(&self.directory.join(SIDECAR_CONFIG), config.expose())?;
-            changes.push(format!("updated {SIDECAR_CONFIG}; restart the sidecar"));
+            let step = match sidecar.can_reload() && !has_new_certificate {
+                true => "reload the sidecar",
+                false => "restart sidecar and application together",
+            };
+            changes.push(format!("updated {SIDECAR_CONFIG}; {step}"));
         }
         Ok(changes)
     }
@@ -218,7 +224,8 @@ impl Credentials {
         default_key: Option<&str>,
     ) -> Result<Vec<String>, Failure> {
         let new = self.complete_environment(file, default_key);
-        if new.servers() != file.servers {
+        let sets_vault_address = new.last_lines().any(|line| line.contains("VAULT_ADDR="));
+        if new.servers() != file.servers || (self.sidecar.is_some() && sets_vault_address) {
             let warning = format!(
                 "a line that you have appended to 'env' overrides its servers, but not those of \
                  '{SERVICE_FILE}'"
@@ -262,8 +269,8 @@ impl Credentials {
             print_labeled_error("WARNING:", &warning);
         }
 
+        let new = file.text(old.as_ref());
         let old = old.as_ref().map_or("", |old| old.0.expose());
-        let new = file.text(old);
         replace_or_create(&path, new.expose())?;
 
         Ok(match file.default_key {
@@ -289,6 +296,7 @@ impl Credentials {
         kept.retain(|line| default_key.is_some() || !sets_default_key(line));
 
         let start = match default_key {
+            None if self.sidecar.is_some() => file.for_kes_and_vault(),
             None => file.for_kes(),
             Some(_) if kept.iter().any(sets_default_key) => file.for_object_store(),
             Some(key) => file.for_object_store() + &default_key_line(key),
@@ -307,9 +315,12 @@ pub(super) fn read_environment(directory: &Path) -> Result<Option<WrittenEnviron
 
 /// Returns the value of `--service-dir` in `args`, or else in an earlier command for `directory`.
 fn service_directory(directory: &Path, args: &GrantArgs) -> Result<Option<String>, Failure> {
-    let old = read_variables(&directory.join(SERVICE_FILE))?;
-    let kept = old.and_then(|old| service_file::kept_directory(old.0.expose()));
-    Ok(args.service_dir.clone().or(kept))
+    let path = directory.join(SERVICE_FILE);
+    match (&args.service_dir, read_variables(&path)?) {
+        (None, Some(old)) => service_file::kept_directory(&old)
+            .map_err(|problem| Failure::Refused(format!("'{}': {problem}", path.display()))),
+        (given, _) => Ok(given.clone()),
+    }
 }
 
 /// Reads a file with variables. Returns `None` if it doesn't exist.

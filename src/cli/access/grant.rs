@@ -8,15 +8,16 @@ use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
 use keswick_crypto::signing::SigningKeyType;
 use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
+use keswick_wire::kv::SECRET_RIGHTS_PATH;
 use keswick_wire::policy::{Patterns, PolicyResponse};
 use keswick_wire::policy_request::WritePolicyRequest;
 use serde_json::json;
 
 use super::args::GrantArgs;
 use super::credentials::{Credentials, read_environment};
-use super::preset::{self, Preset};
+use super::preset::{self, Preset, SIDECAR_RULE};
 use super::trust::Servers;
-use super::{admins, application, default_keys, login_roles_of, secrets};
+use super::{admins, application, default_keys, login_roles_of, secrets, sidecar};
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::environment_file::{DEFAULT_KEY, WrittenEnvironment};
@@ -87,12 +88,12 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
 
     let environment = credentials.environment.as_ref().or(usual.as_ref());
 
-    let wanted = Wanted::new(args.preset, keys, kv, policy.as_ref(), environment)
+    let mut wanted = Wanted::new(args.preset, keys, kv, policy.as_ref(), environment)
         .map_err(|message| arguments.usage(message))?;
-    if credentials.sidecar.is_some() && wanted.default_key.is_none() {
-        return Err(arguments.usage(
-            "a sidecar needs the preset 'object-store'; '--no-sidecar' removes an existing one",
-        ));
+    if credentials.sidecar.is_some() {
+        wanted
+            .add_sidecar()
+            .map_err(|message| arguments.usage(message))?;
     }
 
     let mut changes = grant.rule_changes(policy.as_ref(), &wanted.rules, args)?;
@@ -154,9 +155,9 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         let is_first = credentials.is_new && policy.is_none();
         output.print(&grant.summary(&wanted, (!is_first).then_some(&changes), directory))?;
         if credentials.sidecar.is_some() {
-            output.print(&format!(
-                "\nRun the sidecar on each of MinIO's hosts:\n\n    kes sidecar {}\n",
-                shell_word(&shown)
+            output.print(&sidecar::next_steps(
+                &shown,
+                credentials.is_new && !is_first,
             ))?;
         }
     } else {
@@ -178,6 +179,8 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
 
 /// What the application has after the command.
 struct Wanted {
+    /// The preset of the rules. A custom policy counts as `encrypt`.
+    preset: Preset,
     rules: WritePolicyRequest,
     /// MinIO's default key, or `None` if the application is no object store.
     default_key: Option<String>,
@@ -213,7 +216,7 @@ impl Wanted {
         }
 
         let is_only_for_kv = !kv.is_empty() && preset == Preset::Encrypt;
-        let (allow, deny) = match (unchanged, preset, keys.is_empty() && !is_only_for_kv) {
+        let (mut allow, deny) = match (unchanged, preset, keys.is_empty() && !is_only_for_kv) {
             (Some(policy), ..) => (policy.allow.clone(), policy.deny.clone()),
             (None, Preset::Monitor, false) => {
                 return Err(
@@ -232,6 +235,11 @@ impl Wanted {
             (None, ..) => (preset.allowed_paths(&keys, &kv), Patterns::default()),
         };
 
+        // Another identity of the application may have a sidecar.
+        if let Some(policy) = policy.filter(|policy| Preset::of(policy) == Some(preset)) {
+            allow.0.extend(policy.allow.0.get(SIDECAR_RULE).cloned());
+        }
+
         // Only '--preset' removes the variables of MinIO, whatever has happened to the policy.
         let default_key =
             (given.or(object_store).unwrap_or(preset) == Preset::ObjectStore).then(|| {
@@ -243,9 +251,28 @@ impl Wanted {
             });
 
         Ok(Self {
+            preset,
             rules: WritePolicyRequest { allow, deny },
             default_key,
         })
+    }
+
+    /// Adds the rule that a sidecar needs, or returns a usage error if none can serve the
+    /// application.
+    fn add_sidecar(&mut self) -> Result<(), &'static str> {
+        let has_secrets = self
+            .rules
+            .allow
+            .0
+            .iter()
+            .any(|rule| rule.starts_with(SECRET_RIGHTS_PATH));
+        if self.default_key.is_none() && (self.preset != Preset::Encrypt || has_secrets) {
+            return Err(
+                "a sidecar needs the preset 'object-store' or 'encrypt', or a custom policy, and \
+                 serves no KV; '--no-sidecar' removes an existing one",
+            );
+        }
+        sidecar::allow_health_check(&mut self.rules)
     }
 
     fn warn_if_default_key_is_denied(&self) {
@@ -362,7 +389,10 @@ impl Grant<'_> {
             changes.push("activated the KV rules, for all identities of the policy".to_owned());
         }
 
-        match changes.is_empty() || args.force {
+        let adds_only_sidecar = (args.sidecar || args.sidecar_port.is_some())
+            && changes.len() == 1
+            && rules.allow.0.difference(&policy.allow.0).eq([SIDECAR_RULE]);
+        match changes.is_empty() || adds_only_sidecar || args.force {
             true => Ok(changes),
             false => Err(self.refused(&format!(
                 "a policy of this name has other rules; see 'kes policy show {}'. Use '--force' to \

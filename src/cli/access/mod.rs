@@ -12,7 +12,7 @@ mod list;
 mod preset;
 mod secrets;
 mod service_file;
-mod sidecar;
+pub(crate) mod sidecar;
 mod trust;
 
 use keswick_base::name::is_valid_name;

@@ -9,6 +9,9 @@ use keswick_wire::policy::{Patterns, PolicyResponse};
 use super::secrets;
 use crate::terminal::output::quote;
 
+/// The route with which a sidecar checks the nodes. The preset `encrypt` may include it.
+pub(super) const SIDECAR_RULE: &str = "/v1/status";
+
 /// The kind of application, which decides what it may do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Preset {
@@ -61,9 +64,14 @@ impl Preset {
     pub(super) fn of(policy: &PolicyResponse) -> Option<Self> {
         let keys = keys_of(policy);
         let secrets = secrets::patterns_of(policy);
-        let preset = Self::ALL
-            .into_iter()
-            .find(|preset| preset.allowed_paths(&keys, &secrets) == policy.allow);
+        let may_have_sidecar = !keys.is_empty() && secrets.is_empty();
+        let preset = Self::ALL.into_iter().find(|preset| {
+            let mut paths = preset.allowed_paths(&keys, &secrets);
+            if *preset == Self::Encrypt && may_have_sidecar {
+                paths.0.extend(policy.allow.0.get(SIDECAR_RULE).cloned());
+            }
+            paths == policy.allow
+        });
         preset.filter(|_| policy.deny.is_empty() && !policy.allow.is_empty())
     }
 

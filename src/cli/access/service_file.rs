@@ -6,13 +6,17 @@ use std::path::Path;
 use keswick_base::secret::SecretString;
 use keswick_crypto::api_key::ApiKey;
 
-use crate::environment_file::{DEFAULT_KEY, EnvironmentFile, KES_VARIABLES, MINIO_VARIABLES};
+use super::sidecar;
+use crate::environment_file::{
+    DEFAULT_KEY, EnvironmentFile, KES_VARIABLES, MINIO_VARIABLES, VAULT_VARIABLES,
+    WrittenEnvironment,
+};
 use crate::terminal::output::shell_word;
 
 pub(super) const SERVICE_FILE: &str = "service.env";
 
-/// Start of the line that keeps the value of `--service-dir` for a repeated command.
-const DIRECTORY_LINE: &str = "KES_SERVICE_DIR=";
+/// Variable that keeps the value of `--service-dir` for a repeated command.
+const DIRECTORY_VARIABLE: &str = "KES_SERVICE_DIR";
 
 /// Parses the value of `--service-dir`.
 pub(super) fn parse_directory(text: &str) -> Result<String, &'static str> {
@@ -22,11 +26,23 @@ pub(super) fn parse_directory(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Returns the value of `--service-dir` with which the file `text` was written, if it was given.
-pub(super) fn kept_directory(text: &str) -> Option<String> {
-    text.lines()
-        .find_map(|line| line.strip_prefix(DIRECTORY_LINE))
-        .map(str::to_owned)
+/// Returns the value of `--service-dir` with which `file` was written, if it was given.
+pub(super) fn kept_directory(file: &WrittenEnvironment) -> Result<Option<String>, String> {
+    let Some(value) = file
+        .value(DIRECTORY_VARIABLE)
+        .filter(|value| !value.is_empty())
+    else {
+        return Ok(None);
+    };
+
+    let without_comment = value.split(" #").next().unwrap_or_default();
+    let path = without_comment.trim().trim_matches(['\'', '"']);
+    match path.starts_with('/') {
+        true => Ok(Some(path.to_owned())),
+        false => Err(format!(
+            "{DIRECTORY_VARIABLE} is no absolute path; use '--service-dir'"
+        )),
+    }
 }
 
 /// Content of the file.
@@ -38,38 +54,65 @@ pub(super) struct ServiceFile<'a> {
     pub(super) default_key: Option<&'a str>,
     /// Value of `--service-dir`, if this or an earlier command has given it.
     pub(super) directory: Option<&'a str>,
+    /// Whether the file also sets the variables of a Vault client.
+    pub(super) has_vault_variables: bool,
 }
 
 impl ServiceFile<'_> {
-    /// Returns the text of the file, with the lines that the user has added to the `old` text.
-    pub(super) fn text(&self, old: &str) -> SecretString {
+    /// Returns the text of the file, with the lines that the user has added to the `old` file.
+    pub(super) fn text(&self, old: Option<&WrittenEnvironment>) -> SecretString {
         let [server, ca, api_key] = self.default_key.map_or(KES_VARIABLES, |_| MINIO_VARIABLES);
-        let directory = self.directory;
-
-        let mut start = assignment(server, &self.environment.servers.join(","));
-        if let Some(file) = self.environment.ca_file {
-            let path = Path::new(directory.unwrap_or(self.environment.directory)).join(file);
-            start += &assignment(ca, &path.to_string_lossy());
-        }
+        let mut start = self.connection(server, ca);
         start.extend(self.default_key.map(|key| assignment(DEFAULT_KEY, key)));
-        start.extend(directory.map(|directory| format!("{DIRECTORY_LINE}{directory}\n")));
+        start.extend(
+            self.directory
+                .map(|path| assignment(DIRECTORY_VARIABLE, path)),
+        );
 
         let secret = self.api_key.to_text();
         let mut parts = vec![&start, api_key, "=", secret.expose(), "\n"];
-        let added = old.lines().filter(|line| !is_generated(line));
+
+        let [server, ca, token] = VAULT_VARIABLES;
+        let for_vault = self.connection(server, ca);
+        if self.has_vault_variables {
+            parts.extend([&for_vault, token, "=", secret.expose(), "\n"]);
+        }
+
+        let added = old.into_iter().flat_map(|old| self.added_lines(old));
         parts.extend(added.flat_map(|line| [line, "\n"]));
         SecretString::new(parts.concat())
+    }
+
+    /// Returns the lines that set the variables `server` and `ca`.
+    fn connection(&self, server: &str, ca: &str) -> String {
+        let mut lines = assignment(server, &self.environment.servers.join(","));
+        if let Some(file) = self.environment.ca_file {
+            let path = Path::new(self.directory.unwrap_or(self.environment.directory)).join(file);
+            lines += &assignment(ca, &path.to_string_lossy());
+        }
+        lines
+    }
+
+    /// Returns the lines of `old` that the user has added.
+    fn added_lines<'a>(&self, old: &'a WrittenEnvironment) -> impl Iterator<Item = &'a str> {
+        let mut generated = [KES_VARIABLES, MINIO_VARIABLES].concat();
+        generated.extend([DEFAULT_KEY, DIRECTORY_VARIABLE]);
+
+        // Without a sidecar for Vault transit, the variables of Vault belong to the user.
+        let had_sidecar = old
+            .ca_file()
+            .is_some_and(|path| path.ends_with(sidecar::CERTIFICATE_FILE));
+        if self.has_vault_variables || (had_sidecar && !old.is_for_object_store()) {
+            generated.extend(VAULT_VARIABLES);
+        }
+
+        let lines = old.0.expose().lines();
+        lines.filter(move |line| {
+            !generated.contains(&line.split('=').next().unwrap_or_default().trim())
+        })
     }
 }
 
 fn assignment(variable: &str, value: &str) -> String {
     format!("{variable}={}\n", shell_word(value))
-}
-
-fn is_generated(line: &str) -> bool {
-    let variable = line.split('=').next().unwrap_or_default();
-    line.starts_with(DIRECTORY_LINE)
-        || variable == DEFAULT_KEY
-        || KES_VARIABLES.contains(&variable)
-        || MINIO_VARIABLES.contains(&variable)
 }

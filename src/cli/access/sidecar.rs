@@ -1,32 +1,41 @@
 //! The files of a sidecar: an edge server on an application's host, with the application's
 //! identity.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use keswick_access::authz::policy::Policy;
 use keswick_base::identity::Identity;
 use keswick_base::secret::SecretString;
+use keswick_client::{Client, ClientConfig, Credentials, TrustedServerCertificates};
+use keswick_config::edit;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::certificate::CertificateRequest;
+use keswick_wire::policy_request::WritePolicyRequest;
 use serde_json::json;
 
 use super::args::GrantArgs;
+use super::preset::SIDECAR_RULE;
+use crate::connect::{ConnectError, Connection};
+use crate::environment_file::EnvironmentFile;
 use crate::failure::Failure;
 use crate::files;
 use crate::identity::{IdentityError, key_pair};
 use crate::server::args::SIDECAR_CONFIG;
+use crate::terminal::output::shell_word;
 
 pub(super) const CERTIFICATE_FILE: &str = "sidecar.crt";
 const KEY_FILE: &str = "sidecar.key";
 
-const DEFAULT_PORT: u16 = 7370;
+const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7370);
 
 /// Line after which the user may add sections to the configuration.
 const LAST_LINE: &str = "# Append your own sections, such as 'telemetry', below this line.";
 
 /// The sidecar that an application has after `kes access grant`.
 pub(super) struct Sidecar {
-    port: u16,
+    /// Address on which the sidecar listens. The application always connects to 127.0.0.1.
+    address: SocketAddr,
     /// Text of the existing configuration. Empty for a new sidecar.
     old_config: SecretString,
 }
@@ -42,55 +51,161 @@ impl Sidecar {
             false => return Ok(None),
         };
 
-        let old_port =
-            value_after(&old_config, "address: 127.0.0.1:").and_then(|port| port.parse().ok());
-        let port = args.sidecar_port.or(old_port).unwrap_or(DEFAULT_PORT);
-        Ok(Some(Self { port, old_config }))
+        let old_address = address_in(&old_config);
+        let is_damaged = old_address.is_none() && !old_config.expose().is_empty();
+        if is_damaged && args.sidecar_port.is_none() {
+            return Err(Failure::Refused(format!(
+                "'{}' has no valid 'address'; correct the file, or use '--sidecar-port'",
+                path.display()
+            )));
+        }
+
+        let mut address = old_address.unwrap_or(DEFAULT_ADDRESS);
+        address.set_port(args.sidecar_port.unwrap_or(address.port()));
+        Ok(Some(Self {
+            address,
+            old_config,
+        }))
     }
 
     pub(super) fn url(&self) -> String {
-        format!("https://127.0.0.1:{}", self.port)
+        format!("https://127.0.0.1:{}", self.address.port())
     }
 
-    /// Returns the servers of the existing configuration, or `None` if it has no generated list.
+    /// Returns whether a running sidecar can apply the new configuration without a restart.
+    pub(super) fn can_reload(&self) -> bool {
+        address_in(&self.old_config) == Some(self.address)
+    }
+
+    /// Returns the servers of the existing configuration, or `None` if it has no list of them.
     pub(super) fn old_servers(&self) -> Option<Vec<String>> {
-        serde_json::from_str(value_after(&self.old_config, "    endpoint: ")?).ok()
+        servers_in(&self.old_config)
     }
 
     /// Returns whether the existing configuration trusts other certificates than `ca_file`.
     pub(super) fn has_other_ca_file(&self, ca_file: Option<&str>) -> bool {
-        let new = json!(ca_file.unwrap_or_default()).to_string();
-        value_after(&self.old_config, "      ca: ").is_some_and(|old| old != new)
+        setting(&self.old_config, &["keystore", "kes", "tls"], "ca")
+            .is_some_and(|old| old != ca_file.unwrap_or_default())
     }
 
-    /// Returns the configuration, or `None` if the existing one is current.
-    pub(super) fn new_config(
+    /// Returns the configuration for a client with the settings of `direct`.
+    pub(super) fn config(
         &self,
         identity: &Identity,
-        servers: &[String],
-        ca_file: Option<&str>,
-    ) -> Option<SecretString> {
+        direct: &EnvironmentFile<'_>,
+        serves_transit: bool,
+    ) -> SecretString {
+        let (_, appended) = split(&self.old_config);
+        let has_transit = appended.lines().any(|line| line.starts_with("transit:"));
+        let transit = match serves_transit && !has_transit {
+            true => "transit:\n  enabled: true\n",
+            false => "",
+        };
+        // Keep the usual address without quotes, because older releases read only that form.
+        let address = match self.address {
+            SocketAddr::V4(address) => address.to_string(),
+            SocketAddr::V6(address) => format!("'{address}'"),
+        };
+
         let generated = format!(
             include_str!("sidecar.template"),
-            port = self.port,
+            address = address,
+            transit = transit,
             identity = identity,
-            servers = json!(servers),
-            ca = json!(ca_file.unwrap_or_default()),
+            servers = json!(direct.servers),
+            ca = json!(direct.ca_file.unwrap_or_default()),
         );
+        SecretString::new([&generated, LAST_LINE, appended].concat())
+    }
 
-        let old = self.old_config.expose();
-        let appended = old.split_once(LAST_LINE).map_or("\n", |(_, rest)| rest);
-        let new = SecretString::new([&generated, LAST_LINE, appended].concat());
-        (new.expose() != old).then_some(new)
+    /// Returns whether `config` equals the existing configuration.
+    pub(super) fn has_config(&self, config: &SecretString) -> bool {
+        self.old_config.expose() == config.expose()
     }
 }
 
-/// Returns the rest of the first line that begins with `start`, or `None` if there is no such line.
-fn value_after<'a>(config: &'a SecretString, start: &str) -> Option<&'a str> {
-    config
-        .expose()
-        .lines()
-        .find_map(|line| line.strip_prefix(start))
+/// Returns the generated part of `config`, and what the user has appended.
+fn split(config: &SecretString) -> (&str, &str) {
+    let text = config.expose();
+    text.split_once(LAST_LINE).unwrap_or((text, "\n"))
+}
+
+/// Returns a setting in the generated part of `config`, or `None` if it can't be read.
+fn setting(config: &SecretString, section: &[&str], name: &str) -> Option<String> {
+    let mut settings = edit::settings(split(config).0, section).ok()?.into_iter();
+    settings.find_map(|(key, value)| (key == name).then_some(value))
+}
+
+/// Returns the address in `config`, or `None` if it has no port. An address on which 127.0.0.1
+/// would not reach the sidecar is replaced.
+fn address_in(config: &SecretString) -> Option<SocketAddr> {
+    let address = setting(config, &[], "address")?;
+    let (host, port) = address.rsplit_once(':')?;
+    let ip = match host {
+        "" | "0.0.0.0" => Ipv4Addr::UNSPECIFIED.into(),
+        "[::]" => std::net::Ipv6Addr::UNSPECIFIED.into(),
+        _ => DEFAULT_ADDRESS.ip(),
+    };
+    Some(SocketAddr::new(ip, port.parse().ok()?))
+}
+
+fn servers_in(config: &SecretString) -> Option<Vec<String>> {
+    edit::list(split(config).0, &["keystore", "kes", "endpoint"])
+}
+
+/// Returns the servers of the sidecar in `directory`, or `None` if they can't be read.
+pub(crate) fn configured_servers(directory: &Path) -> Option<Vec<String>> {
+    servers_in(&files::read_text(&directory.join(SIDECAR_CONFIG)).ok()?)
+}
+
+/// Connects to the sidecar that runs in `directory`, as its application.
+pub(crate) fn connect(directory: &Path) -> Result<Connection, Failure> {
+    let path = directory.join(SIDECAR_CONFIG);
+    let address = address_in(&files::read_text(&path)?)
+        .ok_or_else(|| Failure::Refused(format!("'{}' has no valid 'address'", path.display())))?;
+    let endpoint = format!("127.0.0.1:{}", address.port());
+
+    let client = Client::new(ClientConfig {
+        endpoints: vec![format!("https://{endpoint}")],
+        trust: TrustedServerCertificates::File(directory.join(CERTIFICATE_FILE)),
+        credentials: Credentials::Files {
+            chain: directory.join("client.crt"),
+            key: directory.join("client.key"),
+            identity: None,
+        },
+    });
+    Ok(Connection {
+        client: client.map_err(ConnectError::from)?,
+        endpoints: vec![endpoint],
+    })
+}
+
+/// Adds the rule for a sidecar's health check to `rules`, unless they allow that check. Returns the
+/// message of a usage error if they deny it.
+pub(super) fn allow_health_check(rules: &mut WritePolicyRequest) -> Result<(), &'static str> {
+    let is_allowed = |rules: &WritePolicyRequest| {
+        Policy::new(rules.allow.0.clone(), rules.deny.0.clone()).allows(SIDECAR_RULE)
+    };
+    if !is_allowed(rules) {
+        rules.allow.0.insert(SIDECAR_RULE.to_owned());
+    }
+    is_allowed(rules)
+        .then_some(())
+        .ok_or("a sidecar needs /v1/status, which the policy denies")
+}
+
+/// Returns what the user has to do with `directory`. `is_further_identity` says whether the
+/// application may already run with another one.
+pub(super) fn next_steps(directory: &str, is_further_identity: bool) -> String {
+    let mut text = format!(
+        "\nRun the sidecar on each of the application's hosts:\n\n    kes sidecar {}\n",
+        shell_word(directory)
+    );
+    if is_further_identity {
+        text += "\nIf this API key replaces another one, restart sidecar and application\n\
+                 together, host by host. In Kubernetes, give the Secrets new names.\n";
+    }
+    text
 }
 
 /// Creates the sidecar's private key and certificate, unless both exist. Returns whether it did.

@@ -18,6 +18,7 @@ use keswick_crypto::api_key::{ApiKey, ApiKeyError};
 use keswick_crypto::random::RandomError;
 use keswick_crypto::tls::certificate::{self, CertificateError};
 use keswick_crypto::tls::pem::{self, PemError};
+use rustls_pki_types::CertificateDer;
 
 use super::args::ConnectionFlags;
 use super::failure::Failure;
@@ -160,6 +161,7 @@ pub(crate) fn connect_for_service(flags: &ConnectionFlags) -> Result<Connection,
         Credentials::Certificate { .. } if !settings.needs_password() => Credentials::Files {
             chain: settings.cert_file.clone(),
             key: settings.key_file.clone(),
+            identity: None,
         },
         credentials => credentials,
     };
@@ -256,7 +258,7 @@ fn connection(
 }
 
 /// Chooses how to verify server certificates. Without `KES_CA_FILE`, also trusts this user's
-/// development server.
+/// development server, and MinIO's sidecar.
 fn trust(flags: &ConnectionFlags, endpoints: &[String]) -> TrustedServerCertificates {
     if flags.insecure {
         return TrustedServerCertificates::Insecure;
@@ -268,7 +270,15 @@ fn trust(flags: &ConnectionFlags, endpoints: &[String]) -> TrustedServerCertific
     let certificates = endpoints
         .iter()
         .filter_map(|endpoint| dev_trust::certificate_for(endpoint));
-    TrustedServerCertificates::Pinned(certificates.collect())
+    let of_minio = certificates_of_minio().unwrap_or_default();
+    TrustedServerCertificates::Pinned(certificates.chain(of_minio).collect())
+}
+
+/// Returns the certificates that a MinIO with this environment trusts, such as that of its sidecar.
+/// Returns `None` if the environment names no readable file.
+fn certificates_of_minio() -> Option<Vec<CertificateDer<'static>>> {
+    let path = std::env::var_os("MINIO_KMS_KES_CAPATH")?;
+    pem::certificates(files::read(Path::new(&path)).ok()?.expose()).ok()
 }
 
 /// Unvalidated connection settings from flags and the environment.

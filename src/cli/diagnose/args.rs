@@ -23,6 +23,9 @@ pub(crate) struct DiagnoseArgs {
     /// Also write a tar archive for a support request, without secrets
     #[arg(long, value_name = "FILE")]
     pub(crate) bundle: Option<PathBuf>,
+    /// Examine the sidecar that runs on this host with this directory
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["bundle", "server", "path"])]
+    pub(crate) sidecar: Option<PathBuf>,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,

@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 pub(crate) mod bundle;
+mod sidecar;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,8 +22,8 @@ use super::args::positional::Arguments;
 use super::args::{DiagnoseArgs, When};
 use super::directory::comparison::Comparison;
 use super::failure::Failure;
-use super::terminal::output::{Output, Style, json};
-use super::{connect, directory};
+use super::terminal::output::{Output, Style, json, print_note};
+use super::{access, connect, directory};
 
 /// Time after which the note about default keys is left out, so that it doesn't delay the rest.
 const DEFAULT_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +39,10 @@ struct Diagnosis {
 /// Runs the diagnosis. `command` is its name in usage errors.
 pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failure> {
     Arguments::new(command, &args.rest).finish()?;
-    let connection = connect::connect(&args.connection)?;
+    let connection = match &args.sidecar {
+        Some(directory) => access::sidecar::connect(directory)?,
+        None => connect::connect(&args.connection)?,
+    };
 
     let directory = directory::find(args.directory.path.as_deref())?;
 
@@ -74,13 +78,20 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     }
 
     let mut findings = diagnose(&observed);
+    if let Some(directory) = &args.sidecar {
+        findings.iter_mut().for_each(sidecar::adapt_advice);
+        let surveys = responses.iter().flat_map(|(_, survey)| survey);
+        findings
+            .extend(surveys.filter_map(|survey| sidecar::missed_reload(directory, &survey.server)));
+    }
+
     // Don't delay the findings about an outage.
     if let Some(directory) = directory.filter(|_| observed.has_ready_member())
         && let Some(comparison) = Comparison::with_client(&directory, &connection.client).await
     {
         findings.extend(comparison.findings());
-        findings.sort_by_key(|finding| finding.severity);
     }
+    findings.sort_by_key(|finding| finding.severity);
 
     let ok = findings
         .iter()
@@ -91,6 +102,10 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     match args.json {
         true => output.print_json(&diagnosis, true)?,
         false => output.print(&diagnosis.to_text(&output))?,
+    }
+
+    if args.sidecar.is_some() && !args.json {
+        print_note("for problems with keys and rights, run 'kes diagnose' at the cluster");
     }
 
     if let Some(path) = &args.bundle {

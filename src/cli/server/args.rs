@@ -7,17 +7,18 @@ use clap::Args;
 /// Name of a sidecar's configuration file in the directory of its application.
 pub(crate) const SIDECAR_CONFIG: &str = "sidecar.yml";
 
-/// Forward the requests of a MinIO on this host to a node that responds
+/// Forward the requests of an application on this host to a node that responds
 #[derive(Args)]
 #[command(
     override_usage = "kes sidecar [options] <directory>",
     after_help = "'kes access grant --sidecar' prepares the directory. The sidecar listens on \
                   127.0.0.1, admits\n\
-                  only that application, and holds no keys. It waits while the cluster is down.\n\n\
+                  only that application, and holds no keys. It waits while the cluster is down.\n\
+                  'kes diagnose --sidecar DIRECTORY' examines a running sidecar.\n\n\
                   Examples:\n    $ kes sidecar minio-access"
 )]
 pub(crate) struct SidecarArgs {
-    /// Only check the directory and the connection to the cluster
+    /// Only check the directory and the connection to each node
     #[arg(long)]
     pub(crate) check: bool,
     #[arg(hide = true, num_args = 0..)]

@@ -8,7 +8,7 @@ use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 
 use super::{client, get, respond_ok, settings};
 use crate::hedge::READS_PER_HEDGE;
-use crate::{ClientSettings, HttpClient, REMOTE_REQUESTS_MAX, Request};
+use crate::{ClientSettings, FailureScope, HttpClient, REMOTE_REQUESTS_MAX, Request};
 
 const SLOW: Fault = Fault::Delay(Duration::from_millis(600));
 
@@ -113,4 +113,38 @@ async fn a_health_check_selects_an_address_that_responds() {
         .expect("a response");
 
     assert_eq!(client.preferred_address(), &client.addresses()[2]);
+}
+
+#[tokio::test]
+async fn rejected_requests_do_not_wait_for_addresses_that_are_known_to_be_silent() {
+    let rejecting = FakeServer::start(|_| FakeResponse::empty(403));
+    let silent = server_with(&Fault::Hang);
+    let settings = ClientSettings {
+        failure_of: |response| (response.status == 403).then_some(FailureScope::Request),
+        ..settings(&[&rejecting, &silent, &silent])
+    };
+    let limit = settings.attempt_timeout;
+    let client = HttpClient::new(settings).expect("a client");
+
+    let read = get("/");
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(1);
+    let first = client.attempt(&read, &client.addresses()[1], false, deadline);
+    assert!(first.await.is_err());
+
+    let change = Request::new(Method::POST, "/");
+    let requests = [&read, &change].repeat(REMOTE_REQUESTS_MAX);
+    let responses = join_all(requests.into_iter().map(|request| client.send(request)));
+    for response in tokio::time::timeout(limit, responses)
+        .await
+        .expect("in time")
+    {
+        assert_eq!(response.expect("a response").status, 403);
+    }
+    assert_eq!(silent.count("POST"), 0);
+
+    silent.clear_faults();
+    let recovery = async { while client.send(&read).await.expect("a response").status != 200 {} };
+    tokio::time::timeout(limit, recovery)
+        .await
+        .expect("in time");
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use keswick_base::identity::Identity;
 use keswick_crypto::api_key::ApiKey;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -23,6 +24,8 @@ pub enum Credentials {
         chain: PathBuf,
         /// File with the unencrypted private key.
         key: PathBuf,
+        /// The identity that the files must keep, or `None` if they may get another key.
+        identity: Option<Identity>,
     },
     /// No client certificate. Most servers reject the connection.
     None,

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use keswick_base::identity::Identity;
 use keswick_base::os::os_error;
-use keswick_crypto::tls::pem;
+use keswick_crypto::tls::{certificate, pem};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;
 
@@ -43,12 +44,24 @@ fn no_certificate(path: &Path) -> TlsError {
     ))
 }
 
-/// Loads a certificate chain and its unencrypted private key.
+/// Loads a certificate chain and its unencrypted private key. They must have the `identity`, if one
+/// is given.
 pub(super) fn client_certificate(
-    chain: &Path,
+    path: &Path,
     key: &Path,
+    identity: Option<&Identity>,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
-    let chain = certificates(chain)?;
+    let chain = certificates(path)?;
+    let found = chain
+        .first()
+        .and_then(|own| certificate::identity_of(own).ok());
+    if identity.is_some() && identity != found.as_ref() {
+        return Err(TlsError::File(format!(
+            "'{}' has another identity, which needs a restart",
+            path.display()
+        )));
+    }
+
     let key = pem::private_key(&read(key)?, None)
         .map_err(|error| TlsError::File(format!("'{}': {error}", key.display())))?;
     Ok((chain, key))

@@ -45,6 +45,7 @@ impl TlsOptions {
             Some((chain, key)) => Credentials::Files {
                 chain: chain.clone(),
                 key: key.clone(),
+                identity: None,
             },
         };
         self.load_with_credentials(credentials)

@@ -161,6 +161,11 @@ impl KeystoreHandle {
         self.store().central().cloned()
     }
 
+    /// Returns whether this server is the sidecar of an application.
+    pub fn is_sidecar(&self) -> bool {
+        self.store().central().is_some_and(KesStore::is_sidecar)
+    }
+
     /// Runs a read-only keystore call. `operation` labels the call in metrics. `verb` and `name`
     /// appear in its tracing span.
     ///

@@ -6,6 +6,7 @@ use keswick_base::limits::KEY_DESCRIPTION_BYTES_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_http_client::{RemoteError, RemoteResponse, Request};
+use keswick_wire::error::NOT_ALLOWED;
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::key::{self, DeletedKeyList, KeyDescription};
 use keswick_wire::request;
@@ -14,6 +15,7 @@ use keswick_wire::signing::{self, SignResponse, SignatureRequest};
 use keswick_wire::transit::{HMAC_VERSION_HEADER, TransitQuery};
 use zeroize::Zeroizing;
 
+use super::denial::DenialEvidence;
 use super::error_mapping::{self};
 use super::{KesStore, STORE};
 use crate::StoreError;
@@ -215,8 +217,24 @@ impl KesStore {
         let request = request.header(HeaderName::from_static(key::DOTTED_NAMES_HEADER), "true");
         let request = request.map_err(|error| error.into_store(STORE))?;
 
-        let answer = self.shared.client.send(&request).await;
-        answer.map_err(|error| error.into_store(STORE))
+        let mut denial = DenialEvidence::default();
+        let mut record = |index, response: &RemoteResponse| {
+            denial.record(self.readiness_of_member(index), response);
+        };
+        let answer = self
+            .shared
+            .client
+            .send_observed(&request, &mut record)
+            .await;
+        let answer = answer.map_err(|error| error.into_store(STORE))?;
+
+        match self.is_sidecar() && denial.is_proven(&request, &answer) {
+            true => Err(StoreError::RejectedByCentral {
+                status: 403,
+                message: NOT_ALLOWED.to_owned(),
+            }),
+            false => Ok(answer),
+        }
     }
 
     /// Converts an error response into a `StoreError`, for requests that contain no client input.

@@ -6,7 +6,6 @@
 //! instead of reporting the key as absent.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::{HeaderName, Method};
@@ -24,7 +23,7 @@ use crate::remote::IntoStoreError as _;
 pub(super) const FAIL_BACK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl KesStore {
-    /// Returns whether this server is the sidecar of an object store.
+    /// Returns whether this server is the sidecar of an application.
     pub fn is_sidecar(&self) -> bool {
         self.shared.is_sidecar
     }
@@ -43,6 +42,11 @@ impl KesStore {
     /// Returns the readiness check for the servers of the central cluster.
     pub(super) fn readiness_request(&self) -> Result<Request, StoreError> {
         self.for_cluster(self.health_check("/v1/ready"))
+    }
+
+    /// Returns the readiness check to which the servers of all clusters respond with their ID.
+    pub(super) fn request_for_cluster_id(&self) -> Result<Request, StoreError> {
+        with_cluster_id(self.health_check("/v1/ready"), None)
     }
 
     /// Returns the check that also passes at a central server that only decrypts
@@ -67,51 +71,6 @@ impl KesStore {
         if self.shared.cluster_id.load().is_none() {
             self.shared.cluster_id.publish(cluster_id_in(answer));
         }
-    }
-
-    /// Asks all central servers for their cluster. Returns whether all of them have been replaced
-    /// by one other cluster, as after the restore of a snapshot, which is then used. Otherwise logs
-    /// the servers that are not used.
-    pub(super) async fn compare_clusters(&self) -> bool {
-        let (Some(known), Ok(request)) = (
-            self.cluster_id(),
-            with_cluster_id(self.health_check("/v1/ready"), None),
-        ) else {
-            return false;
-        };
-
-        let responses = self.shared.client.probe_all(&request).await.into_iter();
-        let ids: Vec<_> = responses
-            .map(|(endpoint, answer)| (endpoint, answer.ok().as_ref().and_then(cluster_id_in)))
-            .collect();
-
-        let mut others = ids
-            .iter()
-            .filter_map(|(endpoint, id)| Some((endpoint, id.as_ref().filter(|id| **id != known)?)));
-        let Some((endpoint, other)) = others.next() else {
-            return false;
-        };
-
-        let is_replaced = ids.iter().all(|(_, id)| id.as_ref() == Some(other));
-        if is_replaced {
-            tracing::warn!(
-                "all central servers now belong to cluster {other} instead of {known}; using that \
-                 cluster"
-            );
-            self.shared.cluster_id.publish(Some(other.clone()));
-        } else if !self
-            .shared
-            .has_logged_other_cluster
-            .swap(true, Ordering::Relaxed)
-        {
-            tracing::error!(
-                "the central server {endpoint} is not used: it belongs to cluster {other}, and the \
-                 keys are in cluster {known}. List only the servers of one cluster in \
-                 `keystore.kes.endpoint`"
-            );
-        }
-
-        is_replaced
     }
 
     /// Tests in the background whether a central server that is configured before the one in use
@@ -150,7 +109,7 @@ fn with_cluster_id(request: Request, id: Option<&str>) -> Result<Request, StoreE
     request.map_err(|error| error.into_store(STORE))
 }
 
-fn cluster_id_in(answer: &RemoteResponse) -> Option<String> {
+pub(super) fn cluster_id_in(answer: &RemoteResponse) -> Option<String> {
     let id = answer.headers.get(CLUSTER_ID_HEADER)?.to_str().ok()?;
     Some(id.to_owned())
 }

@@ -21,10 +21,19 @@ impl KesStore {
         enough: usize,
     ) -> Result<Vec<String>, StoreError> {
         let fetch = |mark: Option<String>| async move {
-            let pattern = mark.unwrap_or_else(|| pattern_for(prefix).to_owned());
+            let pattern = mark.unwrap_or_else(|| self.first_pattern(prefix));
             self.names(&pattern).await
         };
         all_pages(super::STORE, enough, fetch).await
+    }
+
+    /// Returns the pattern for the first page. A sidecar doesn't shorten `prefix`, because the
+    /// policy of its application may deny a shorter one.
+    fn first_pattern(&self, prefix: &str) -> String {
+        match pattern_for(prefix) {
+            shorter if self.is_sidecar() && shorter != prefix => format!("{prefix}*"),
+            pattern => pattern.to_owned(),
+        }
     }
 
     /// Fetches one page of names. Also returns the pattern that requests the next page, if there is

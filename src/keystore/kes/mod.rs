@@ -11,10 +11,12 @@
 mod aliases;
 mod call;
 mod change;
+mod denial;
 mod endpoints;
 mod error_mapping;
 mod list;
 mod open;
+mod server_checks;
 #[cfg(test)]
 mod tests;
 mod wrapping_key;
@@ -22,7 +24,6 @@ mod wrapping_key;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use keswick_base::identity::Identity;
@@ -56,7 +57,7 @@ pub struct KesConfig {
     pub login: KesAuthMethod,
     /// File or directory with CA certificates, used instead of the system's.
     pub ca: Option<PathBuf>,
-    /// Whether this server has the identity of an object store. That identity may call `/v1/status`
+    /// Whether this server has the identity of its application. That identity may call `/v1/status`
     /// but not `/v1/ready`, and its access may be interrupted, as during a restore.
     pub is_sidecar: bool,
 }
@@ -94,8 +95,7 @@ struct KesStoreInner {
     is_sidecar: bool,
     /// ID of the central cluster. `None` until a central server reports one.
     cluster_id: Published<Option<String>>,
-    /// Whether a central server of another cluster has been logged.
-    has_logged_other_cluster: AtomicBool,
+    checks: server_checks::ServerChecks,
     /// Time between two tests of the central servers that are configured before the one in use.
     fail_back_interval: Duration,
     /// Aliases whose lookup the central server has denied, each with the time of the denial.

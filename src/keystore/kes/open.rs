@@ -4,21 +4,21 @@
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use keswick_base::identity::Identity;
 use keswick_base::os::os_error;
 use keswick_base::tasks::published::Published;
-use keswick_base::tasks::task;
 use keswick_crypto::tls::{certificate, pem};
+use keswick_http_client::tls::Credentials;
 use keswick_http_client::{
-    ClientSettings, HttpClient, REMOTE_REQUESTS_MAX, Roots, SetUpError, TlsOptions,
+    ClientSettings, HttpClient, REMOTE_REQUESTS_MAX, RemoteError, Roots, SetUpError, TlsOptions,
 };
 use rustix::process::{Resource, getrlimit};
 use zeroize::Zeroizing;
 
 use super::endpoints::{FAIL_BACK_INTERVAL, is_ready};
+use super::server_checks::ServerChecks;
 use super::{KesAuthMethod, KesConfig, KesStore, KesStoreInner, STORE, error_mapping};
 use crate::StoreError;
 use crate::remote::IntoStoreError as _;
@@ -41,14 +41,8 @@ impl KesStore {
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         self.check().await?;
 
-        if self.shared.client.addresses().len() > 1 {
-            let store = self.clone();
-            // Don't delay the start, because some central servers may not respond.
-            drop(task::spawn_unsupervised(async move {
-                store.compare_clusters().await
-            }));
-        }
-
+        // Don't delay the start, because some central servers may not respond.
+        self.start_server_checks_if_due();
         Ok(())
     }
 
@@ -71,14 +65,13 @@ impl KesStore {
             addresses.push(rest::address(SECTION, &to_https_url(endpoint)?)?);
         }
 
-        let (identity, credentials_setting) = match &config.login {
-            KesAuthMethod::ApiKey(key) => (key.identity(), "credentials.key"),
-            KesAuthMethod::Certificate { certificate, .. } => {
-                (identity_of(certificate)?, "tls.cert")
-            }
+        let identity = config.login.identity()?;
+        let credentials_setting = match &config.login {
+            KesAuthMethod::ApiKey(_) => "credentials.key",
+            KesAuthMethod::Certificate { .. } => "tls.cert",
         };
 
-        let client = client(config, ClientSettings::new(STORE, addresses));
+        let client = client(config, &identity, ClientSettings::new(STORE, addresses));
         let client = client.map_err(|error| setting_error("tls", error.to_string()))?;
 
         Ok(Self {
@@ -91,7 +84,7 @@ impl KesStore {
                 is_sidecar: config.is_sidecar,
                 cluster_id: Published::new(None),
                 denied_aliases: Published::new(HashMap::new()),
-                has_logged_other_cluster: AtomicBool::new(false),
+                checks: ServerChecks::default(),
                 fail_back_interval: FAIL_BACK_INTERVAL,
             }),
         })
@@ -99,6 +92,8 @@ impl KesStore {
 
     /// Checks that the central server is ready, and returns the latency of the check.
     pub(super) async fn probe(&self) -> Result<Duration, StoreError> {
+        self.start_server_checks_if_due();
+
         let began = Instant::now();
         let probe = async || {
             let request = self.readiness_request()?;
@@ -126,9 +121,10 @@ impl KesStore {
         let answer = client
             .probe_addresses_with_retries(&request, |answer| answer.status == 200)
             .await;
-        let answer = answer.map_err(|error| {
-            setting_error("endpoint", error.to_string()).transient_if(error.may_end_by_itself())
-        })?;
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(error) => return Err(self.no_response_error(&error).await),
+        };
 
         if answer.status == 200 {
             self.record_cluster_id(&answer);
@@ -150,6 +146,32 @@ impl KesStore {
 
         let error = error_mapping::not_ready(&answer, &self.shared.identity);
         Err(setting_error("endpoint", error.to_string()).transient_if(answer.status >= 500))
+    }
+
+    /// Returns an error that names each central server. `last` is the error of one of them.
+    async fn no_response_error(&self, last: &RemoteError) -> RestOpenError {
+        // Ignore a timeout: the message then says which servers have not responded yet.
+        let _ = tokio::time::timeout(Duration::from_secs(1), self.check_servers()).await;
+
+        let text = match &self.server_problems()[..] {
+            [] | [_] => last.to_string(),
+            problems => problems.join("; "),
+        };
+        setting_error("endpoint", text).transient_if(last.may_end_by_itself())
+    }
+}
+
+impl KesAuthMethod {
+    /// Returns the identity of the credentials.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if the certificate file is unusable.
+    pub fn identity(&self) -> Result<Identity, RestOpenError> {
+        match self {
+            Self::ApiKey(key) => Ok(key.identity()),
+            Self::Certificate { certificate, .. } => identity_of(certificate),
+        }
     }
 }
 
@@ -174,15 +196,23 @@ fn to_https_url(endpoint: &str) -> Result<String, RestOpenError> {
     }
 }
 
-fn client(config: &KesConfig, settings: ClientSettings) -> Result<HttpClient, SetUpError> {
-    let client_certificate = match &config.login {
-        KesAuthMethod::ApiKey(_) => None,
-        KesAuthMethod::Certificate { certificate, key } => Some((certificate.clone(), key.clone())),
+fn client(
+    config: &KesConfig,
+    identity: &Identity,
+    settings: ClientSettings,
+) -> Result<HttpClient, SetUpError> {
+    let credentials = match config.login.clone() {
+        KesAuthMethod::ApiKey(key) => Credentials::ApiKey(key),
+        KesAuthMethod::Certificate { certificate, key } => Credentials::Files {
+            chain: certificate,
+            key,
+            identity: config.is_sidecar.then(|| identity.clone()),
+        },
     };
     let settings = ClientSettings {
         tls: TlsOptions {
             roots: config.ca.clone().map_or(Roots::System, Roots::Only),
-            client_certificate,
+            client_certificate: None,
         },
         status_of: error_mapping::status_of,
         failure_of: error_mapping::failure_of,
@@ -190,10 +220,7 @@ fn client(config: &KesConfig, settings: ClientSettings) -> Result<HttpClient, Se
         ..settings
     };
 
-    match &config.login {
-        KesAuthMethod::ApiKey(key) => HttpClient::with_api_key(settings, key.clone()),
-        KesAuthMethod::Certificate { .. } => HttpClient::new(settings),
-    }
+    HttpClient::with_credentials(settings, credentials)
 }
 
 /// Returns the identity of the certificate in the PEM file `path`.

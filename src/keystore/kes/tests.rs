@@ -9,7 +9,8 @@ use keswick_crypto::api_key::ApiKey;
 use keswick_http_client::CIRCUIT_FAILURES;
 use keswick_test_services::pki::TempCertificateDirectory;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault};
-use keswick_wire::error::KEY_DISABLED;
+use keswick_wire::cluster::CLUSTER_ID_HEADER;
+use keswick_wire::error::{KEY_DISABLED, NOT_ALLOWED};
 use serde_json::json;
 
 use super::{KesAuthMethod, KesConfig, KesStore, KesWrappingKey};
@@ -359,4 +360,68 @@ async fn a_key_of_the_central_server_wraps_secrets() {
         matches!(refused, StoreError::Unavailable { .. }),
         "{refused:?}"
     );
+}
+
+#[tokio::test]
+async fn a_create_on_an_expired_connection_is_repeated() {
+    let pki = TempCertificateDirectory::generate();
+    let server = fake(&pki);
+    let store = open(&pki, &[&server]).await;
+
+    let expired = FakeResponse::empty(408).header("connection", "close");
+    server.inject(&Fault::Answer(expired), 1);
+    create(&store, "new").await.expect("created");
+}
+
+/// Starts a node of `cluster` in `phase`, which responds to a key request with `status`. Without a
+/// `cluster`, it denies the status request too.
+fn node(
+    pki: &TempCertificateDirectory,
+    (cluster, phase, status): (&'static str, &'static str, u16),
+) -> FakeServer {
+    FakeServer::start_tls(pki.server(false), move |request| {
+        match request.path == "/v1/status" && !cluster.is_empty() {
+            true => FakeResponse::json(200, &json!({ "phase": phase }))
+                .header(CLUSTER_ID_HEADER, cluster),
+            false => {
+                FakeResponse::json(status, &json!({ "message": NOT_ALLOWED, "plaintext": "" }))
+            }
+        }
+    })
+}
+
+#[tokio::test]
+async fn a_sidecar_passes_on_only_a_denial_of_its_own_cluster_that_no_node_contradicts() {
+    let pki = TempCertificateDirectory::generate();
+    let denies = ("own", "ready", 403);
+    let sealed = ("own", "sealed", 503);
+    let unknown = ("", "", 403);
+
+    for (one, other, expected, problems) in [
+        (denies, denies, Err(true), 0),
+        (denies, sealed, Err(true), 1),
+        (denies, unknown, Err(true), 1),
+        (denies, ("own", "ready", 200), Ok(()), 0),
+        (denies, ("own", "ready", 503), Err(false), 0),
+        (sealed, ("other", "ready", 403), Err(false), 2),
+        (sealed, unknown, Err(false), 2),
+        (unknown, unknown, Err(false), 2),
+    ] {
+        for order in [[one, other], [other, one]] {
+            let nodes = order.map(|kind| node(&pki, kind));
+            let mut config = config(&pki, &nodes.each_ref());
+            config.is_sidecar = true;
+            let store = KesStore::new(&config).unwrap_or_else(|error| panic!("{error}"));
+            store.shared.cluster_id.publish(Some("own".to_owned()));
+            store.check_servers().await;
+
+            let result = store.decrypt("key", b"", b"").await.map(drop);
+            assert_eq!(
+                result.map_err(|error| error.is_denial_of_client()),
+                expected,
+                "{order:?}"
+            );
+            assert_eq!(store.server_problems().len(), problems, "{order:?}");
+        }
+    }
 }

@@ -306,6 +306,15 @@ async fn check_keystore_access(
     findings: &mut Findings,
 ) -> Result<(), NodeError> {
     let mut warn = |text: String| findings.warnings.push(format!("{section}: {text}"));
+    if let Some(central) = store.central() {
+        central.check_servers().await;
+        central.server_problems().into_iter().for_each(&mut warn);
+        // The application of a sidecar may not need the permissions that are checked below.
+        if central.is_sidecar() {
+            return Ok(());
+        }
+    }
+
     if let Err(error) = store.status().await {
         warn(error.to_string());
         return Ok(());

@@ -341,6 +341,7 @@ fn applied_settings(prepared: &PreparedConfig, telemetry: &Telemetry) -> Applied
     AppliedSettings {
         started_at: telemetry.started_at,
         keystore: prepared.keystore.prints,
+        sidecar_identity: prepared.sidecar_identity.clone(),
         tls: prepared.tls_settings.clone(),
         other_addresses: prepared.other_addresses.clone(),
     }
@@ -493,11 +494,7 @@ pub(crate) fn serve(
     tls: Published<TlsState>,
     watch: ActorExitGuard,
 ) -> Result<Addr<IngressActor>, NodeError> {
-    let is_sidecar = api
-        .gateway
-        .central()
-        .is_some_and(|central| central.is_sidecar());
-    let threads = ThreadCounts::detect(if is_sidecar {
+    let threads = ThreadCounts::detect(if api.gateway.is_sidecar() {
         SIDECAR_WORKERS
     } else {
         ThreadCounts::WORKERS_MAX

@@ -7,5 +7,6 @@ pub(crate) mod prepare;
 pub(crate) mod restart_check;
 pub(crate) mod restarts;
 pub(crate) mod server;
+mod sidecar;
 pub(crate) mod waiting;
 pub(crate) mod writable;

@@ -9,6 +9,7 @@ use keswick_access::authz::policy_set::PolicySet;
 use keswick_api::ingress::tls::TlsState;
 use keswick_api::{AwsSettings, ConfigSummary, PortApis, RouteSettingsTable};
 use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
 use keswick_base::name::is_valid_name;
 use keswick_base::os::system;
 use keswick_cluster::{InMemoryKeyStore, KeyLifecycleSettings};
@@ -33,6 +34,7 @@ use crate::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
 use crate::logs::{Telemetry, error_levels, format};
 use crate::secrets::protection::repetition;
 use crate::secrets::unseal::ConfigFile;
+use crate::startup::sidecar;
 use crate::startup::waiting::SlowStepNotice;
 use crate::tls::TlsSettings;
 use crate::{audit_log, config_summary, logins, policies, routes};
@@ -74,6 +76,8 @@ pub struct PreparedConfig {
     /// Maximum number of keys that get their own usage metrics.
     pub(crate) metric_keys: usize,
     pub(crate) summary: ConfigSummary,
+    /// The identity that a sidecar serves. `None` for other servers.
+    pub(crate) sidecar_identity: Option<Identity>,
     /// Path of the configuration file. `None` for a development server, and for a reload.
     pub(crate) path: Option<PathBuf>,
 }
@@ -84,6 +88,8 @@ pub struct AppliedSettings {
     /// Start of the process, which is the creation time of the configured policies.
     pub(crate) started_at: Timestamp,
     pub(crate) keystore: StoreFingerprints,
+    /// The identity that a sidecar serves. `None` for other servers.
+    pub(crate) sidecar_identity: Option<Identity>,
     /// `None` for a development server, which has no TLS files.
     pub(crate) tls: Option<TlsSettings>,
     /// The additional addresses that the node listens on.
@@ -97,6 +103,8 @@ pub(crate) struct NonKeystoreConfig {
     pub(crate) policies: PolicySet,
     pub(crate) cluster: Option<PreparedCluster>,
     pub(crate) logins: Logins,
+    /// The identity that a sidecar serves. `None` for other servers.
+    pub(crate) sidecar_identity: Option<Identity>,
     /// Warnings about the configuration.
     pub(crate) warnings: Vec<String>,
 }
@@ -120,7 +128,13 @@ impl NonKeystoreConfig {
             return Err(NodeError::Cluster(refusal.to_owned()));
         }
 
-        let tls = tls.load()?;
+        let mut tls = tls.load()?;
+        let sidecar_identity = sidecar::identity(config)?;
+        if sidecar_identity.is_some() {
+            // The running application trusts only the current certificate.
+            tls.stop_watching_files();
+        }
+
         let policies = policies::from_config(config, started_at)?;
         for name in &config.keys {
             if !is_valid_name(name) {
@@ -168,6 +182,7 @@ impl NonKeystoreConfig {
         let root_keys = cluster.as_ref().map(|cluster| cluster.root_keys.ids());
         Ok(Self {
             tls,
+            sidecar_identity,
             logins: logins::load(config, &root_keys.unwrap_or_default())?,
             policies,
             cluster,
@@ -236,7 +251,15 @@ impl PreparedConfig {
             cluster,
             logins,
             warnings,
+            sidecar_identity,
         } = NonKeystoreConfig::of(&config, &tls_settings, started_at)?;
+        let served = applied.and_then(|applied| applied.sidecar_identity.as_ref());
+        if served
+            .zip(sidecar_identity.as_ref())
+            .is_some_and(|(old, new)| old != new)
+        {
+            return Err(NodeError::OtherSidecarIdentity);
+        }
 
         let summary = config_summary::summarize(&config, &logins);
         let mut routes = routes::table(&config);
@@ -309,6 +332,7 @@ impl PreparedConfig {
             exports,
             metric_keys,
             summary,
+            sidecar_identity,
             path: None,
             address: config.address,
             in_memory: None,
@@ -350,6 +374,7 @@ impl PreparedConfig {
             audit: None,
             tls: TlsState::development(vec![dev.certificate], dev.key)?,
             tls_settings: None,
+            sidecar_identity: None,
             policies: PolicySet::new(admin.clone(), started_at, std::iter::empty())?,
             routes: RouteSettingsTable::new(&[], None, AwsSettings::default()),
             other_addresses: Vec::new(),

@@ -96,6 +96,7 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
                 outcome: "ok",
                 times: times.view(),
             }],
+            endpoints: vec![("https://node1:7373".to_owned(), true)],
             remote: Some(RemoteKeystoreStats {
                 hedges: 1,
                 retries: 1,

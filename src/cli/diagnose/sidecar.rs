@@ -1,0 +1,44 @@
+//! Adapts a diagnosis to a sidecar, which has no admin, and one client.
+
+use std::path::Path;
+
+use keswick_diagnosis::{Finding, Severity};
+use keswick_wire::diagnosis::NodeReport;
+
+use crate::access::sidecar::configured_servers;
+
+/// Replaces the advice that only fits other servers.
+pub(super) fn adapt_advice(finding: &mut Finding) {
+    finding.action = match finding.code {
+        "server_unreachable" => {
+            "check that the sidecar runs. If the directory has a new API key, the sidecar still \
+             serves the old one: restart sidecar and application together"
+        }
+        "handshake" | "denied" => {
+            "if this client is the application, give it the API key and the sidecar.crt of this \
+             directory, and restart it"
+        }
+        "reload_failed" => "read the cause in the sidecar's log, correct the files, and reload",
+        "keystore" | "central_server" => {
+            "check the nodes and the firewall. For a wrong address or servers.crt, or after HTTP \
+             403, repeat 'kes access grant', and install its files; see deploy/sidecar.md"
+        }
+        _ => finding.action,
+    };
+}
+
+/// Returns a finding if the sidecar with this `report` doesn't use the nodes of its `directory`.
+pub(super) fn missed_reload(directory: &Path, report: &NodeReport) -> Option<Finding> {
+    let used = &report.keystore.as_ref()?.location;
+    let configured = configured_servers(directory)?.join(", ");
+
+    let message = format!("the sidecar uses {used}, but its directory has {configured}");
+    (used.starts_with("https://") && *used != configured).then(|| {
+        Finding::new(
+            Severity::Warning,
+            "reload_needed",
+            message,
+            "reload the sidecar",
+        )
+    })
+}

@@ -1,0 +1,193 @@
+//! Checks each central server, including those that are not in use, and keeps the latest results.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keswick_base::tasks::task;
+use keswick_http_client::{RemoteError, RemoteResponse, origin};
+use tokio::time::Instant;
+
+use super::KesStore;
+use super::endpoints::{cluster_id_in, is_ready, unready_phase};
+use super::error_mapping::message;
+
+/// Shortest time between two checks in the background, which each status request can start.
+const CHECK_PAUSE: Duration = Duration::from_secs(2);
+
+/// The results of the health checks.
+#[derive(Default)]
+pub(super) struct ServerChecks(Mutex<Results>);
+
+#[derive(Default)]
+struct Results {
+    /// When the last check in the background has begun.
+    began: Option<Instant>,
+    /// The latest result of each server, by the index of its address.
+    latest: BTreeMap<usize, Check>,
+}
+
+/// Result of a health check of one server.
+struct Check {
+    began: Instant,
+    /// Cluster of the server. `None` if the request has failed, or the server reports no cluster.
+    cluster_id: Option<String>,
+    /// Message that names the server, and says why it is not ready. `None` if it is ready.
+    problem: Option<String>,
+}
+
+impl Check {
+    fn new(began: Instant, server: &str, result: &Result<RemoteResponse, RemoteError>) -> Self {
+        let problem = match result {
+            Ok(response) if is_ready(response) => None,
+            Ok(response) => Some(match unready_phase(response) {
+                Some(phase) => format!("{server} is not ready: {phase}"),
+                None => format!("{server}: HTTP {}: {}", response.status, message(response)),
+            }),
+            Err(error) => Some(error.to_string()),
+        };
+        Self {
+            began,
+            cluster_id: result.as_ref().ok().and_then(cluster_id_in),
+            problem,
+        }
+    }
+}
+
+impl KesStore {
+    /// Returns whether each server is checked. Otherwise the keystore's health is that of its only
+    /// server.
+    fn checks_each_server(&self) -> bool {
+        self.is_sidecar() || self.shared.client.addresses().len() > 1
+    }
+
+    /// Runs [`Self::check_servers`] in the background, unless that has just been done.
+    pub(super) fn start_server_checks_if_due(&self) {
+        let mut results = self.results();
+        if results.began.is_none_or(|at| at.elapsed() >= CHECK_PAUSE) {
+            results.began = Some(Instant::now());
+            let store = self.clone();
+            drop(task::spawn_unsupervised(async move {
+                store.check_servers().await
+            }));
+        }
+    }
+
+    /// Checks all central servers. Records each result as it arrives, so the caller may cancel.
+    pub async fn check_servers(&self) {
+        if self.checks_each_server() {
+            self.compare_clusters().await;
+        }
+    }
+
+    /// Checks all central servers. Returns whether one other cluster has replaced all of them, as
+    /// after the restore of a snapshot. That cluster is then used.
+    pub(super) async fn compare_clusters(&self) -> bool {
+        let known = self.cluster_id();
+        let indexes = 0..self.shared.client.addresses().len();
+        let ids = join_all(indexes.map(|index| self.check_server(index))).await;
+
+        let (Some(known), Some(Some(other))) = (known, ids.first()) else {
+            return false;
+        };
+        let is_replaced = *other != known && ids.iter().all(|id| id.as_ref() == Some(other));
+        if is_replaced {
+            tracing::warn!(
+                "all central servers now belong to cluster {other} instead of {known}; using that \
+                 cluster"
+            );
+            self.shared.cluster_id.publish(Some(other.clone()));
+        }
+        is_replaced
+    }
+
+    /// Checks the server at `index`, and logs a change. Returns its cluster ID, if it reports one.
+    async fn check_server(&self, index: usize) -> Option<String> {
+        let began = Instant::now();
+        let address = &self.shared.client.addresses()[index];
+        let request = self.request_for_cluster_id().ok()?;
+        let result = self.shared.client.probe(&request, address).await;
+
+        let server = origin(address);
+        let check = Check::new(began, &server, &result);
+        let cluster_id = check.cluster_id.clone();
+
+        let latest = &mut self.results().latest;
+        let previous = latest.get(&index);
+        // A check that has timed out can end after a later one.
+        if previous.is_none_or(|previous| previous.began <= began) {
+            self.log_change(&server, previous, &check);
+            latest.insert(index, check);
+        }
+        cluster_id
+    }
+
+    fn log_change(&self, server: &str, previous: Option<&Check>, check: &Check) {
+        let had_problem = previous.is_some_and(|previous| previous.problem.is_some());
+        let has_same_id = previous.is_some_and(|previous| previous.cluster_id == check.cluster_id);
+
+        match (self.other_cluster(server, check), &check.problem) {
+            (Some(problem), _) if !has_same_id => tracing::error!("the central server {problem}"),
+            (None, Some(problem)) if !had_problem => {
+                tracing::warn!("a central server has failed its check: {problem}");
+            }
+            (None, None) if had_problem => tracing::info!("the central server {server} is ready"),
+            _ => {}
+        }
+    }
+
+    /// Returns a message if `check` shows that `server` belongs to another cluster.
+    fn other_cluster(&self, server: &str, check: &Check) -> Option<String> {
+        let known = self.cluster_id()?;
+        let other = check.cluster_id.as_ref().filter(|id| **id != known)?;
+        Some(format!(
+            "{server} is not used: it belongs to cluster {other}, and the keys are in cluster \
+             {known}. List only the servers of one cluster in `keystore.kes.endpoint`"
+        ))
+    }
+
+    /// Returns the address of each checked server, with a message unless its latest check passed.
+    pub fn server_states(&self) -> BTreeMap<String, Option<String>> {
+        let latest = &self.results().latest;
+        let servers = self
+            .shared
+            .client
+            .addresses()
+            .iter()
+            .map(origin)
+            .enumerate();
+        let states = servers.map(|(index, server)| {
+            let problem = match latest.get(&index) {
+                Some(check) => self
+                    .other_cluster(&server, check)
+                    .or_else(|| check.problem.clone()),
+                None => Some(format!("{server} has not responded yet")),
+            };
+            (server, problem)
+        });
+        states.filter(|_| self.checks_each_server()).collect()
+    }
+
+    /// Returns a message for each central server that has not passed its latest check.
+    pub fn server_problems(&self) -> Vec<String> {
+        self.server_states().into_values().flatten().collect()
+    }
+
+    /// Returns whether the server at `index` was ready at its latest check. Returns `None` unless
+    /// that check has succeeded with the known cluster ID.
+    pub(super) fn readiness_of_member(&self, index: usize) -> Option<bool> {
+        let latest = &self.results().latest;
+        let check = latest.get(&index)?;
+        (check.cluster_id == Some(self.cluster_id()?)).then_some(check.problem.is_none())
+    }
+
+    fn results(&self) -> MutexGuard<'_, Results> {
+        // Ignore poisoning: each result is replaced as a whole.
+        self.shared
+            .checks
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
