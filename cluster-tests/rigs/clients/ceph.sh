@@ -5,6 +5,8 @@
 set -euo pipefail
 # shellcheck source=cluster-tests/rigs/clients/steps.sh
 . "$(dirname "$0")/steps.sh"
+# shellcheck source=cluster-tests/rigs/clients/sidecar.sh
+. "$here/sidecar.sh"
 
 mode=${3:-}
 [[ $mode == sse-s3 || $mode == sse-kms || $mode == kv ]] || fail "name a mode: sse-s3, sse-kms or kv"
@@ -62,14 +64,18 @@ run_ceph radosgw-admin user create --uid=user --display-name=user --access-key=a
 
 check_gateway_runs() { kill -0 "${daemons[radosgw]}" 2>/dev/null || fail "the gateway has exited"; }
 
+reconnect() {
+    connect "$@"
+    restart_gateway "$KES_SERVER" "$api_key" "$SSL_CERT_FILE"
+}
+
 # Restarts the gateway with the settings of the manual, except for the address and the paths.
 # Fails if the previous gateway has exited, so that the restart does not hide a crash.
-reconnect() {
+restart_gateway() { # URL TOKEN CA-FILE
     [ -z "${daemons[radosgw]:-}" ] || check_gateway_runs
-    connect "$@"
-    (umask 077 && printf %s "$api_key" >kes.token)
-    cp "$SSL_CERT_FILE" kes-ca.pem
-    sed -n "/^rgw crypt/{s|https://kes.example.org:7373|$KES_SERVER|; s|/etc/ceph|$work|; p}" \
+    (umask 077 && printf %s "$2" >kes.token)
+    cp "$3" kes-ca.pem
+    sed -n "/^rgw crypt/{s|https://kes.example.org:7373|$1|; s|/etc/ceph|$work|; p}" \
         "$checkout/src/docs/connect/vault-transit.md" | cat base.conf - >ceph.conf
     [ "$mode" != kv ] || sed -i '/^rgw crypt sse s3/d; s|/v1/transit$|/v1/secret/data/ceph|; s/engine = transit$/engine = kv/' ceph.conf
     start_ceph radosgw -n client.rgw
@@ -179,6 +185,30 @@ kv_steps() {
     key=orders
 }
 
+read_object() { [ "$(decrypt "$key" small-0)" = "$secret" ]; }
+upload_object() { encrypt "$key" "$SRANDOM"; }
+sidecar_steps() {
+    local key=$key section="Grant access"
+    step "behind the sidecar, no request fails while each node does"
+    [ "$mode" != sse-s3 ] || section="Ceph with SSE-S3"
+    zone=${key%%.*} start_sidecar "$section"
+    restart_gateway "$sidecar" "$(cat store-access/apikey)" store-access/sidecar.crt
+    if [ "$mode" = sse-kms ]; then
+        rejects "$denied" decrypt "$other" large
+        create_bucket store-data
+        encrypt "$key" small-0
+    fi
+    survives_failing_nodes read_object upload_object
+    [ "$mode" != sse-s3 ] || deletes_key_with_bucket
+}
+
+deletes_key_with_bucket() {
+    create_bucket temporary
+    s3 DELETE temporary/large
+    s3 DELETE temporary
+    prints "$key" "$kes" key ls --deleted
+}
+
 step "tutorial"
 head -c 10000000 /dev/urandom >large
 split --bytes 8M large part-
@@ -202,16 +232,14 @@ done
 
 disabled="InvalidArgument.*Failed to retrieve the actual key"
 denied="AccessDenied.*Failed to retrieve the actual key"
+[ "$mode" = kv ] || sidecar_steps
 if [ "$mode" = kv ]; then kv_steps; else common_steps "$key" "$other" "$denied" generate decrypt; fi
 
 if [ "$mode" = sse-s3 ]; then
     step "with the policy of the manual, the gateway creates a key and deletes it with its bucket"
     restricted=$(api_key_for "${key%%.*}.*" create generate decrypt schedule delete)
     reconnect 2 "$restricted"
-    create_bucket temporary
-    s3 DELETE temporary/large
-    s3 DELETE temporary
-    prints "$key" "$kes" key ls --deleted
+    deletes_key_with_bucket
 else
     step "a missing key"
     reconnect 2

@@ -1,13 +1,13 @@
-"""Runs SeaweedFS with a transit engine, for from-vault.sh: with_seaweedfs.py WEED
+"""Runs SeaweedFS with a transit engine, for shell scripts: with_seaweedfs.py WEED
 
-Reads the commands `start URL TOKEN CA`, `write` and `read`.
+Reads the commands `start URL TOKEN CA`, `print_access`, `write` and `read`.
 """
 import os
 import signal
 import sys
 from pathlib import Path
 
-from weed import Bucket, Weed
+from weed import ACCESS_KEY, SECRET_KEY, Bucket, Weed
 
 weed = Weed(Path(sys.argv[1]), Path.cwd())
 bucket = Bucket(weed, "moved")
@@ -16,6 +16,10 @@ objects: list[bytes] = []
 
 def start(url: str, token: str, ca: str) -> None:
     weed.start({"type": "openbao", "address": url, "token": token, "ca_cert": ca})
+
+
+def print_access() -> None:
+    print(weed.url("s3"), f"{ACCESS_KEY}:{SECRET_KEY}")
 
 
 def write() -> None:
