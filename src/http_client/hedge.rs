@@ -169,7 +169,13 @@ impl HttpClient {
         let mut next = first + 1;
         let mut pause = Duration::ZERO;
         let mut failure = Err(RemoteError::Overloaded);
+        let mut hedged = Vec::new();
         loop {
+            // Once the first address has rejected the request, don't wait for silent ones.
+            if failure.is_ok() && hedged.iter().all(|index| self.addresses.is_silent(*index)) {
+                return (first, failure);
+            }
+
             let admitted = async move {
                 sleep(pause).await;
                 hedging.admit().await
@@ -182,16 +188,17 @@ impl HttpClient {
                         return (index, Ok(response));
                     }
                     Some((index, result)) if index == first => failure = result,
-                    Some(_) => pause = Duration::ZERO,
+                    Some((index, _)) => {
+                        hedged.retain(|other| *other != index);
+                        pause = Duration::ZERO;
+                    }
                 },
                 slot = admitted, if next < first + self.addresses.count() => {
                     in_flight.push(Either::Right(async move {
                         let _slot = slot;
-                        match self.addresses.is_silent(next) {
-                            true => Box::pin(self.brief_attempt(request, next, deadline)).await,
-                            false => attempt(next).await,
-                        }
+                        attempt(next).await
                     }));
+                    hedged.push(next);
                     next += 1;
                     pause = hedging.delay();
                 }
