@@ -5,11 +5,7 @@
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")
 cd "$here/../../.."
-. scripts/testing/conda.sh
-. scripts/testing/pip.sh
-HELM=${HELM:-$(conda_install helm kubernetes-helm=3.19.0)/helm}
-python=$(realpath -m "${CARGO_TARGET_DIR:-target}")/helm/python
-pip_install "$python" "$here/requirements.txt"
+. cluster-tests/rigs/helm/install.sh
 cd scripts/helm
 
 # shellcheck source=cluster-tests/rigs/common/checks.sh
@@ -65,7 +61,7 @@ done <<OPTIONS
 --values $work/init.yaml
 OPTIONS
 for version in "$kubernetes" "$oldest"; do
-    "$python/bin/python" "$here/schemas.py" "$version/api/openapi-spec/swagger.json" "${crds[@]}" <"$work/manifests.yaml"
+    "$helm_python/bin/python" "$here/schemas.py" "$version/api/openapi-spec/swagger.json" "${crds[@]}" <"$work/manifests.yaml"
 done
 
 step "values that cannot work are refused"
