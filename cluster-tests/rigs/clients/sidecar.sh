@@ -2,6 +2,7 @@
 # Functions that put a store behind the sidecar of the manual, and let the nodes fail. Source this file after steps.sh.
 # shellcheck source=cluster-tests/rigs/common/manual-blocks.sh
 . "$here/../common/manual-blocks.sh"
+# shellcheck disable=SC2034 # The caller uses it.
 sidecar=https://127.0.0.1:7370
 
 # Follows a section of the manual, which writes `store-access`, and starts the sidecar.

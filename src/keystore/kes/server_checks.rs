@@ -69,7 +69,7 @@ impl KesStore {
             results.began = Some(Instant::now());
             let store = self.clone();
             drop(task::spawn_unsupervised(async move {
-                store.check_servers().await
+                store.check_servers().await;
             }));
         }
     }
