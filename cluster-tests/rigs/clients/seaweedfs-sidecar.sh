@@ -17,13 +17,19 @@ read -r -t 300 -u "${store[0]}"
 read -r -t 300 -u "${store[0]}" url user
 
 s3() { client curl -sS --fail-with-body --aws-sigv4 aws:amz:us-east-1:s3 --user "$user" -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' "$@"; }
-upload() { # [NAME]
-    s3 -X PUT "$url/data/${1:-$SRANDOM}" --data-binary "$secret" -H 'Content-Type: application/octet-stream' \
-        -H 'x-amz-server-side-encryption: aws:kms' -H 'x-amz-server-side-encryption-aws-kms-key-id: store-objects'
-}
+put() { s3 -X PUT "$url/$1" --data-binary "$2" -H 'Content-Type: application/octet-stream'; } # PATH BODY
+upload() { put "data/$SRANDOM" "$secret"; }
 read_first() { [ "$(s3 "$url/data/first")" = "$secret" ]; }
 
 s3 -X PUT "$url/data"
-upload first
+put 'data?encryption=' '<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>aws:kms</SSEAlgorithm>
+    <KMSMasterKeyID>store-objects</KMSMasterKeyID></ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>'
+put data/first "$secret"
+# In its first 15 s, SeaweedFS delays uploads until it has created the bucket's seven volumes.
+wait_for grep -q 'Registered Volume 7' weed.log
 survives_failing_nodes read_first upload
 ! grep -rqF "$secret" data || fail "an object is stored in plain text"
+
+step "without the sidecar, an upload fails"
+stop "${daemons[sidecar]}"
+rejects '<Error>' upload
