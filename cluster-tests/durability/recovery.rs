@@ -439,7 +439,9 @@ async fn two_recovered_nodes_create_no_keys_until_one_is_stopped() {
     cluster.until_all_ready().await;
     let keys = names("key", 3);
     create_on(&cluster.nodes[0], keys.iter().cloned()).await;
-    let before = values(&cluster.nodes[0], &keys).await;
+    // Read at the second node, so that it has the keys too.
+    let before = values(&cluster.nodes[1], &keys).await;
+    assert_eq!(values(&cluster.nodes[0], &keys).await, before);
     Node::kill_together(&mut cluster.nodes);
     for index in 0..2 {
         report(&recover(&cluster.nodes[index], &["--alone"]));

@@ -306,9 +306,15 @@ impl Bao {
 
     /// Sends a request with the root token. Panics unless it succeeds.
     pub fn root_request(&self, method: &str, path: &str, body: &Value) -> Value {
-        let (status, answer) = self
-            .try_root_request(method, path, body)
-            .expect("an answer");
+        // On a busy machine, the active node of a cluster can miss its lease of half a second.
+        let election = ["leadership lost", "not active", "not the leader"];
+        let (status, answer) = wait_for("an active node", WAIT_TIMEOUT, || {
+            let (status, answer) = self
+                .try_root_request(method, path, body)
+                .expect("an answer");
+            let is_election = status >= 500 && election.iter().any(|text| answer.contains(text));
+            (!is_election).then_some((status, answer))
+        });
         assert!(status < 300, "{method} {path}: {status} {answer}");
         serde_json::from_str(&answer).unwrap_or_default()
     }
