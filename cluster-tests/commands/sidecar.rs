@@ -125,7 +125,11 @@ fn minio_gets_the_same_responses_as_from_a_node() {
     ] {
         assert_eq!(common_status(&clients, &Request::new("GET", path)), 200);
     }
-    let diagnosis = cluster.output("kes diagnose --sidecar copy");
+    // The command waits only briefly for a response, which a busy machine may not give in time.
+    let diagnosis = wait_for("a diagnosis", WAIT_TIMEOUT, || {
+        let printed = cluster.output("kes diagnose --sidecar copy");
+        (!printed.contains("does not respond to this command")).then_some(printed)
+    });
     assert!(
         !diagnosis.contains("minio-") && !diagnosis.contains("critical"),
         "{diagnosis}"
