@@ -7,13 +7,33 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 PR_SET_CHILD_SUBREAPER = 36
 
 # Seconds that processes get to clean up before they are killed.
 GRACE = 20
+
+# Seconds for which a busy shell can delay the signal for its process group.
+SHELL_TIMEOUT = 5
+
+
+class Process(NamedTuple):
+    pid: int
+    parent: int
+    group: int
+    is_busy_shell: bool
+
+
+def processes() -> Iterator[Process]:
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with suppress(OSError, ValueError):
+            start, rest = Path("/proc", pid, "stat").read_bytes().rsplit(b")", 1)
+            state, parent, group = rest.split()[:3]
+            yield Process(int(pid), int(parent), int(group), start.endswith(b"(bash") and state in b"RD")
 
 
 def children() -> list[int]:
@@ -24,12 +44,21 @@ def children() -> list[int]:
     except ChildProcessError:
         return []
 
-    found = []
-    for pid in filter(str.isdigit, os.listdir("/proc")):
-        with suppress(OSError):
-            if b"\nPPid:\t%d\n" % os.getpid() in Path("/proc", pid, "status").read_bytes():
-                found.append(int(pid))
-    return found
+    return [process.pid for process in processes() if process.parent == os.getpid()]
+
+
+def interrupt(group: int) -> None:
+    """Sends SIGTERM once the group's shells wait. While Bash starts a command, it may miss the signal or skip its EXIT trap."""
+    deadline = time.monotonic() + SHELL_TIMEOUT
+    previous = None
+    while time.monotonic() < deadline:
+        # One scan would miss a process that starts during it.
+        members = [process for process in processes() if process.group == group]
+        if members == previous and not any(process.is_busy_shell for process in members):
+            break
+        previous = members
+        time.sleep(0.01)
+    os.killpg(group, signal.SIGTERM)
 
 
 def stop_children(notified_group: int | None) -> None:
@@ -72,7 +101,7 @@ def main() -> int:
                 return code if code >= 0 else 128 - code
 
     if has_own_group:
-        os.killpg(command.pid, signal.SIGTERM)
+        interrupt(command.pid)
     stop_children(command.pid if has_own_group else None)
     return 128 + received
 
