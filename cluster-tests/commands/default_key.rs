@@ -129,3 +129,64 @@ fn one_request_for_a_missing_version_is_a_warning_until_the_version_is_back() {
     restored.fails("kes key disable key; kes key dek key", "disabled");
     restored.succeeds("kes key enable key; kes diagnose | grep '^note.*is enabled now'");
 }
+
+#[test]
+fn a_chosen_default_key_is_guarded_without_the_directory() {
+    let (cluster, _server) = NewCluster::running();
+    let denied = cluster.output(&format!("{GRANT} --default-key other"));
+    assert!(denied.contains("add it to '--keys'"), "{denied}");
+    cluster.succeeds(&format!("[ ! -e minio-access ]; {GRANT}"));
+
+    for (change, key) in [
+        (
+            "sed -i s/minio-default/minio-a/ minio-access/env; kes access grant minio",
+            "minio-a",
+        ),
+        ("kes access grant minio --default-key minio-b", "minio-b"),
+        (&format!("rm -r minio-access; {GRANT}"), "minio-b"),
+        ("kes access grant minio --keys other --force", "minio-b"),
+    ] {
+        cluster.succeeds(change);
+        cluster.succeeds(&format!(
+            "for file in minio-access/*env; do grep KEY_NAME.*{key} $file; done"
+        ));
+        assert!(cluster.succeeds("kes access ls").contains("object-store"));
+
+        for name in ["minio-default", "minio-a", "minio-b"] {
+            let printed =
+                cluster.succeeds(&format!("kes key create {name}; kes key rm {name} 2>&1"));
+            assert_eq!(
+                printed.contains(WARNING),
+                name == key,
+                "{change}: {printed}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_tenant_gets_exported_variables_and_keeps_its_endpoints() {
+    let (cluster, _server) = NewCluster::running();
+    let invalid = cluster.output(&format!("{GRANT} --endpoints a:port"));
+    assert!(invalid.contains("'--endpoints': "), "{invalid}");
+
+    cluster.succeeds(&format!(
+        "{GRANT} --endpoints 'a:7373, [::1]:7373'; {GRANT}"
+    ));
+    let tenant = cluster.succeeds(". minio-access/tenant.env; env | grep ^MINIO_ | sort");
+    assert!(
+        tenant.contains("=https://a:7373,https://[::1]:7373\n"),
+        "{tenant}"
+    );
+    assert_eq!(
+        tenant,
+        cluster.succeeds(". minio-access/env; env | grep ^MINIO_ | sort")
+    );
+
+    cluster.succeeds(&format!(
+        "{GRANT} --sidecar --out new; grep //a:7373 new/sidecar.yml"
+    ));
+    cluster.succeeds(&format!(
+        "{GRANT} --endpoints ''; {GRANT}; grep $KES_SERVER minio-access/tenant.env"
+    ));
+}

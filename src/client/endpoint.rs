@@ -108,6 +108,15 @@ impl Endpoint {
     }
 }
 
+/// Returns the URL that a client uses for a user-supplied address.
+///
+/// # Errors
+///
+/// [`ClientError::InvalidEndpoint`] if the text is not the address of a server.
+pub fn server_url(address: &str) -> Result<String, ClientError> {
+    Endpoint::parse(address).map(|endpoint| endpoint.text)
+}
+
 /// Strips `https://` or `http://` and trailing slashes from a user-supplied address.
 pub fn without_scheme(address: &str) -> &str {
     let rest = ["https://", "http://"].into_iter().find_map(|scheme| {

@@ -61,7 +61,7 @@ mod stream;
 mod transport;
 mod vault_keys;
 
-pub use endpoint::without_scheme;
+pub use endpoint::{server_url, without_scheme};
 pub use error::ClientError;
 pub use keswick_http_client::tls::{Credentials, TrustedServerCertificates};
 pub use snapshot::SavedSnapshot;

@@ -70,7 +70,8 @@ pub(super) async fn grant(
     let is_restricted = !args.keys.is_empty()
         || !args.kv.is_empty()
         || args.preset.is_some_and(|preset| preset != Preset::Admin);
-    if is_restricted || args.protect || credentials.sidecar.is_some() {
+    let is_for_object_store = args.protect || args.default_key.is_some();
+    if is_restricted || is_for_object_store || credentials.sidecar.is_some() {
         let message = "an admin has all keys, and no other preset or sidecar; to restrict an \
                        admin, run 'kes access revoke' first";
         return Err(Failure::usage("kes access grant", message));

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::preset::Preset;
+use super::preset::{self, Preset};
 use super::service_file;
 use crate::args::flags::ConnectionFlags;
 
@@ -25,11 +25,11 @@ pub(crate) enum AccessCommand {
                   (apikey), the same identity\n\
                   for curl (client.key, client.crt), the certificates of KES_CA_FILE \
                   (servers.crt), and the variables of\n\
-                  'kes' or of MinIO, for a shell (env) and for a service (service.env). Repeating \
-                  the command updates the\n\
-                  servers and 'servers.crt'. It keeps the API key, MinIO's default key, and all \
-                  options that are not\n\
-                  given. For a server without a cluster, it prints the section for the \
+                  'kes' or of MinIO, for a shell (env), for a service (service.env) and for \
+                  MinIO's Operator (tenant.env).\n\
+                  Repeating the command updates the servers and 'servers.crt'. It keeps the API \
+                  key, and all options that\n\
+                  are not given. For a server without a cluster, it prints the section for the \
                   configuration.\n\n\
                   Examples:\n    $ kes access grant --keys 'my-app*' my-app\n    \
                   $ kes access grant --keys 'minio*' --preset object-store --sidecar minio\n    \
@@ -68,6 +68,9 @@ pub(crate) struct GrantArgs {
     /// Remove the sidecar, and connect the application to the servers directly
     #[arg(long, conflicts_with_all = ["sidecar", "sidecar_port"])]
     pub(crate) no_sidecar: bool,
+    /// MinIO's default key; an existing MinIO must keep its MINIO_KMS_KES_KEY_NAME
+    #[arg(long, value_name = "NAME", value_parser = preset::parse_key_name)]
+    pub(crate) default_key: Option<String>,
     /// Protect MinIO's existing default key against removal, and make it essential if
     /// 'cluster.without_quorum' is set
     #[arg(long)]
@@ -75,6 +78,10 @@ pub(crate) struct GrantArgs {
     /// Absolute path to which you copy the directory on the application's hosts, for 'service.env'
     #[arg(long, value_name = "DIR", value_parser = service_file::parse_directory)]
     pub(crate) service_dir: Option<String>,
+    /// Addresses at which the application reaches the servers, if they differ from KES_SERVER; ''
+    /// returns to KES_SERVER
+    #[arg(long, value_name = "URLS")]
+    pub(crate) endpoints: Vec<String>,
     /// Print JSON, without secrets
     #[arg(long)]
     pub(crate) json: bool,

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use keswick_base::secret::SecretString;
+use keswick_base::text::user_input;
 use keswick_crypto::api_key::ApiKey;
 
 use super::args::GrantArgs;
-use super::service_file::{self, SERVICE_FILE, ServiceFile};
+use super::service_file::{self, ENDPOINTS_VARIABLE, SERVICE_FILE, ServiceFile, TENANT_FILE};
 use super::sidecar::{self, Sidecar};
 use super::trust::Servers;
 use crate::environment_file::{
@@ -28,12 +29,16 @@ pub(super) struct Credentials {
     pub(super) key: ApiKey,
     /// Whether the API key was generated, and is in no file yet.
     pub(super) is_new: bool,
+    /// Whether `--default-key` overrides the name in the existing files.
+    replaces_default_key: bool,
     /// The environment file that an earlier command has written, if there is one.
     pub(super) environment: Option<WrittenEnvironment>,
     /// The sidecar that the application gets or keeps, if any.
     pub(super) sidecar: Option<Sidecar>,
     /// Path of the directory on the application's hosts, or `None` if it is not copied.
     service_directory: Option<String>,
+    /// URLs at which the application reaches the servers. Empty if it uses those of the admin.
+    endpoints: Vec<String>,
     directory: PathBuf,
     /// `directory` as text.
     directory_text: String,
@@ -62,18 +67,21 @@ impl Credentials {
         Ok(Self {
             key,
             is_new,
+            replaces_default_key: args.default_key.is_some(),
             environment: read_environment(&directory)?,
             sidecar: Sidecar::wanted(&directory, args)?,
             service_directory: service_directory(&directory, args)?,
+            endpoints: endpoints(&directory, args)?,
             directory,
             directory_text,
         })
     }
 
-    /// Gives a new identity the sidecar and the service directory of the identity in `first`.
+    /// Gives a new identity the sidecar, service directory and endpoints of the one in `first`.
     pub(super) fn inherit_from(&mut self, first: &Path, args: &GrantArgs) -> Result<(), Failure> {
         self.sidecar = Sidecar::wanted(first, args)?;
         self.service_directory = service_directory(first, args)?;
+        self.endpoints = endpoints(first, args)?;
         Ok(())
     }
 
@@ -88,10 +96,15 @@ impl Credentials {
         args: &GrantArgs,
     ) -> Result<Vec<String>, Failure> {
         let Servers {
-            urls: servers,
+            urls,
             ca_file,
             certificates,
         } = servers;
+        let servers = match self.endpoints.is_empty() {
+            true => urls,
+            false => &self.endpoints,
+        };
+
         let mut changes = self.server_changes(servers, args);
         if self.create_identity_files()? || self.environment.is_none() {
             changes.push("created the missing files".to_owned());
@@ -126,6 +139,7 @@ impl Credentials {
             api_key: &self.key,
             default_key,
             directory: self.service_directory.as_deref(),
+            endpoints: &self.endpoints,
             has_vault_variables: self.sidecar.is_some() && default_key.is_none(),
         })?);
 
@@ -176,10 +190,14 @@ impl Credentials {
 
         let added = servers.iter().filter(|server| !before.contains(server));
         let mut changes = Vec::from_iter(added.map(|server| format!("added the server {server}")));
+        let source = match self.endpoints.is_empty() {
+            true => "KES_SERVER",
+            false => "'--endpoints'",
+        };
         for server in before.iter().filter(|server| !servers.contains(server)) {
             changes.push(warn_of(
                 &format!("dropped the server {server}"),
-                "to keep it, repeat the command with all servers in KES_SERVER",
+                &format!("to keep it, repeat the command with all servers in {source}"),
             ));
         }
         changes
@@ -252,7 +270,7 @@ impl Credentials {
             .environment
             .as_ref()
             .is_some_and(WrittenEnvironment::computes_default_key);
-        let kept = former.filter(|_| is_computed);
+        let kept = former.filter(|_| is_computed && !self.replaces_default_key);
         let file = ServiceFile {
             default_key: file.default_key.map(|key| kept.unwrap_or(key)),
             ..*file
@@ -272,6 +290,13 @@ impl Credentials {
         let new = file.text(old.as_ref());
         let old = old.as_ref().map_or("", |old| old.0.expose());
         replace_or_create(&path, new.expose())?;
+
+        let tenant = self.directory.join(TENANT_FILE);
+        if file.default_key.is_some() {
+            replace_or_create(&tenant, service_file::for_tenant(&new).expose())?;
+        } else if files::exists(&tenant)? {
+            std::fs::remove_file(&tenant).map_err(files::failed("remove", &tenant))?;
+        }
 
         Ok(match file.default_key {
             Some(key) if old.is_empty() => Some(format!(
@@ -293,7 +318,8 @@ impl Credentials {
                 .flat_map(WrittenEnvironment::last_lines),
         );
         let sets_default_key = |line: &&str| line.contains(DEFAULT_KEY) && !line.starts_with('#');
-        kept.retain(|line| default_key.is_some() || !sets_default_key(line));
+        let keeps_default_key = default_key.is_some() && !self.replaces_default_key;
+        kept.retain(|line| keeps_default_key || !sets_default_key(line));
 
         let start = match default_key {
             None if self.sidecar.is_some() => file.for_kes_and_vault(),
@@ -321,6 +347,25 @@ fn service_directory(directory: &Path, args: &GrantArgs) -> Result<Option<String
             .map_err(|problem| Failure::Refused(format!("'{}': {problem}", path.display()))),
         (given, _) => Ok(given.clone()),
     }
+}
+
+/// Returns the URLs of `--endpoints` in `args`, or else in an earlier command for `directory`.
+fn endpoints(directory: &Path, args: &GrantArgs) -> Result<Vec<String>, Failure> {
+    let path = directory.join(SERVICE_FILE);
+    let (list, source) = match (&args.endpoints[..], read_variables(&path)?) {
+        ([], Some(old)) => {
+            let kept = old.value(ENDPOINTS_VARIABLE).unwrap_or_default();
+            (
+                kept.to_owned(),
+                format!("{ENDPOINTS_VARIABLE} in '{}'", path.display()),
+            )
+        }
+        (given, _) => (given.join(","), "'--endpoints'".to_owned()),
+    };
+
+    let urls = user_input::split_list(&list).map(keswick_client::server_url);
+    Result::from_iter(urls)
+        .map_err(|error| Failure::usage("kes access grant", format!("{source}: {error}")))
 }
 
 /// Reads a file with variables. Returns `None` if it doesn't exist.

@@ -2,22 +2,24 @@
 //!
 //! MinIO encrypts its configuration with its default key. If it can't decrypt that at its start, it
 //! ignores `MINIO_KMS_AUTO_ENCRYPTION`. The servers don't know which keys these are, so their names
-//! are derived from the policies.
+//! are recorded in the policies, or else guessed from the key patterns.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use keswick_access::authz::policy::Policy;
-use keswick_client::Client;
+use keswick_client::{Client, ClientError};
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::KeyEditRequest;
+use keswick_wire::policy::PolicyResponse;
+use keswick_wire::policy_request::WritePolicyRequest;
 use tokio::time::timeout;
 
-use super::preset::{Preset, default_key, keys_of};
+use super::preset::{Preset, default_key, default_key_rule, keys_of, recorded_default_key};
 use crate::failure::{Failure, OrFailure as _};
 use crate::identity::assignments::CONCURRENT_REQUESTS;
-use crate::terminal::output::{print_labeled_error, quote};
+use crate::terminal::output::{print_labeled_error, print_note, quote};
 
 /// Time after which a command continues with the policies that it has read so far.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,8 +56,7 @@ impl DefaultKeys {
             if let Ok(policy) = policy
                 && Preset::of(&policy) == Some(Preset::ObjectStore)
             {
-                // The policy doesn't record which pattern was the first.
-                let keys = keys_of(&policy).into_iter().map(default_key).collect();
+                let keys = candidates(&policy);
                 self.0.insert(policy.name, keys);
             }
         }
@@ -100,6 +101,64 @@ impl DefaultKeys {
     }
 }
 
+/// Returns the keys of which one is the default key of the object store with this `policy`.
+fn candidates(policy: &PolicyResponse) -> Vec<String> {
+    match recorded_default_key(&policy.allow) {
+        Some(key) => vec![key.to_owned()],
+        // The policy doesn't record which pattern was the first.
+        None => keys_of(policy).into_iter().map(default_key).collect(),
+    }
+}
+
+/// Records `key` as the default key in the policy of `store`, so that every admin's commands guard
+/// it. Unless `is_given` as an option, the key replaces no recorded one, and is recorded only if
+/// the guess would miss it. Returns the change, or `None` if there is none.
+pub(super) async fn record(
+    client: &Client,
+    store: &str,
+    key: &str,
+    is_given: bool,
+) -> Result<Option<String>, ClientError> {
+    let policy = client.get_policy(store).await?;
+    let recorded = recorded_default_key(&policy.allow);
+    let is_known = recorded.is_some() || candidates(&policy).iter().any(|guess| guess == key);
+    if recorded == Some(key) || (is_known && !is_given) {
+        return Ok(None);
+    }
+
+    let unguarded = |reason| {
+        print_note(&format!(
+            "'kes key rm' will not warn of the default key '{key}': {reason}"
+        ));
+        Ok(None)
+    };
+    // Writing the policy would activate its KV rules.
+    if Preset::of(&policy) != Some(Preset::ObjectStore) || policy.kv_rules_inactive {
+        return unguarded("the policy is a custom one");
+    }
+
+    let mut allow = policy.allow.clone();
+    if let Some(former) = recorded {
+        allow.0.remove(&default_key_rule(former));
+    }
+    allow.0.insert(default_key_rule(key));
+
+    let rules = WritePolicyRequest {
+        allow,
+        deny: policy.deny,
+    };
+    match client.write_policy(store, &rules).await {
+        Ok(()) => Ok(Some(format!("recorded the default key {key}"))),
+        Err(
+            ClientError::NotClustered
+            | ClientError::Api {
+                status: 403 | 409, ..
+            },
+        ) => unguarded("this command cannot change the policy"),
+        Err(error) => Err(error),
+    }
+}
+
 /// Protects the key `name` against removal, and makes it essential if a node decrypts without a
 /// quorum. Returns what has changed.
 pub(super) async fn protect(client: &Client, name: &str) -> Result<Vec<String>, Failure> {
@@ -107,8 +166,9 @@ pub(super) async fn protect(client: &Client, name: &str) -> Result<Vec<String>, 
     let key = match client.describe_key_with_versions(name).await {
         Err(error) if error.is_api(404, KEY_NOT_FOUND) => {
             return Err(Failure::Refused(format!(
-                "{context}it does not exist, and nothing was changed. Grant access without \
-                 '--protect', and repeat this command when MinIO has started"
+                "{context}it does not exist, and nothing was changed. An existing MinIO needs its \
+                 key here first. For a new one, grant access without '--protect', and repeat this \
+                 command when MinIO has started"
             )));
         }
         key => key.or_failure(&context)?,

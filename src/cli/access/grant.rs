@@ -90,6 +90,11 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
 
     let mut wanted = Wanted::new(args.preset, keys, kv, policy.as_ref(), environment)
         .map_err(|message| arguments.usage(message))?;
+    if let Some(key) = &args.default_key {
+        wanted
+            .set_default_key(key)
+            .map_err(|message| arguments.usage(message))?;
+    }
     if credentials.sidecar.is_some() {
         wanted
             .add_sidecar()
@@ -121,6 +126,15 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         let _ = client.delete_identity(identity.as_str()).await;
     }
     changes.extend(written?);
+
+    if let Some(key) = &wanted.default_key
+        && is_granted
+        && wanted.allows_key(key)
+    {
+        let recorded = default_keys::record(&client, name, key, args.default_key.is_some()).await;
+        changes
+            .extend(recorded.or_failure("failed to record the default key; repeat the command: ")?);
+    }
 
     wanted.warn_if_default_key_is_denied();
     wanted.warn_if_default_key_is_overridden();
@@ -240,11 +254,16 @@ impl Wanted {
             allow.0.extend(policy.allow.0.get(SIDECAR_RULE).cloned());
         }
 
+        let recorded = policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
+        if preset == Preset::ObjectStore {
+            allow.0.extend(recorded.map(preset::default_key_rule));
+        }
+
         // Only '--preset' removes the variables of MinIO, whatever has happened to the policy.
         let default_key =
             (given.or(object_store).unwrap_or(preset) == Preset::ObjectStore).then(|| {
                 let kept = environment.and_then(WrittenEnvironment::default_key);
-                kept.map_or_else(
+                kept.or(recorded).map_or_else(
                     || preset::default_key(keys.first().unwrap_or(&"*")),
                     str::to_owned,
                 )
@@ -255,6 +274,26 @@ impl Wanted {
             rules: WritePolicyRequest { allow, deny },
             default_key,
         })
+    }
+
+    /// Makes `key` MinIO's default key, or returns a usage error.
+    fn set_default_key(&mut self, key: &str) -> Result<(), String> {
+        if self.default_key.is_none() {
+            return Err("'--default-key' needs the preset 'object-store'".to_owned());
+        }
+        if !self.allows_key(key) {
+            return Err(format!(
+                "the policy does not allow the default key '{key}'; add it to '--keys'"
+            ));
+        }
+
+        self.default_key = Some(key.to_owned());
+        Ok(())
+    }
+
+    fn allows_key(&self, key: &str) -> bool {
+        let policy = Policy::new(self.rules.allow.0.clone(), self.rules.deny.0.clone());
+        policy.allows(format!("/v1/key/generate/{key}"))
     }
 
     /// Adds the rule that a sidecar needs, or returns a usage error if none can serve the
@@ -276,16 +315,15 @@ impl Wanted {
     }
 
     fn warn_if_default_key_is_denied(&self) {
-        let policy = Policy::new(self.rules.allow.0.clone(), self.rules.deny.0.clone());
         if let Some(key) = &self.default_key
-            && !policy.allows(format!("/v1/key/generate/{key}"))
+            && !self.allows_key(key)
         {
             print_labeled_error(
                 "WARNING:",
                 &format!(
                     "the policy does not allow MinIO's default key '{key}'. If MinIO has ever run \
                      with that key, add the key to '--keys', and restart MinIO, whose settings \
-                     need it. Only a new MinIO can have another {DEFAULT_KEY} in 'env'"
+                     need it. Only a new MinIO can have another '--default-key'"
                 ),
             );
         }
@@ -302,8 +340,8 @@ impl Wanted {
         {
             let warning = format!(
                 "this shell has {DEFAULT_KEY}={own}, but 'service.env' and '--protect' use \
-                 '{key}'. If MinIO runs with '{own}', put that name into the last lines of 'env', \
-                 and repeat this command"
+                 '{key}'. If MinIO runs with '{own}', repeat this command with \
+                 '--default-key {own}'"
             );
             print_labeled_error("WARNING:", &warning);
         }

@@ -12,6 +12,8 @@ use crate::terminal::output::quote;
 /// The route with which a sidecar checks the nodes. The preset `encrypt` may include it.
 pub(super) const SIDECAR_RULE: &str = "/v1/status";
 
+const LIST_ROUTE: &str = "/v1/key/list/";
+
 /// The kind of application, which decides what it may do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Preset {
@@ -69,6 +71,11 @@ impl Preset {
             let mut paths = preset.allowed_paths(&keys, &secrets);
             if *preset == Self::Encrypt && may_have_sidecar {
                 paths.0.extend(policy.allow.0.get(SIDECAR_RULE).cloned());
+            }
+            if *preset == Self::ObjectStore {
+                paths
+                    .0
+                    .extend(recorded_default_key(&policy.allow).map(default_key_rule));
             }
             paths == policy.allow
         });
@@ -162,6 +169,31 @@ pub(super) fn default_key(pattern: &str) -> String {
         Some(start) if start.ends_with(char::is_alphanumeric) => format!("{start}-default"),
         Some(start) => format!("{start}default"),
     }
+}
+
+/// Returns the rule that records `key` as an object store's default key. It grants nothing, because
+/// the preset allows every listing.
+pub(super) fn default_key_rule(key: &str) -> String {
+    format!("{LIST_ROUTE}{key}")
+}
+
+/// Returns the key of the [`default_key_rule`] among `rules`, or `None` if they record no key.
+pub(super) fn recorded_default_key(rules: &Patterns) -> Option<&str> {
+    let listed = rules
+        .0
+        .iter()
+        .filter_map(|rule| rule.strip_prefix(LIST_ROUTE));
+    match Vec::from_iter(listed)[..] {
+        ["*", key] if is_valid_key_name(key) => Some(key),
+        _ => None,
+    }
+}
+
+/// Parses the value of `--default-key`.
+pub(super) fn parse_key_name(text: &str) -> Result<String, &'static str> {
+    is_valid_key_name(text)
+        .then(|| text.to_owned())
+        .ok_or("must be the name of one key")
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The file `service.env`, which has the variables of an application as literal values. systemd
-//! and `MINIO_CONFIG_ENV_FILE` can read it.
+//! and `MINIO_CONFIG_ENV_FILE` can read it. `tenant.env` has the same variables for MinIO's
+//! Operator, which ignores lines without `export`, whereas systemd ignores lines with it.
 
 use std::path::Path;
 
@@ -14,9 +15,13 @@ use crate::environment_file::{
 use crate::terminal::output::shell_word;
 
 pub(super) const SERVICE_FILE: &str = "service.env";
+pub(super) const TENANT_FILE: &str = "tenant.env";
 
 /// Variable that keeps the value of `--service-dir` for a repeated command.
 const DIRECTORY_VARIABLE: &str = "KES_SERVICE_DIR";
+
+/// Variable that keeps the value of `--endpoints` for a repeated command.
+pub(super) const ENDPOINTS_VARIABLE: &str = "KES_SERVICE_ENDPOINTS";
 
 /// Parses the value of `--service-dir`.
 pub(super) fn parse_directory(text: &str) -> Result<String, &'static str> {
@@ -54,6 +59,8 @@ pub(super) struct ServiceFile<'a> {
     pub(super) default_key: Option<&'a str>,
     /// Value of `--service-dir`, if this or an earlier command has given it.
     pub(super) directory: Option<&'a str>,
+    /// Value of `--endpoints`. Empty unless this or an earlier command has given it.
+    pub(super) endpoints: &'a [String],
     /// Whether the file also sets the variables of a Vault client.
     pub(super) has_vault_variables: bool,
 }
@@ -68,6 +75,9 @@ impl ServiceFile<'_> {
             self.directory
                 .map(|path| assignment(DIRECTORY_VARIABLE, path)),
         );
+        if !self.endpoints.is_empty() {
+            start += &assignment(ENDPOINTS_VARIABLE, &self.endpoints.join(","));
+        }
 
         let secret = self.api_key.to_text();
         let mut parts = vec![&start, api_key, "=", secret.expose(), "\n"];
@@ -96,7 +106,7 @@ impl ServiceFile<'_> {
     /// Returns the lines of `old` that the user has added.
     fn added_lines<'a>(&self, old: &'a WrittenEnvironment) -> impl Iterator<Item = &'a str> {
         let mut generated = [KES_VARIABLES, MINIO_VARIABLES].concat();
-        generated.extend([DEFAULT_KEY, DIRECTORY_VARIABLE]);
+        generated.extend([DEFAULT_KEY, DIRECTORY_VARIABLE, ENDPOINTS_VARIABLE]);
 
         // Without a sidecar for Vault transit, the variables of Vault belong to the user.
         let had_sidecar = old
@@ -111,6 +121,17 @@ impl ServiceFile<'_> {
             !generated.contains(&line.split('=').next().unwrap_or_default().trim())
         })
     }
+}
+
+/// Returns the text of `tenant.env`: MinIO's variables in `service`, the text of `service.env`.
+pub(super) fn for_tenant(service: &SecretString) -> SecretString {
+    let lines = service
+        .expose()
+        .lines()
+        .filter(|line| line.starts_with("MINIO_"));
+    let exports = lines.flat_map(|line| ["export ", line, "\n"]);
+    // The file is appended to another one, whose last line may lack its end.
+    SecretString::new(Vec::from_iter(["\n"].into_iter().chain(exports)).concat())
 }
 
 fn assignment(variable: &str, value: &str) -> String {
