@@ -100,7 +100,7 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
         for (operation, ordinary, essential) in [
             ("generate", 503, 200),
             ("hmac", 503, 200),
-            ("encrypt", 503, 503),
+            ("encrypt", 503, 200),
             ("rotate", 503, 503),
         ] {
             assert_eq!(

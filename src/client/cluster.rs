@@ -118,8 +118,8 @@ impl Client {
             .await
     }
 
-    /// `POST /v1/cluster/essential-key/add/`: lets nodes without a quorum generate data keys and
-    /// HMACs with a key.
+    /// `POST /v1/cluster/essential-key/add/`: lets nodes without a quorum encrypt, and generate
+    /// data keys and HMACs, with a key.
     pub async fn add_essential_key(&self, name: &str) -> Result<(), ClientError> {
         let path = path("/v1/cluster/essential-key/add/", NameKind::Key, name)?;
         self.send_expecting_success(membership_call(&path)).await

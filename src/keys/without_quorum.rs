@@ -24,7 +24,7 @@ impl Operation {
     pub const fn works_without_quorum(self) -> bool {
         matches!(
             self,
-            Self::Decrypt | Self::Describe | Self::Generate | Self::Hmac
+            Self::Decrypt | Self::Describe | Self::Encrypt | Self::Generate | Self::Hmac
         )
     }
 }
@@ -41,12 +41,6 @@ impl Keys {
     ) -> Option<Result<StoredKey, KeyError>> {
         let found = self.gateway().store().get_without_quorum(name)?;
         request.add_detail("without_quorum", Detail::text("true"));
-
-        // For other key lengths, a front end generates the data key itself and has it encrypted.
-        let operation = match request.info.path.starts_with(Operation::Generate.path()) {
-            true => Operation::Generate,
-            false => operation,
-        };
 
         let usable = found.and_then(|found| match operation {
             Operation::Describe if found.key.is_disabled => {

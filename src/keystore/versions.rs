@@ -133,7 +133,7 @@ pub struct StoredKey {
 pub struct UnconfirmedKey {
     /// The key with all its versions.
     pub key: StoredKey,
-    /// Whether the key is essential, so that it may also generate data keys and HMACs.
+    /// Whether the key is essential, so that it may also encrypt, and generate data keys and HMACs.
     pub is_essential: bool,
 }
 

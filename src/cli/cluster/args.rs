@@ -53,7 +53,7 @@ pub(crate) enum ClusterCommand {
     Upgrade(UpgradeArgs),
     Unseal(UnsealArgs),
     Recover(RecoverArgs),
-    /// Choose the keys that also generate data keys on a node without a quorum
+    /// Choose the keys that also encrypt on a node without a quorum
     #[command(
         subcommand_required = true,
         arg_required_else_help = true,

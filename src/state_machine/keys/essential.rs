@@ -1,5 +1,5 @@
-//! Essential keys: keys with which a node also generates data keys and HMACs while it has no
-//! quorum.
+//! Essential keys: keys with which a node also encrypts, and generates data keys and HMACs, while
+//! it has no quorum.
 //!
 //! Such a node may use an essential key for ever, so neither the key nor one of its versions can be
 //! removed. The mark is therefore ended in two steps. First the nodes stop using it. Its record is
