@@ -232,6 +232,7 @@ async fn timed_api_servers_notice_a_rotated_key_and_survive_a_node_failure() {
     for told in [
         "key does not exist",
         "can be used again",
+        &format!("went back from {second}"),
         "failed to decrypt with k8s/",
     ] {
         assert!(log.contains(told), "{told}: {log}");

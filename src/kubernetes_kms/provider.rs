@@ -49,6 +49,8 @@ pub struct Provider {
     key: String,
     /// Key version that was last reported to Kubernetes.
     told: Mutex<Option<Version>>,
+    /// Warning that a reported key version may be lost, until the operator has been notified.
+    loss_warning: Mutex<Option<String>>,
 }
 
 /// Identifies a key version. The creation time is included because a cluster that lost its state
@@ -62,6 +64,13 @@ pub(crate) struct Version {
     number: u32,
 }
 
+impl Version {
+    /// Returns whether this is `former`, or a later version of the same key.
+    fn continues(&self, former: &Self) -> bool {
+        self == former || (self.key == former.key && self.number > former.number)
+    }
+}
+
 impl Provider {
     /// Creates a provider that uses the key `key` on the servers of `client`.
     pub fn new(client: Client, key: &str) -> Self {
@@ -70,6 +79,7 @@ impl Provider {
             preferred: AtomicUsize::new(0),
             key: key.to_owned(),
             told: Mutex::new(None),
+            loss_warning: Mutex::new(None),
         }
     }
 
@@ -201,8 +211,34 @@ impl Provider {
     /// reported.
     fn report_key_id(&self, version: Version) -> String {
         let name = format!("{}/{}/{}", self.key, version.created_at, version.number);
-        *self.last_reported_version() = Some(version);
+        let mut reported = self.last_reported_version();
+        if let Some(former) = reported
+            .as_ref()
+            .filter(|former| !version.continues(former))
+        {
+            let warning = format!(
+                "the key ID went back from {}/{}/{} to {name}. If the former version is lost, only \
+                 the running API servers can read its Secrets: do not restart them, and see 'A key \
+                 version is lost' in connect/kubernetes-secrets.md",
+                self.key, former.created_at, former.number
+            );
+            *self
+                .loss_warning
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner) = Some(warning);
+        }
+
+        *reported = Some(version);
         name
+    }
+
+    /// Returns a warning, once, if the servers no longer use the last reported key version or a
+    /// later one.
+    pub(crate) fn take_loss_warning(&self) -> Option<String> {
+        self.loss_warning
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
     }
 
     fn last_reported_version(&self) -> MutexGuard<'_, Option<Version>> {

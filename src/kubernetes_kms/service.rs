@@ -103,6 +103,10 @@ impl Service {
             Ok(_) => {}
         }
 
+        if let Some(warning) = self.provider.take_loss_warning() {
+            (self.tell)(&warning);
+        }
+
         result.map(Response::new).map_err(|error| status(&error))
     }
 
