@@ -270,3 +270,29 @@ fn a_new_cluster_beside_the_snapshots_of_its_predecessor_is_critical_until_they_
         "merged",
     );
 }
+
+#[test]
+fn configured_rights_to_keys_need_the_cluster_id() {
+    let (cluster, _server) = NewCluster::running();
+    let note = "kes diagnose --json | grep config.cluster.id || echo absent";
+    cluster.succeeds(r#"echo 'policy: {a: {allow: [/v1/metrics]}}' >>"$1/node1/config.yml""#);
+
+    for (change, expected) in [
+        (
+            r#"sed -i 's,/v1/metrics],/v1/*],' "$1/node1/config.yml""#,
+            "Helm",
+        ),
+        (
+            r#"sed -i 's,/v1/\*],/v1/metrics],' "$1/node1/config.yml""#,
+            "absent",
+        ),
+        (
+            r#"sed -i 's,/v1/metrics],/v1/key/decrypt/a],' "$1/node1/config.yml""#,
+            "Helm",
+        ),
+        (r#"kes cluster save-id "$1/node1/config.yml""#, "absent"),
+    ] {
+        cluster.succeeds(change);
+        cluster.until_printed(note, expected);
+    }
+}

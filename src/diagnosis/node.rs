@@ -27,6 +27,7 @@ const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
     cannot_restart,
     failed_reload,
     other_cluster_id,
+    missing_cluster_id,
     unseal_services,
     unable_unseal_services,
     unconfigured_unseal_services,
@@ -130,6 +131,20 @@ fn other_cluster_id(report: &NodeReport) -> Option<Finding> {
                   cluster, or correct the setting";
     (!actual.is_empty() && actual != configured)
         .then(|| Finding::new(Warning, "cluster_id_differs", message, action))
+}
+
+fn missing_cluster_id(report: &NodeReport) -> Option<Finding> {
+    let id = &report.cluster.as_ref()?.cluster_id;
+    let is_missing = !id.is_empty() && report.config.cluster_id.is_none();
+
+    let message = format!(
+        "its configuration gives clients rights to keys, but lacks `cluster.id: \"{id}\"`; nodes \
+         with empty volumes would serve these clients as a new cluster"
+    );
+    let action = "with the Helm chart, set `config.cluster.id` in your values, and upgrade; \
+                  otherwise run 'kes cluster save-id', or add the setting on each node";
+    (is_missing && report.config.grants_key_access)
+        .then(|| Finding::new(Note, "cluster_id_missing", message, action))
 }
 
 fn unseal_services(report: &NodeReport) -> Option<Finding> {

@@ -14,6 +14,7 @@ use keswick_base::tasks::task;
 use keswick_cluster::{replicated_policies, replicated_update};
 use keswick_config::Config;
 use keswick_raft::{ClusterError, RaftHandle};
+use keswick_wire::kv::SECRET_RIGHTS_PATH;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -49,6 +50,19 @@ pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<Poli
     Ok(match config.admin.is_key_hash() {
         true => policies,
         false => policies.without_admin(),
+    })
+}
+
+/// Returns whether a configured policy has a rule that can match requests for keys or KV secrets.
+pub(crate) fn grant_key_access(config: &Config) -> bool {
+    let mut rules = config.policies.iter().flat_map(|policy| &policy.allow);
+    rules.any(|rule| {
+        ["/v1/key/", SECRET_RIGHTS_PATH].iter().any(|path| {
+            rule.starts_with(path)
+                || rule
+                    .strip_suffix('*')
+                    .is_some_and(|start| path.starts_with(start))
+        })
     })
 }
 

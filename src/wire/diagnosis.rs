@@ -152,6 +152,8 @@ pub struct ConfigFacts {
     pub restart_problem: Option<String>,
     /// Value of `cluster.id` in the configuration file, or `None` if it is not set.
     pub cluster_id: Option<String>,
+    /// Whether a policy in the configuration file allows requests for keys or KV secrets.
+    pub grants_key_access: bool,
     /// The secrets of a cluster node in its files, or `None` if they were not read.
     pub secrets: Option<ConfiguredSecrets>,
 }

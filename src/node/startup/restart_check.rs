@@ -47,6 +47,7 @@ struct FileCheck {
     /// IDs of the join secrets.
     join_secrets: Vec<String>,
     cluster_id: Option<String>,
+    grants_key_access: bool,
 }
 
 /// Keeps `health` up to date for the configuration file at `path`. `raft` is `None` for a
@@ -79,6 +80,7 @@ pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc
             facts.secrets = check.secrets(&used).filter(|_| problem.is_none());
             facts.restart_problem = problem;
             facts.cluster_id = check.cluster_id.clone();
+            facts.grants_key_access = check.grants_key_access;
         });
 
         last = Some(check);
@@ -97,6 +99,7 @@ impl FileCheck {
             services: Vec::new(),
             join_secrets: Vec::new(),
             cluster_id: None,
+            grants_key_access: false,
         };
         check.problem = check.read_files(path).err();
         check
@@ -126,6 +129,7 @@ impl FileCheck {
             .cluster
             .as_ref()
             .and_then(|cluster| Some(cluster.id?.to_string()));
+        self.grants_key_access = policies::grant_key_access(&config);
         policies::from_config(&config, Timestamp::now()).map_err(|_| INVALID_CONFIG)?;
         routes::checked_addresses(&config).map_err(|_| INVALID_CONFIG)?;
 
