@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/deploy/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 3861486741 34994
+# Chart: 2236392235 39978
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -259,7 +259,7 @@ metadata:
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.8.0"
   annotations:
-    checksum/template: 999d70b26eb48979e718461999ae271953eb499edf3b8bb10e09ae3224ac5317
+    checksum/template: ede1c9186e5ea9bf56fa118955d8fb97fe240b04d07c735aff8c5c1c9aa3192f
 spec:
   replicas: 3
   serviceName: keswick-nodes
@@ -298,23 +298,23 @@ spec:
           type: RuntimeDefault
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
-        - topologyKey: kubernetes.io/hostname
+        - labelSelector:
+            matchLabels:
+              app.kubernetes.io/component: node
+              app.kubernetes.io/instance: keswick
+              app.kubernetes.io/name: keswick
           maxSkew: 1
-          whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor
-          labelSelector:
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/name: keswick
-              app.kubernetes.io/instance: keswick
               app.kubernetes.io/component: node
-        - topologyKey: topology.kubernetes.io/zone
+              app.kubernetes.io/instance: keswick
+              app.kubernetes.io/name: keswick
           maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: keswick
-              app.kubernetes.io/instance: keswick
-              app.kubernetes.io/component: node
       initContainers:
         # A node that was removed, and is wanted again, cannot join with the data on its old volume.
         - name: reset

@@ -33,6 +33,20 @@ tls:
   source: init
   initContainers: [{ name: certificate, image: openssl, volumeMounts: [{ name: tls, mountPath: /tls }] }]
 YAML
+cat >"$work/pod.yaml" <<'YAML'
+separateMachines: true
+config: { audit: { file: { path: /var/log/kes/audit.jsonl } } }
+volumeMounts: [{ name: ca, mountPath: /ca }]
+pod:
+  automountServiceAccountToken: true
+  terminationGracePeriodSeconds: 5
+  restartPolicy: Always
+  initContainers: []
+  volumes: [{ name: ca, secret: { secretName: ca } }]
+  topologySpreadConstraints:
+    - { topologyKey: rack, maxSkew: 1, whenUnsatisfiable: DoNotSchedule }
+    - { topologyKey: kubernetes.io/hostname, maxSkew: 2, whenUnsatisfiable: DoNotSchedule }
+YAML
 count=0
 while read -r options; do
     read -ra options <<<"$options"
@@ -59,6 +73,7 @@ done <<OPTIONS
 --set login.roles.a.namespaces={n},login.roles.a.service_accounts={s},login.roles.a.policy=p
 --set login.secret=own,config.transit.login.jwt.issuer=https://issuer.example.org
 --values $work/init.yaml
+--values $work/pod.yaml
 OPTIONS
 for version in "$kubernetes" "$oldest"; do
     "$helm_python/bin/python" "$here/schemas.py" "$version/api/openapi-spec/swagger.json" "${crds[@]}" <"$work/manifests.yaml"
@@ -72,6 +87,20 @@ for values in replicas=2 replicas=0 tls.source=init serviceMonitor.enabled=true 
     fi
     grep -m 1 '^- at' "$work/error"
 done
+
+step "the user's settings reach the nodes"
+render() { "$HELM" template test keswick --kube-version 1.37 --values "$work/pod.yaml" -s "templates/$1.yaml" "${@:2}"; }
+for line in 'topologyKey: rack' 'minDomains: 7' 'mountPath: /ca' 'subPath: audit' 'automountServiceAccountToken: true'; do
+    prints "$line" render statefulset
+done
+[ "$(render statefulset | grep -c topologyKey)" = 3 ] || fail "a spread constraint is missing or repeated"
+diff <(render statefulset) <(render statefulset --set config.cluster.id=abc) || fail "the cluster ID restarts the nodes"
+
+step "the audit log cannot fill the data volume"
+prints 'size: "1073741824"' render config
+prints 'size: "150000000"' render config --set storage.size=1.5G
+rejects 'more than half' render config --set config.audit.file.keep.size=5GiB
+prints 'size: 5GiB' render config --set 'config.audit.file.keep.size=5GiB,volumeMounts[0].mountPath=/var/log/kes'
 
 step "keswick.yaml is what the chart says"
 cp -R . "$work/copy"

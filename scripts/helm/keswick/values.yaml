@@ -3,6 +3,9 @@
 # Nodes of the cluster: 1, 3, 5 or 7. Change it with `helm upgrade` only, which adds and removes the members.
 replicas: 3
 
+# Never runs two nodes on one machine, not even during a drain. Recommended; it needs a machine for each node.
+separateMachines: false
+
 # Lets `helm upgrade` restart a node while so many others are down that the cluster loses its majority.
 allowLossOfMajority: false
 
@@ -46,10 +49,14 @@ login:
   # A Secret of yours with `token.key`, which signs tokens. Without a name, the chart creates one.
   secret: ""
 
-# More of config.yml, such as `policy`, `log` or `audit`: see src/docs/reference/configuration.md
+# More of config.yml, such as `log`: see src/docs/reference/configuration.md
+# Set `cluster.id` after the first start. Give rights to keys with `kes access grant`, not in `policy`.
+# `audit.file.path: /var/log/kes/audit.jsonl` writes the audit log to the data volume, and keeps a tenth of `storage.size`.
 config: {}
 # More environment variables of the servers, for `${NAME}` in `config`.
 env: []
+# Mounts of `pod.volumes` in the servers, for files that `config` names.
+volumeMounts: []
 
 storage:
   size: 10Gi

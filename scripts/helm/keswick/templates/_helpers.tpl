@@ -36,6 +36,11 @@ policy:
     allow: [/v1/metrics]
     identities: [{{ .Values.serviceMonitor.identity | quote }}]
 {{- end }}
+{{- if include "keswick.auditsToDataVolume" . }}
+audit:
+  file:
+    {{- include "keswick.auditSizes" . | nindent 4 }}
+{{- end }}
 {{- if include "keswick.hasLogin" . }}
 transit:
   enabled: true
@@ -84,10 +89,12 @@ have no trusted certificate.
 {{- end }}
 {{- end }}
 
-{{/* What StatefulSet and Jobs have in common: the beginning of the specification of a pod. */}}
+{{/* The user's part of a pod's specification, without the fields `own`, which the caller writes itself. */}}
 {{- define "keswick.pod" -}}
-automountServiceAccountToken: false
-{{ omit .Values.pod "volumes" | toYaml }}
+{{- $pod := omit .root.Values.pod "containers" "volumes" }}
+{{- range .own }}{{ $pod = omit $pod . }}{{ end }}
+{{- $_ := set $pod "automountServiceAccountToken" (dig "automountServiceAccountToken" false $pod) }}
+{{- toYaml $pod }}
 {{- end }}
 
 {{- define "keswick.container" -}}

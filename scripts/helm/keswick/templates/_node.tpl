@@ -1,38 +1,32 @@
 {{/* Pod template of the StatefulSet. */}}
 {{- define "keswick.node" -}}
-{{- $name := include "keswick.name" . -}}
+{{- $name := include "keswick.name" . }}
+{{- $hasAccount := and (include "keswick.reviewsTokens" .) (not .Values.pod.serviceAccountName) }}
+{{- $hasInitContainers := or .Values.admin.manageMembers (eq .Values.tls.source "init") }}
+{{- $own := list "terminationGracePeriodSeconds" "topologySpreadConstraints" }}
+{{- if $hasAccount }}{{ $own = concat $own (list "serviceAccountName" "serviceAccount") }}{{ end }}
+{{- if $hasInitContainers }}{{ $own = append $own "initContainers" }}{{ end }}
+{{- /* The cluster ID matters only to a starting node, so it causes no restart. */}}
+{{- $config := include "keswick.config" . | fromYaml }}
+{{- $_ := unset $config.cluster "id" -}}
 metadata:
   labels:
     {{- include "keswick.labels" . | nindent 4 }}
     app.kubernetes.io/component: node
   annotations:
     # Most settings can be applied by a restart only: there is nobody to send a signal.
-    checksum/config: {{ include "keswick.config" . | sha256sum }}
+    checksum/config: {{ toYaml $config | sha256sum }}
 spec:
-  {{- include "keswick.pod" . | nindent 2 }}
-  {{- if and (include "keswick.reviewsTokens" .) (not .Values.pod.serviceAccountName) }}
+  {{- include "keswick.pod" (dict "root" . "own" $own) | nindent 2 }}
+  {{- if $hasAccount }}
   serviceAccountName: {{ $name }}
   # Kubernetes would fill in this deprecated field, and keep using it after the roles and the account are removed.
   serviceAccount: {{ $name }}
   {{- end }}
   terminationGracePeriodSeconds: 60
   topologySpreadConstraints:
-    - topologyKey: kubernetes.io/hostname
-      maxSkew: 1
-      whenUnsatisfiable: DoNotSchedule
-      nodeTaintsPolicy: Honor
-      labelSelector:
-        matchLabels:
-          {{- include "keswick.selector" . | nindent 10 }}
-          app.kubernetes.io/component: node
-    - topologyKey: topology.kubernetes.io/zone
-      maxSkew: 1
-      whenUnsatisfiable: ScheduleAnyway
-      labelSelector:
-        matchLabels:
-          {{- include "keswick.selector" . | nindent 10 }}
-          app.kubernetes.io/component: node
-  {{- if or .Values.admin.manageMembers (eq .Values.tls.source "init") }}
+    {{- include "keswick.spreadConstraints" . | nindent 4 }}
+  {{- if $hasInitContainers }}
   initContainers:
     {{- if eq .Values.tls.source "init" }}
     {{- toYaml .Values.tls.initContainers | nindent 4 }}
@@ -131,6 +125,14 @@ spec:
           mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           readOnly: true
         {{- end }}
+        {{- if include "keswick.auditsToDataVolume" . }}
+        - name: data
+          mountPath: /var/log/kes
+          subPath: audit
+        {{- end }}
+        {{- with .Values.volumeMounts }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
   volumes:
     {{- if include "keswick.reviewsTokens" . }}
     - name: service-account
@@ -165,6 +167,26 @@ spec:
                   path: token.key
           {{- end }}
     {{- include "keswick.tlsVolumes" (dict "root" . "client" false) | nindent 4 }}
+{{- end }}
+
+{{/*
+The chart's spread constraints, and those of the user. Kubernetes merges this list by `topologyKey` in an upgrade, so each
+key occurs once: the chart's strict constraint for machines stays, and the user's constraint for zones replaces its preference.
+*/}}
+{{- define "keswick.spreadConstraints" -}}
+{{- $nodes := dict "matchLabels" (set (include "keswick.selector" . | fromYaml) "app.kubernetes.io/component" "node") }}
+{{- $zones := dict "topologyKey" "topology.kubernetes.io/zone" "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" $nodes }}
+{{- $machines := dict "topologyKey" "kubernetes.io/hostname" "maxSkew" 1 "whenUnsatisfiable" "DoNotSchedule" "labelSelector" $nodes }}
+{{- $_ := set $machines "nodeTaintsPolicy" "Honor" }}
+{{- /* With fewer machines than this, the scheduler allows one node on each. The largest size avoids a restart when scaling. */}}
+{{- if .Values.separateMachines }}{{ $_ := set $machines "minDomains" 7 }}{{ end }}
+{{- $byKey := dict }}
+{{- range concat (list $zones) (.Values.pod.topologySpreadConstraints | default list) (list $machines) }}
+{{- $_ := set $byKey .topologyKey . }}
+{{- end }}
+{{- $constraints := list }}
+{{- range $byKey }}{{ $constraints = append $constraints . }}{{ end }}
+{{- toYaml $constraints }}
 {{- end }}
 
 {{/*

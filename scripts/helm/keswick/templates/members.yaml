@@ -1,6 +1,8 @@
 {{- if .Values.admin.manageMembers }}
 {{- $name := include "keswick.name" . }}
 {{- $replicas := int .Values.replicas }}
+{{- $own := list "restartPolicy" }}
+{{- if eq .Values.tls.source "init" }}{{ $own = append $own "initContainers" }}{{ end }}
 {{- /* An installation has the Job too, for a rollback to it. `helm template` finds no Secret, and leaves the Job out. */}}
 {{- if or .Release.IsUpgrade (lookup "v1" "Secret" .Release.Namespace .Values.admin.secret) }}
 # Adds the nodes that are no members yet; nothing changes for the others. It is no hook: `helm upgrade --wait` would
@@ -22,7 +24,7 @@ spec:
         {{- include "keswick.labels" . | nindent 8 }}
         app.kubernetes.io/component: join
     spec:
-      {{- include "keswick.pod" . | nindent 6 }}
+      {{- include "keswick.pod" (dict "root" . "own" $own) | nindent 6 }}
       restartPolicy: OnFailure
       {{- if eq .Values.tls.source "init" }}
       initContainers:
@@ -68,7 +70,7 @@ spec:
         {{- include "keswick.labels" . | nindent 8 }}
         app.kubernetes.io/component: remove
     spec:
-      {{- include "keswick.pod" . | nindent 6 }}
+      {{- include "keswick.pod" (dict "root" . "own" $own) | nindent 6 }}
       restartPolicy: Never
       {{- if eq .Values.tls.source "init" }}
       initContainers:

@@ -24,7 +24,7 @@ spec:
         {{- include "keswick.labels" . | nindent 8 }}
         app.kubernetes.io/component: quorum
     spec:
-      {{- include "keswick.pod" . | nindent 6 }}
+      {{- include "keswick.pod" (dict "root" . "own" (list "terminationGracePeriodSeconds")) | nindent 6 }}
       terminationGracePeriodSeconds: 1
       containers:
         {{- range $i := until (int .Values.replicas) }}
