@@ -50,6 +50,11 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "needs Kubernetes: cluster-tests/rigs/containers/kubernetes.sh",
     ),
     (
+        "deploy/minio-kubernetes.md",
+        "",
+        "needs Kubernetes: cluster-tests/rigs/containers/kubernetes.sh",
+    ),
+    (
         "connect/object-stores.md",
         "",
         "needs MinIO: cluster-tests/rigs/object-store/manual.sh",

@@ -7,6 +7,7 @@ set -euo pipefail
 . cluster-tests/rigs/containers/checks.sh
 . cluster-tests/rigs/containers/engine.sh
 . cluster-tests/rigs/containers/kubernetes-cluster.sh
+. cluster-tests/rigs/containers/kubernetes-minio.sh
 manual=$PWD/src/docs/deploy/kubernetes.md secrets_manual=$PWD/src/docs/connect/kubernetes-secrets.md
 login_manual=$PWD/src/docs/connect/login.md
 
@@ -17,8 +18,24 @@ follow() { # TITLE NUMBER
     timeout 900 bash -euc "$code"
 }
 k() { kubectl -n kms "$@"; }
-# Writes the manual's kms.yaml, followed by more settings. Of two equal keys, Helm takes the last.
-configure() { { commands "$manual" Install yaml && printf '%s\n' "$@"; } >kms.yaml; }
+# Merges YAML texts as Helm merges files of values, and prints the result as JSON.
+merged() { # TEXT...
+    local chart text options=()
+    chart=$(mktemp -d)
+    mkdir "$chart/templates"
+    echo '{apiVersion: v2, name: merge, version: 1.0.0}' >"$chart/Chart.yaml"
+    echo '{{ toJson .Values }}' >"$chart/templates/values.yaml"
+    for text; do
+        options+=(-f "$chart/${#options[@]}")
+        echo "$text" >"${options[-1]}"
+    done
+    helm template "$chart" "${options[@]}" | grep '^{'
+}
+# Writes the manual's kms.yaml for one machine, with more settings. It has the cluster ID once `id` is set.
+configure() {
+    merged "$(commands "$manual" Install yaml 1)" 'separateMachines: false' \
+        "${id:+$(commands "$manual" Install yaml 2 | sed "s/CLUSTER_ID/$id/")}" "$@" >kms.yaml
+}
 upgrade() { configure "$@" && follow 'Change settings and upgrade' 1 >/dev/null; }
 # Prints the name and ID of each voter. An ID belongs to the node's volume.
 voters() { kes cluster status --json | jq -r '.members[] | select(.voter) | "\(.name) \(.id)"' | sort; }
@@ -74,6 +91,7 @@ use_service() {
 # Removes the previous release, and creates the namespace and the Secrets in a new working directory.
 prepare_release() {
     kubectl delete namespace kms --ignore-not-found >/dev/null
+    export id=''
     cd "$(mktemp -d)"
     ln -s /data/project/scripts .
     follow Install 1 >/dev/null
@@ -88,20 +106,23 @@ install_release() { # NODES [SETTING...]
     follow Install 3 >/dev/null
     use_service
     retry 120 is_healthy
+    id=$(kes cluster status --json | jq -r .cluster_id)
+    configure "replicas: $1" "${@:2}"
+    follow Install 4 >/dev/null
     create_first_key
     check_cluster "$1"
 }
 
 scenario_upgrades() {
     prepare_release
-    install_release 3
+    install_release 3 'snapshots: {enabled: false}'
     local members client next='image: {repository: registry.example.org/keswick, tag: next}'
     members=$(voters)
 
     step "a new image, while a client uses the Service"
     (while sleep 0.5; do has_first_key 2>&1 && echo ok || echo failed; done >/logs/client.log) &
     client=$!
-    upgrade "$next"
+    upgrade "$next" 'snapshots: {enabled: false}'
     check_cluster 3
     kill "$client"
     sort /logs/client.log | uniq -c
@@ -119,6 +140,45 @@ scenario_upgrades() {
     check_cluster 3
     { kes diagnose --json || true; } | tee /logs/diagnose.json | jq -e '[.findings[].code] | index("restarted") and (index("crash_loop") | not)' >/dev/null
     prints_exactly "$members" voters
+}
+
+scenario_released() {
+    prepare_release
+    local members
+    cat >kms.yaml <<'END'
+image: { repository: registry.example.org/keswick }
+snapshots: { enabled: true }
+config:
+  audit: { file: { path: /var/lib/kes/audit.jsonl } }
+  policy: { app: { allow: [/v1/key/decrypt/first] } }
+pod:
+  automountServiceAccountToken: true
+  topologySpreadConstraints:
+    - { topologyKey: kubernetes.io/hostname, maxSkew: 1, whenUnsatisfiable: DoNotSchedule }
+    - { topologyKey: topology.kubernetes.io/zone, maxSkew: 2, whenUnsatisfiable: ScheduleAnyway }
+END
+    helm install keswick /data/released-chart -n kms -f kms.yaml --set image.tag=released >/dev/null
+    use_service
+    retry 180 is_healthy
+    create_first_key
+    check_cluster 3
+    members=$(voters)
+
+    step "the released chart is upgraded with its values"
+    helm upgrade keswick scripts/helm/keswick -n kms --reuse-values --dry-run=server >/dev/null
+    prints separateMachines follow 'Change settings and upgrade' 1
+    check_cluster 3
+    prints_exactly "$members" voters
+    mentions config.cluster.id kes diagnose
+}
+
+# One machine is all that a drain of the others would leave.
+scenario_machines() {
+    prepare_release
+    commands "$manual" Install yaml 1 >kms.yaml
+    helm install keswick scripts/helm/keswick -n kms -f kms.yaml >/dev/null
+    waiting() { k get pod -o yaml | grep -c 'message: .*match pod topology'; }
+    retry 120 prints_exactly 2 waiting
 }
 
 scenario_quorum() {
@@ -260,6 +320,7 @@ scenario_login() {
     settings=$(commands "$login_manual" 'With the Helm chart' yaml)
     install_release 3 "$settings"
     kes key create ceph-data
+    eval "$(grep -o 'kes access grant ceph[^`]*' "$login_manual" | head -n 1)" >/dev/null
     kubectl create namespace rook-ceph >/dev/null
     kubectl -n rook-ceph create serviceaccount rook-ceph-rgw >/dev/null
     jwt=$(kubectl -n rook-ceph create token rook-ceph-rgw)
@@ -280,11 +341,16 @@ scenario_login() {
 # shellcheck source=/dev/null
 outer() { (cd /data/outer && . kes-cluster/admin.env && "$@"); }
 
-start_provider() {
-    local node identity
-    kes init --nodes 3 >/dev/null
+start_outer_nodes() {
+    local node
     for node in 1 2 3; do daemon kes server --config "kes-cluster/node$node/config.yml"; done
-    retry 120 outer is_healthy
+    retry 120 is_healthy
+}
+
+start_provider() {
+    local identity
+    kes init --nodes 3 --port 8373 >/dev/null
+    outer start_outer_nodes
     identity=$(outer bash -euc "$(commands "$secrets_manual" 'Set it up')" | tail -n 1)
     commands "$secrets_manual" 'Set it up' yaml 1 | grep -o '/v1/.*' | jq -Rn '{allow: [inputs]}' | outer kes policy create kubernetes -
     outer kes policy assign kubernetes "$identity"
@@ -299,10 +365,25 @@ scenario_secrets() {
     prints_exactly 0 grep -acF "$KES_API_KEY" stored
 
     step "a new API server reads Secrets from before the rotation of their key"
+    outer kes cluster snapshot save before-rotation >/dev/null
     outer kes key rotate kubernetes >/dev/null
     restart_api_server
     [ "$(k get secret keswick-admin -o jsonpath='{.data.api-key}' | base64 -d)" = "$KES_API_KEY" ]
     kubectl get secrets --all-namespaces -o json | kubectl replace -f - >/dev/null
+
+    step "Secrets are rescued after the restore of a snapshot from before the rotation"
+    pkill -KILL -f '^kes server --config kes-cluster'
+    rm -r /data/outer/kes-cluster/node?/data
+    outer start_outer_nodes
+    outer kes cluster snapshot restore before-rotation >/dev/null
+    retry 180 grep 'the key ID went back' /logs/provider.log
+    rewrite_secrets() {
+        kubectl get secrets --all-namespaces -o json | kubectl replace -f - &&
+            ! etcdctl get --prefix /registry/secrets/ | grep -a 'kubernetes/[-0-9T:.Z]*/2' >/dev/null
+    }
+    retry 300 rewrite_secrets
+    restart_api_server
+    kubectl get secrets --all-namespaces >/dev/null
 
     step "without any KES server, only the readiness check of the provider fails"
     pkill -STOP -f '^kes server --config kes-cluster'

@@ -6,16 +6,21 @@ address=10.200.0.1 conf=/etc/kubernetes pki=/etc/kubernetes/pki
 daemon() { "$@" >>"/logs/$1.log" 2>&1 & }
 
 # Builds the image of scripts/Dockerfile under the name REPOSITORY, with the chart's version and `next` as tags. Adds
-# stand-ins for the pause image and for the init container of the manual.
+# the tag `released`, and stand-ins for the pause image and for the other images of the manual.
 build_images() { # REPOSITORY
-    local version
+    local version program
     version=$(awk '/^appVersion/ { print $2 }' scripts/helm/keswick/Chart.yaml)
     start_docker --iptables=false --bridge=none
     docker build -q --network none -f scripts/Dockerfile -t "$1:$version" -t "$1:next" . >/dev/null
     tar -C /usr/bin -c busybox |
         docker import -c 'USER 65535' -c 'ENTRYPOINT ["/busybox", "sleep", "86400"]' - pause:sandbox >/dev/null
     docker tag base alpine/openssl
-    docker save -o /data/images.tar "$1" pause:sandbox alpine/openssl
+    printf 'FROM %s\nCOPY kes-released /kes\nENTRYPOINT ["/kes"]\n' "$1:next" | docker build -q -t "$1:released" -f - /data/bin >/dev/null
+    stand_in minio:sandbox 'COPY minio /usr/bin/' 'ENTRYPOINT ["minio"]'
+    mkdir -p /data/busybox/bin
+    for program in sleep tar; do cp /usr/bin/busybox "/data/busybox/bin/$program"; done
+    tar -C /data/busybox -c . | docker import - busybox:1.37 >/dev/null
+    docker save -o /data/images.tar "$1" pause:sandbox alpine/openssl minio:sandbox busybox:1.37
     stop_docker
 }
 
@@ -135,7 +140,7 @@ END
 # Creates persistent volumes, each of which is a directory in /data/volumes with the name of the volume.
 create_volumes() {
     local name
-    for name in v{1..40}; do
+    for name in v{1..90}; do
         mkdir -p "/data/volumes/$name"
         cat <<END
 ---

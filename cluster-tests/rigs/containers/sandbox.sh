@@ -92,7 +92,7 @@ create_sandbox() { # NAME
     done <<<"$CGROUPS"
 }
 
-# Runs a script of the project in the sandbox, for an hour at most. With HOLD=SECONDS in the environment, the sandbox of a
+# Runs a script of the project in the sandbox, for 80 minutes at most. With HOLD=SECONDS in the environment, the sandbox of a
 # failed script stays that long: `nsenter --all --target PID` enters it, with the PID of its `tini-static`.
 run_in_sandbox() { # SCRIPT [ARGUMENT...]
     (
@@ -151,5 +151,5 @@ enter_sandbox() { # SCRIPT [ARGUMENT...]
     mount --make-rshared /
     cd /data/project || exit
     exec env -i --default-signal PATH="/data/bin:$PATH" HOME=/root LANG=C.UTF-8 KES_ISOLATED=1 KES_SANDBOX=1 \
-        tini-static -- sh -c 'timeout 1h bash "$@" || { sleep "$0"; exit 1; }' "${HOLD:-0}" "$@"
+        tini-static -- sh -c 'timeout 80m bash "$@" || { sleep "$0"; exit 1; }' "${HOLD:-0}" "$@"
 }

@@ -1,0 +1,55 @@
+# Builds the Kubernetes objects of kubernetes-minio.sh for $store. $kind says what the input is.
+
+def variables: to_entries | map({name: .key, value});
+def credentials: {MINIO_ROOT_USER: "admin", MINIO_ROOT_PASSWORD: "test-password"} | variables;
+
+# A Deployment and a Service for a pod's specification.
+def workload($name; $port):
+    {apiVersion: "apps/v1", kind: "Deployment", metadata: {$name}, spec: {
+        strategy: {type: "Recreate"},
+        selector: {matchLabels: {app: $name}},
+        template: {metadata: {labels: {app: $name}}, spec: (. + {enableServiceLinks: false, securityContext: {runAsUser: 1000}})}}},
+    {apiVersion: "v1", kind: "Service", metadata: {$name}, spec: {selector: {app: $name}, ports: [{$port}]}};
+
+# Runs MinIO in the first container of a pod's specification.
+def minio:
+    .containers[0] += {name: "minio", image: "minio:sandbox", args: ["server", "/disk", "--certs-dir", "/tmp/certs"]}
+    | .containers[0].env += ({CI: "1", HOME: "/tmp", MINIO_UPDATE: "off", MINIO_BROWSER: "off"} | variables)
+    | .containers[0].volumeMounts += [{name: "disk", mountPath: "/disk"}]
+    | .volumes += [{name: "disk", hostPath: {path: "/data/minio/\($store)"}}]
+    | workload("minio"; 9000);
+
+def chart: {
+    containers: ([{env: (credentials + (.environment | variables)), volumeMounts: .extraVolumeMounts}] + .extraContainers),
+    volumes: .extraVolumes};
+
+# The Operator passes on the exported lines of config.env, and adds the variables for `spec.kes`.
+def tenant_variables:
+    (.secret.data["config.env"] | @base64d | split("\n")[] | select(startswith("export "))),
+    (select(.kes) | "export MINIO_KMS_KES_" + ("ENDPOINT=https://kes.tenant.svc:7373", "KEY_NAME=my-tenant-key",
+        "CAPATH=/tmp/kes/server.crt", "CERT_FILE=/tmp/kes/client.crt", "KEY_FILE=/tmp/kes/client.key"));
+
+def tenant:
+    [{name: "kes", mountPath: "/tmp/kes"}] as $kes_mounts
+    | [{name: "kes", secret: {secretName: "kes"}}] as $kes_volumes
+    | (.additionalVolumeMounts + $kes_mounts + [{name: "variables", mountPath: "/tmp/minio"}]) as $mounts
+    | {apiVersion: "v1", kind: "Secret", metadata: {name: "variables"}, stringData: {"config.env": ([tenant_variables] | join("\n"))}},
+    (select(.kes) | {
+        containers: [{name: "kes", image: .kes.image, volumeMounts: $kes_mounts,
+            args: ["server", "--config=/tmp/kes/server-config.yaml", "--auth=off"]}],
+        volumes: $kes_volumes} | workload("kes"; 7373)),
+    ({initContainers: [.initContainers[]? | .volumeMounts += $mounts],
+        containers: [{env: ({MINIO_CONFIG_ENV_FILE: "/tmp/minio/config.env"} | variables), volumeMounts: $mounts}],
+        volumes: (.additionalVolumes + $kes_volumes + [{name: "variables", secret: {secretName: "variables"}}])} | minio);
+
+# Lets the API server store a tenant, without checking its fields.
+def definition: {
+    apiVersion: "apiextensions.k8s.io/v1", kind: "CustomResourceDefinition", metadata: {name: "tenants.minio.min.io"},
+    spec: {group: "minio.min.io", scope: "Namespaced", names: {kind: "Tenant", plural: "tenants"},
+        versions: [{name: "v2", served: true, storage: true,
+            schema: {openAPIV3Schema: {type: "object", "x-kubernetes-preserve-unknown-fields": true}}}]}};
+
+if $kind == "tenant" then tenant
+elif $kind == "chart" then chart | minio
+elif $kind == "plain" then .containers[0].env += credentials | minio
+else definition end
