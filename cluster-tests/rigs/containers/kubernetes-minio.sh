@@ -82,17 +82,18 @@ check_stores() { # STORE...
 
 # Starts OpenBao, and writes the files of the manual's Secret `vault` to the directory of that name.
 start_vault() {
-    mkdir vault vault-tls
-    daemon bao server -dev-tls -dev-tls-cert-dir vault-tls -dev-root-token-id root -dev-listen-address "$address:8200"
+    mkdir vault
+    kes identity new --key vault.key --cert vault/ca.crt --ip "$address"
+    jq -n --arg address "$address:8200" '{listener: {tcp: {$address, tls_cert_file: "vault/ca.crt", tls_key_file: "vault.key"}}}' >vault.json
+    daemon bao server -dev -dev-root-token-id root -dev-listen-address 127.0.0.1:8210 -config vault.json
     vault_pid=$!
-    export BAO_ADDR=https://$address:8200 BAO_TOKEN=root BAO_CACERT=$PWD/vault-tls/vault-ca.pem
+    export BAO_ADDR=https://$address:8200 BAO_TOKEN=root BAO_CACERT=$PWD/vault/ca.crt
     retry 120 bao secrets enable -version=1 kv
     bao auth enable approle
     bao policy write kes - <<<'path "kv/*" { capabilities = ["create", "read", "delete", "list"] }'
     bao write auth/approle/role/kes policies=kes
     bao read -field role_id auth/approle/role/kes/role-id >vault/role-id
     bao write -f -field secret_id auth/approle/role/kes/secret-id >vault/secret-id
-    cp "$BAO_CACERT" vault/ca.crt
 }
 
 # Creates a tenant whose `spec.kes` has our image. Its specification is saved in tenant.json.
