@@ -318,7 +318,13 @@ async fn a_takeover_with_an_external_keystore_needs_no_merge() {
     cluster.nodes[1].start();
     cluster.nodes[1].until_ready().await;
     let report = rejoin(&mut cluster, 0);
-    assert!(report.contains("You can delete"), "{report}");
+    for text in [
+        "has all policies and identities",
+        "You can delete",
+        "named admins: none",
+    ] {
+        assert!(report.contains(text), "{report}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

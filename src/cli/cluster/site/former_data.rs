@@ -130,3 +130,16 @@ pub(super) fn print_differences(snapshot: &FormerSnapshot) -> Result<(), Failure
         String::from_iter(lines)
     ))
 }
+
+/// Names what no comparison covers, because snapshot files omit it.
+pub(super) async fn print_uncompared(client: &Client) -> Result<(), Failure> {
+    let admins = match client.roles_and_admins("*").await {
+        Ok(list) if list.admins.is_empty() => "none".to_owned(),
+        Ok(list) => Vec::from_iter(list.admins.into_keys()).join(", "),
+        Err(_) => "see 'kes access ls'".to_owned(),
+    };
+    print_line(&format!(
+        "Named admins and the marks of essential keys were not compared. If you revoked an admin \
+         shortly before the takeover, repeat 'kes access revoke'. Current named admins: {admins}."
+    ))
+}

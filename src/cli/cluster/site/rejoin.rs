@@ -14,7 +14,7 @@ use keswick_storage::{DataDir, Departure};
 use keswick_wire::cluster::{ClusterStatus, JoinRequest, MemberStatus, MergeSummary};
 
 use super::args::RejoinArgs;
-use super::former_data::{compared_facts, print_differences};
+use super::former_data::{compared_facts, print_differences, print_uncompared};
 use super::{config_with_site, current_status, print_line, rejected_leader};
 use crate::args::positional::Arguments;
 use crate::cluster::{required_config, reset, snapshot};
@@ -283,8 +283,12 @@ async fn compare(
             Some(known)
                 if known.error.is_none() && known.differences.is_empty() && steps.is_empty() =>
             {
+                let compared = match status.keys_elsewhere {
+                    true => "policies and identities",
+                    false => "keys, policies and identities",
+                };
                 print_line(&format!(
-                    "The cluster has everything that is in '{}'. You can delete this old data.",
+                    "The cluster has all {compared} of '{}'. You can delete this old data.",
                     file.display()
                 ))?;
             }
@@ -307,7 +311,7 @@ async fn compare(
         steps.iter().try_for_each(|step| print_line(step))?;
     }
 
-    Ok(())
+    print_uncompared(client).await
 }
 
 /// Tells the operator what to do about each kind of difference between the snapshot `file` and the

@@ -11,7 +11,7 @@ use keswick_storage::{DataDir, PreparedTakeover};
 use keswick_wire::cluster::ClusterStatus;
 
 use super::args::{EndTakeoverArgs, TakeOverArgs};
-use super::former_data::{compared_facts, print_differences};
+use super::former_data::{compared_facts, print_differences, print_uncompared};
 use super::{config_with_site, current_status, print_line};
 use crate::args::positional::Arguments;
 use crate::cluster::required_config;
@@ -291,5 +291,6 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
         }
     }
 
+    print_uncompared(client).await?;
     Ok(found)
 }
