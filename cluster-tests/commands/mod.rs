@@ -15,6 +15,7 @@ mod habits;
 mod hosts;
 mod http_proxy;
 mod input_and_output;
+mod member_sequences;
 mod migrate_command;
 mod named_admins;
 mod new_cluster;

@@ -127,6 +127,15 @@ pub struct ClusterStatus {
     pub kv_secrets: Option<u64>,
 }
 
+impl MemberStatus {
+    /// Returns the copies inside the member's data directory. An erasure or a root key rotation
+    /// counts as unfinished until the operator deletes them.
+    pub fn blocking_copies(&self) -> impl Iterator<Item = &String> {
+        let copies = self.other_copies.iter();
+        copies.filter(|path| path.contains("/before-recovery") || path.contains("/quarantine"))
+    }
+}
+
 impl ClusterStatus {
     /// Returns the member called `name`, if there is one.
     pub fn member(&self, name: &str) -> Option<&MemberStatus> {

@@ -20,6 +20,7 @@ use super::trust::Servers;
 use super::{admins, application, default_keys, login_roles_of, secrets, sidecar};
 use crate::args::positional::Arguments;
 use crate::connect;
+use crate::directory::members::connect_to_all;
 use crate::environment_file::{DEFAULT_KEY, WrittenEnvironment};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, print_labeled_error, quote, shell_word};
@@ -43,7 +44,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     }
 
     let identity = credentials.key.identity();
-    let client = connect::connect(&args.connection)?.client;
+    let client = connect_to_all(&args.connection).await?.client;
     let grant = Grant {
         client: &client,
         name,

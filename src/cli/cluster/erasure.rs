@@ -89,11 +89,9 @@ fn kept_row(summary: &ErasureSummary) -> Option<(&'static str, String)> {
     (summary.kept_count > 0).then_some(("Not erased", text))
 }
 
-/// Returns whether `member` has a copy inside its data directory. Its erasure counts as unfinished
-/// until the operator deletes that copy.
+/// Returns whether the erasure at `member` stays unfinished until the operator deletes a copy.
 fn waits_for_operator(member: &MemberStatus) -> bool {
-    let mut copies = member.other_copies.iter();
-    copies.any(|path| path.contains("/before-recovery") || path.contains("/quarantine"))
+    member.blocking_copies().next().is_some()
 }
 
 /// Returns the members that have not finished the erasure that the log has up to `requested_at`.

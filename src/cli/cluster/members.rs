@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::site;
 use crate::directory::node_config::NodeConfig;
-use crate::directory::running_cluster::RunningCluster;
+use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
 use crate::directory::{self, ADMIN_ENVIRONMENT, members};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{self, print_labeled_error, print_note, quote, report_change};
@@ -47,10 +47,27 @@ impl OwnDirectory {
         };
 
         let nodes = NodeConfig::read_all(&path).unwrap_or_default();
-        match RunningCluster::query(client, &nodes).await {
+        let mut cluster = RunningCluster::query(client, &nodes).await;
+        // Unlike the query, this request is retried while the servers are busy.
+        if matches!(cluster, Err(UnknownCluster::Unreachable(_)))
+            && client.cluster_status().await.is_ok()
+        {
+            cluster = RunningCluster::query(client, &nodes).await;
+        }
+
+        match cluster {
             Ok(RunningCluster { status, .. }) => Ok(Some(Self { path, status })),
             Err(reason) if given.is_some() => Err(directory::refused(&reason.to_string())),
-            Err(_) => Ok(None),
+            Err(UnknownCluster::Other) => Ok(None),
+            Err(reason) => {
+                let warning = format!(
+                    "'{}' will not be updated: {reason}. If it belongs to this cluster, 'kes \
+                     diagnose' names the command that updates it",
+                    path.display()
+                );
+                print_labeled_error("WARNING:", &warning);
+                Ok(None)
+            }
         }
     }
 

@@ -14,6 +14,7 @@ use super::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, is_superseded, names_of, presented_chains,
     read_authority, read_certificates, subject, verifies,
 };
+use super::key_pairs::is_from_dropped_authority;
 use super::node_config::NodeConfig;
 use super::running_cluster::{RunningCluster, UnknownCluster};
 use super::{ADMIN_KEY_FILE, refused};
@@ -27,6 +28,8 @@ use crate::terminal::output::print_labeled_error;
 pub(crate) enum Subject {
     /// The directory lacks a member.
     MissingMember,
+    /// The directory marks a member as removed.
+    MarkedMember,
     /// A node of the directory was removed, or has not joined yet.
     NotMember,
     Admin,
@@ -38,6 +41,8 @@ pub(crate) enum Subject {
     ServedName,
     /// A node presents a certificate of a later authority.
     Authority,
+    /// A node presents a certificate of an authority that clients no longer trust.
+    DroppedAuthority,
     /// `servers.crt` has an authority that all nodes have left behind.
     UnusedAuthority,
     /// `cluster.id` is not saved.
@@ -51,6 +56,8 @@ impl Subject {
                 "use the latest copy of the directory, or copy that node's files from its host \
                  into a folder with its name"
             }
+            Self::MarkedMember => "run 'kes cluster add --files-only NAME'",
+            Self::DroppedAuthority => "run 'kes cert renew NAME', and deploy its files",
             Self::NotMember => {
                 "if it was removed, run 'kes cluster remove --if-exists NAME'; if it is new or \
                  being replaced, repeat that command"
@@ -66,7 +73,7 @@ impl Subject {
             Self::Authority => "use the copy of the directory in which the authority was replaced",
             Self::UnusedAuthority => "run 'kes cert renew --drop-old'",
             Self::MissingId => {
-                "run 'kes cluster save-id'; for separate hosts, see deploy/cluster.md"
+                "run 'kes cluster save-id DIRECTORY'; for separate hosts, see deploy/cluster.md"
             }
         }
     }
@@ -123,14 +130,25 @@ impl Comparison {
         }
 
         if let Ok(cluster) = &cluster {
+            let removed = NodeConfig::read_removed(directory);
             for member in &cluster.status.members {
-                if !nodes
-                    .iter()
-                    .any(|node| node.name() == member.name && cluster.has_member(node))
-                {
-                    let text = format!("lacks the member at {}", member.address);
-                    add(&member.name, (Subject::MissingMember, text));
+                let is_member =
+                    |node: &NodeConfig| node.name() == member.name && cluster.has_member(node);
+                if nodes.iter().any(is_member) {
+                    continue;
                 }
+
+                let difference = match removed.iter().any(is_member) {
+                    true => (
+                        Subject::MarkedMember,
+                        "marks this member as removed".to_owned(),
+                    ),
+                    false => (
+                        Subject::MissingMember,
+                        format!("lacks the member at {}", member.address),
+                    ),
+                };
+                add(&member.name, difference);
             }
         }
 
@@ -278,6 +296,11 @@ fn compare_chain(
     // The directory doesn't manage certificates of the operator's own CA.
     if !has_keswick_issuer(&chain[0]) {
         return None;
+    }
+
+    if is_from_dropped_authority(directory, node, chain) {
+        let text = "has dropped the authority of the node's certificate, so clients reject it";
+        return Some((Subject::DroppedAuthority, text.to_owned()));
     }
 
     let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES)).ok()?;

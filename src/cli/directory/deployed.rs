@@ -33,6 +33,9 @@ pub(crate) struct DeployedNode {
     pub(crate) is_learner: bool,
     /// Whether a change has begun that the node has not confirmed.
     pub(crate) is_unfinished: bool,
+    /// Whether the member was removed after the last deployment, so that its host may have another
+    /// use by now.
+    pub(crate) was_removed: bool,
     /// The digests that each file may have on the host: one, or two during a change. `None` stands
     /// for a missing file.
     pub(crate) files: BTreeMap<String, BTreeSet<Option<String>>>,
@@ -71,6 +74,17 @@ impl Deployed {
             files::replace_or_create(&directory.join(RECORD_FILE), &(json(&new, true)? + "\n"))?;
         }
         Ok(())
+    }
+
+    /// Keeps only the digests of the removed member `name`, which identify its host if it returns.
+    pub(crate) fn record_removal(&mut self, name: &str) {
+        if let Some(node) = self.nodes.get_mut(name) {
+            *node = DeployedNode {
+                was_removed: true,
+                files: std::mem::take(&mut node.files),
+                ..DeployedNode::default()
+            };
+        }
     }
 
     /// Returns the entry of the node `name`, which is created if it is missing.

@@ -27,10 +27,20 @@ pub(crate) fn deploy_command(directory: &str) -> String {
 }
 
 /// Gives each node of `directory` an entry, except the `removed` one. Creates a missing inventory.
-/// A failure is only a warning, because the playbooks reject an outdated inventory.
+/// The host of a former member stays out, because only the operator decides where secrets go.
 pub(crate) fn update(directory: &Path, removed: Option<&str>) {
+    write_or_warn(directory, removed, None);
+}
+
+/// Updates the inventory, and gives the node `name` an entry even if it was removed before.
+pub(crate) fn add(directory: &Path, name: &str) {
+    write_or_warn(directory, None, Some(name));
+}
+
+/// A failure is only a warning, because the playbooks reject an outdated inventory.
+fn write_or_warn(directory: &Path, removed: Option<&str>, added: Option<&str>) {
     let path = directory.join(INVENTORY_FILE);
-    if let Err(error) = write(directory, &path, removed) {
+    if let Err(error) = write(directory, &path, removed, added) {
         print_labeled_error(
             "WARNING:",
             &format!("update the hosts in {} yourself: {error}", path.display()),
@@ -38,7 +48,12 @@ pub(crate) fn update(directory: &Path, removed: Option<&str>) {
     }
 }
 
-fn write(directory: &Path, path: &Path, removed: Option<&str>) -> Result<(), Failure> {
+fn write(
+    directory: &Path,
+    path: &Path,
+    removed: Option<&str>,
+    added: Option<&str>,
+) -> Result<(), Failure> {
     let mut hosts = Vec::new();
     for config in NodeConfig::read_all(directory)? {
         match config.node() {
@@ -61,6 +76,7 @@ fn write(directory: &Path, path: &Path, removed: Option<&str>) -> Result<(), Fai
             Some(removed) if removed == name => {
                 edit::comment_out(text.expose(), &HOSTS, name, &marker(name))
             }
+            _ if added != Some(name) && text.expose().contains(&marker(name)) => Ok(text),
             _ => with_host(text, name, host),
         });
     let text = text.map_err(|error| Failure::Refused(error.to_string()))?;

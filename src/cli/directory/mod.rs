@@ -7,6 +7,7 @@ pub(crate) mod certificates;
 pub(crate) mod comparison;
 pub(crate) mod deployed;
 pub(crate) mod inventory;
+pub(crate) mod key_pairs;
 pub(crate) mod layout;
 pub(crate) mod members;
 pub(crate) mod node_config;
@@ -45,20 +46,26 @@ pub(crate) fn find(given: Option<&Path>) -> Result<Option<PathBuf>, Failure> {
         .find(|path| path.join(ADMIN_ENVIRONMENT).is_file() && node_directories(path).is_ok()))
 }
 
-/// Returns the directories of the nodes in `directory`, sorted by name, without removed members.
-pub(crate) fn node_directories(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
+/// Returns the sorted directories of the nodes in `directory` that are, or are not, marked as
+/// removed.
+fn node_folders(directory: &Path, is_marked: bool) -> Result<Vec<PathBuf>, Failure> {
     let mut nodes = Vec::new();
     for entry in fs::read_dir(directory).map_err(files::failed("open", directory))? {
         let path = entry.map_err(files::failed("read", directory))?.path();
         if path.is_dir()
             && files::exists(&path.join(CONFIG_FILE))?
-            && !files::exists(&path.join(REMOVED_MARKER))?
+            && files::exists(&path.join(REMOVED_MARKER))? == is_marked
         {
             nodes.push(path);
         }
     }
     nodes.sort();
+    Ok(nodes)
+}
 
+/// Returns the directories of the nodes in `directory`, sorted by name, without removed members.
+pub(crate) fn node_directories(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let nodes = node_folders(directory, false)?;
     match nodes.is_empty() {
         true => Err(Failure::Refused(format!(
             "'{}' is not a directory of 'kes init': none of its subdirectories has the \
@@ -72,4 +79,15 @@ pub(crate) fn node_directories(directory: &Path) -> Result<Vec<PathBuf>, Failure
 /// Returns the error of a command that has stopped before its first change.
 pub(crate) fn refused(problem: &str) -> Failure {
     Failure::Refused(format!("{problem}. Nothing was changed"))
+}
+
+/// Fails if ansible-vault has encrypted `content`, the file at `path`.
+pub(crate) fn check_not_encrypted(path: &Path, content: &[u8]) -> Result<(), Failure> {
+    match content.starts_with(b"$ANSIBLE_VAULT;") {
+        true => Err(refused(&format!(
+            "'{}' is encrypted; run 'ansible-vault decrypt' on it first",
+            path.display()
+        ))),
+        false => Ok(()),
+    }
 }

@@ -10,7 +10,7 @@ use keswick_wire::cluster::MemberStatus;
 
 use super::certificates::{CERTIFICATE_FILE, KEY_FILE};
 use super::layout::PlannedNode;
-use super::{CONFIG_FILE, node_directories};
+use super::{CONFIG_FILE, REMOVED_MARKER, check_not_encrypted, node_directories, node_folders};
 use crate::failure::Failure;
 use crate::files;
 use crate::terminal::output::quote;
@@ -39,6 +39,17 @@ impl NodeConfig {
             .collect()
     }
 
+    /// Reads the configurations of the nodes that `directory` marks as removed. Skips unreadable
+    /// ones.
+    pub(crate) fn read_removed(directory: &Path) -> Vec<Self> {
+        let folders = node_folders(directory, true).unwrap_or_default();
+        folders.into_iter().flat_map(Self::read).collect()
+    }
+
+    pub(crate) fn is_marked_as_removed(&self) -> bool {
+        self.directory.join(REMOVED_MARKER).exists()
+    }
+
     /// Reads the configuration of the node `name` in `directory`, even of a removed member. Returns
     /// `None` if there is none.
     pub(crate) fn find(directory: &Path, name: &str) -> Result<Option<Self>, Failure> {
@@ -49,10 +60,11 @@ impl NodeConfig {
 
     /// Reads the configuration in the `directory` of one node.
     pub(crate) fn read(directory: PathBuf) -> Result<Self, Failure> {
-        let config = Self {
-            text: files::read_text(&directory.join(CONFIG_FILE))?,
-            directory,
-        };
+        let path = directory.join(CONFIG_FILE);
+        let text = files::read_text(&path)?;
+        check_not_encrypted(&path, text.expose().as_bytes())?;
+
+        let config = Self { directory, text };
         edit::settings(config.text.expose(), &[]).map_err(|error| config.refused(&error))?;
         Ok(config)
     }

@@ -102,6 +102,18 @@ impl RunningCluster {
         client: &Client,
         nodes: &[NodeConfig],
     ) -> Result<Self, UnknownCluster> {
+        let cluster = Self::of_client(client).await?;
+        match nodes
+            .iter()
+            .any(|node| cluster.has_member(node) && cluster.is_origin_of(node))
+        {
+            true => Ok(cluster),
+            false => Err(UnknownCluster::Other),
+        }
+    }
+
+    /// Queries the servers of `client`, whichever cluster they are.
+    pub(crate) async fn of_client(client: &Client) -> Result<Self, UnknownCluster> {
         let (client, status) = match timeout(QUERY_TIMEOUT, client.find_member()).await {
             Ok(Ok((client, status))) if status.is_from_member() => Ok((client, status)),
             Ok(Ok((_, status))) => Err(format!(
@@ -130,21 +142,14 @@ impl RunningCluster {
         }
         reports.retain(|report| !report.settings.is_empty());
 
-        let cluster = Self {
+        Ok(Self {
             client,
             status,
             reports: reports
                 .into_iter()
                 .map(|report| (report.name.clone(), report))
                 .collect(),
-        };
-        match nodes
-            .iter()
-            .any(|node| cluster.has_member(node) && cluster.is_origin_of(node))
-        {
-            true => Ok(cluster),
-            false => Err(UnknownCluster::Other),
-        }
+        })
     }
 
     /// Returns whether the cluster has a member with the name and the address of `node`.
@@ -169,7 +174,7 @@ impl RunningCluster {
 
     /// Returns whether `node` has the ID, the admin or a root key of this cluster. Addresses alone
     /// prove nothing, because trial clusters reuse them.
-    fn is_origin_of(&self, node: &NodeConfig) -> bool {
+    pub(crate) fn is_origin_of(&self, node: &NodeConfig) -> bool {
         let admin = node.get("admin.identity");
         let has_admin = self
             .reports

@@ -27,7 +27,7 @@ use crate::directory::inventory::deploy_command;
 use crate::directory::layout::{PORT_STEP, PlannedNode, check_host};
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, Verification};
-use crate::directory::{CONFIG_FILE, SERVICE_HOME, members, refused};
+use crate::directory::{CONFIG_FILE, SERVICE_HOME, key_pairs, members, refused};
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, print_labeled_error, print_stderr, quote, shell_word};
@@ -52,6 +52,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         return Err(arguments.usage(format!("{} is not a valid name for a node", quote(name))));
     }
 
+    members::list_returned(&args.directory).await;
     let mut nodes = NodeConfig::read_all(&args.directory)?;
     let existing = NodeConfig::find(&args.directory, name)?;
     let node = plan(name, args, existing.as_ref(), &nodes)?;
@@ -93,7 +94,11 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         Subject::Authority => node.home.is_none(),
         _ => false,
     })?;
-    comparison.warn(&[Subject::MissingMember, Subject::Setting]);
+    comparison.warn(&[
+        Subject::MissingMember,
+        Subject::MarkedMember,
+        Subject::Setting,
+    ]);
     if node.home.is_none() {
         comparison.warn_if_incomplete();
     }
@@ -103,6 +108,14 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         write_node(&args.directory, &node, model, config, &nodes)?;
     }
     let config = NodeConfig::read(args.directory.join(name))?;
+    if existing.is_some()
+        && let Some(renewed) = key_pairs::renew_if_rejected(&args.directory, &config)?
+    {
+        print_steps(
+            args,
+            &format!("{renewed}, because clients would reject its certificate.\n"),
+        )?;
+    }
     let needs_trust = announce(args, &config, &node, status)?;
     root_key_report::print(&[config]);
 

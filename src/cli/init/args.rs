@@ -98,7 +98,7 @@ pub(crate) struct AddArgs {
                   then wait for them, instead\n\
                   of founding an empty cluster. The arguments are configuration files, or \
                   directories of 'kes init';\n\
-                  'kes-cluster' by default.\n\n\
+                  by default 'kes-cluster', or else that of the loaded 'admin.env'.\n\n\
                   Examples:\n    $ kes cluster save-id\n    \
                   $ kes cluster save-id --id 3ddb04574ef19d97cb5cc525a66cab63 /etc/kes/config.yml"
 )]

@@ -7,37 +7,35 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::slice;
 
-use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
+use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
 use keswick_crypto::tls::certificate::is_ca;
 
 use super::args::RenewArgs;
 use crate::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, add_trusted,
-    encode_certificates, expiry, is_signed_by, names_of, new_authority, new_key_pair,
-    read_authority, read_certificates, subject, verifies,
+    encode_certificates, is_signed_by, names_of, new_authority, read_authority, read_certificates,
+    subject, verifies,
 };
 use crate::directory::comparison::{Comparison, Subject};
 use crate::directory::deployed::Deployed;
 use crate::directory::inventory::deploy_command;
+use crate::directory::key_pairs::{self, FORMER_PAIRS};
 use crate::directory::layout::PlannedNode;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, Verification};
-use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY, refused};
+use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY, members, refused};
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::Failure;
 use crate::files;
-use crate::identity::IdentityError;
-use crate::terminal::output::{Output, print_labeled_error, quote, shell_word};
-
-/// Folder for the replaced key pairs. It is outside the nodes' directories, which are installed as
-/// a whole.
-const FORMER_PAIRS: &str = "former-certificates";
+use crate::terminal::output::{Output, print_labeled_error, print_note, quote, shell_word};
 
 /// Runs `kes cert renew`.
 pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
     let path = &args.directory;
+    members::list_returned(path).await;
     let all = NodeConfig::read_all(path)?;
     let cluster = RunningCluster::of_directory(path, &all, Verification::Skipped).await;
     let comparison = Comparison::new(path, &all, cluster);
@@ -153,15 +151,26 @@ fn check_differences(
         Subject::ServedName => nodes
             .iter()
             .any(|node| node.name() == name && loses_name(node)),
-        Subject::MissingMember => args.drop_old && !args.force,
+        Subject::MissingMember | Subject::MarkedMember => args.drop_old && !args.force,
         // A cluster that rejects the admin doesn't list its members.
         Subject::Admin => args.drop_old && !args.force && comparison.cluster.is_err(),
         _ => false,
     })?;
 
-    comparison.warn(&[Subject::MissingMember]);
+    comparison.warn(&[Subject::MissingMember, Subject::MarkedMember]);
     if args.drop_old {
         comparison.warn_if_incomplete();
+    }
+    if comparison.cluster.is_err() && args.nodes.is_empty() {
+        for name in NodeConfig::read_removed(&args.directory)
+            .iter()
+            .map(NodeConfig::name)
+        {
+            print_note(&format!(
+                "{name} is marked as removed; if it is a member again, run 'kes cluster add \
+                 --files-only {name}', and repeat this command"
+            ));
+        }
     }
     Ok(())
 }
@@ -219,7 +228,9 @@ impl Directory<'_> {
             )));
         }
 
-        if !verifies(&self.trusted, &chain, None) {
+        if !verifies(&self.trusted, &chain, None)
+            && !key_pairs::is_from_dropped_authority(self.path, &config, &chain)
+        {
             return Err(refused(&format!(
                 "{} does not verify {}, so it is unknown what clients trust. If you use your own \
                  CA, renew the certificate there",
@@ -237,7 +248,7 @@ impl Directory<'_> {
         }
 
         let mut former = Vec::new();
-        for (_, path) in self.former_pairs(name)? {
+        for (_, path) in key_pairs::former(self.path, name)? {
             former.push(read_certificates(&path)?.swap_remove(0));
         }
 
@@ -280,7 +291,12 @@ impl Directory<'_> {
             .authority
             .as_ref()
             .is_some_and(|authority| is_signed_by(authority, &presented));
-        match is_signed || presented == node.certificate || node.former.contains(&presented) {
+        let is_dropped = comparison.has(Subject::DroppedAuthority, &node.config.name());
+        match is_signed
+            || is_dropped
+            || presented == node.certificate
+            || node.former.contains(&presented)
+        {
             true => Ok(Some(presented)),
             false => Err(refused(&format!(
                 "{name} at {url} presents another certificate ({}) than this directory has. If it \
@@ -288,25 +304,6 @@ impl Directory<'_> {
                 subject(&presented)
             ))),
         }
-    }
-
-    /// Returns the number and the certificate file of each replaced key pair of the node `name`.
-    fn former_pairs(&self, name: &str) -> Result<Vec<(u32, PathBuf)>, Failure> {
-        let folder = self.path.join(FORMER_PAIRS);
-        if !files::exists(&folder)? {
-            return Ok(Vec::new());
-        }
-
-        let entries = fs::read_dir(&folder).map_err(files::failed("open", &folder))?;
-        Ok(Vec::from_iter(entries.flatten().filter_map(|entry| {
-            let file = entry.file_name();
-            let number = file
-                .to_str()?
-                .strip_prefix(name)?
-                .strip_prefix('.')?
-                .strip_suffix(".crt")?;
-            Some((number.parse().ok()?, entry.path()))
-        })))
     }
 
     /// Creates the next authority unless it exists, and adds it to the file for clients.
@@ -388,11 +385,13 @@ impl Directory<'_> {
     fn renew(&self, authority: &Authority, switch: bool) -> Result<String, Failure> {
         self.check_trusted(authority)?;
         let would_switch = |node: &&Node| {
-            !node
-                .presented
-                .iter()
-                .chain([&node.certificate])
-                .all(|der| is_signed_by(authority, der))
+            // No client depends on a removed member, or on an authority that was dropped.
+            let is_dropped = |der: &Certificate| {
+                has_keswick_issuer(der) && !verifies(&self.trusted, slice::from_ref(der), None)
+            };
+            let mut certificates = node.presented.iter().chain([&node.certificate]);
+            !node.config.is_marked_as_removed()
+                && certificates.any(|der| !is_signed_by(authority, der) && !is_dropped(der))
         };
         if let Some(node) = self.nodes.iter().find(would_switch).filter(|_| !switch) {
             return Err(refused(&format!(
@@ -409,7 +408,7 @@ impl Directory<'_> {
                     "{} already has a certificate of the new authority",
                     node.place.name
                 ),
-                false => self.renew_node(authority, node)?,
+                false => key_pairs::renew(self.path, &node.config, authority, self.added_names)?,
             };
             Output::detect().print(&format!("{result}{}", self.installation(node)))?;
         }
@@ -443,48 +442,6 @@ impl Directory<'_> {
              {}.\n\
              {next_step}",
             self.shown(FORMER_PAIRS)
-        ))
-    }
-
-    /// Replaces the key pair of `node`, and returns what the user must know.
-    fn renew_node(&self, authority: &Authority, node: &Node) -> Result<String, Failure> {
-        let name = &node.place.name;
-        let names = ServerNames::of(&node.certificate).map_err(IdentityError::from)?;
-        let names = self
-            .added_names
-            .iter()
-            .fold(names, |names, name| names.with(name));
-        let (key, chain) = new_key_pair(Some(authority), &names)?;
-
-        let [key_file, certificate_file] =
-            [KEY_FILE, CERTIFICATE_FILE].map(|file| node.config.directory.join(file));
-        let number = self
-            .former_pairs(name)?
-            .into_iter()
-            .max()
-            .map_or(1, |(last, _)| last.saturating_add(1));
-        let folder = self.path.join(FORMER_PAIRS);
-        let former = [
-            (
-                folder.join(format!("{name}.{number}.crt")),
-                files::read_text(&certificate_file)?,
-            ),
-            (
-                folder.join(format!("{name}.{number}.key")),
-                files::read_text(&key_file)?,
-            ),
-        ];
-        files::create_tree((!folder.is_dir()).then_some(folder).as_slice(), &former)?;
-
-        files::rewrite_all(&[
-            (&certificate_file, &encode_certificates(&chain)),
-            (&key_file, key.expose()),
-        ])?;
-
-        Ok(format!(
-            "Renewed {name} until {}, for {}",
-            expiry(&chain[0])?,
-            quote(&names.to_list().join(", "))
         ))
     }
 
@@ -530,7 +487,14 @@ impl Directory<'_> {
         for node in &self.nodes {
             let problem = match &node.presented {
                 _ if !is_signed_by(authority, &node.certificate) => {
-                    "has no certificate of the current authority; renew it first"
+                    match self.has_only(authority) {
+                        true => {
+                            "has no certificate of the current authority; run 'kes cert renew' first"
+                        }
+                        false => {
+                            "has no certificate of the current authority; renew it first with '--switch'"
+                        }
+                    }
                 }
                 Some(presented) if !is_signed_by(authority, presented) => {
                     "still presents its former certificate; install its new files"

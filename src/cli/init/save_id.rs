@@ -3,19 +3,23 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::atomic_file::parent_of;
 use keswick_base::secret::SecretString;
 use keswick_config::edit::{self, EditError};
-use keswick_wire::cluster::MemberStatus;
 
 use super::args::{SaveIdArgs, parse_cluster_id};
-use crate::directory::{CONFIG_FILE, DEFAULT_DIRECTORY, inventory, node_directories};
+use crate::directory::node_config::NodeConfig;
+use crate::directory::running_cluster::RunningCluster;
+use crate::directory::{self, CONFIG_FILE, DEFAULT_DIRECTORY, inventory, node_directories};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::Output;
 use crate::{connect, files};
 
 /// Runs `kes cluster save-id`. No file is changed unless all of them pass the checks.
 pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
-    let default = [PathBuf::from(DEFAULT_DIRECTORY)];
+    let usual = PathBuf::from(DEFAULT_DIRECTORY);
+    let loaded = directory::find(None)?.filter(|_| !usual.exists());
+    let default = [loaded.unwrap_or(usual)];
     let mut paths = Vec::new();
     let given = if args.rest.is_empty() {
         &default[..]
@@ -38,7 +42,7 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
         .map(|path| files::read_text(path))
         .collect::<Result<_, _>>()?;
 
-    let (id, members) = match &args.id {
+    let (id, cluster) = match &args.id {
         Some(id) => (id.clone(), None),
         None => {
             let client = connect::connect(&args.connection)?.client;
@@ -52,12 +56,16 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
                         .to_owned(),
                 )
             })?;
-            (id, Some(status.members))
+            let cluster = RunningCluster::of_client(&client).await;
+            (
+                id,
+                Some(cluster.map_err(|reason| directory::refused(&reason.to_string()))?),
+            )
         }
     };
 
     let change = |(path, text): (&PathBuf, &SecretString)| {
-        with_id(path, text.expose(), &id, members.as_deref(), args.force)
+        with_id(path, text.expose(), &id, cluster.as_ref(), args.force)
     };
     let changed: Vec<_> = paths
         .iter()
@@ -83,13 +91,13 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the configuration `text` with `id`. If the cluster's `members` are known, the file must
-/// name one of them.
+/// Returns the configuration `text` with `id`. If the `cluster` is known, the file must belong to
+/// it.
 fn with_id(
     path: &Path,
     text: &str,
     id: &str,
-    members: Option<&[MemberStatus]>,
+    cluster: Option<&RunningCluster>,
     force: bool,
 ) -> Result<SecretString, Failure> {
     let refused = |problem: String| {
@@ -122,16 +130,25 @@ fn with_id(
         .iter()
         .map(|(_, address)| address)
         .chain(setting("advertise"));
-    match members {
-        Some(members)
-            if !addresses
-                .any(|address| members.iter().any(|member| member.address == *address)) =>
-        {
-            Err(refused(format!(
-                "the file names no member of the contacted cluster; if it belongs to it anyway, \
-                 use '--id {id}'"
-            )))
-        }
-        _ => Ok(changed),
-    }
+    let Some(cluster) = cluster else {
+        return Ok(changed);
+    };
+
+    let members = &cluster.status.members;
+    let node = NodeConfig {
+        directory: parent_of(path).to_owned(),
+        text: SecretString::new(text.to_owned()),
+    };
+    let problem =
+        if !addresses.any(|address| members.iter().any(|member| member.address == *address)) {
+            "names no member"
+        } else if !cluster.is_origin_of(&node) {
+            "has neither the admin nor a root key"
+        } else {
+            return Ok(changed);
+        };
+    Err(refused(format!(
+        "the file {problem} of the contacted cluster; name the directory of that cluster, or use \
+         '--id {id}' if the file belongs to it anyway"
+    )))
 }

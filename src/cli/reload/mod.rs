@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::args::ReloadArgs;
 use super::args::positional::Arguments;
-use super::connect;
+use super::directory::members::connect_to_all;
 use super::failure::Failure;
 use super::terminal::output::Output;
 use super::terminal::progress::with_progress;
@@ -58,7 +58,7 @@ enum Outcome {
 /// Runs `kes reload`.
 pub(crate) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
     Arguments::new("kes reload", &args.rest).finish()?;
-    let connection = connect::connect(&args.connection)?;
+    let connection = connect_to_all(&args.connection).await?;
     let client = &connection.client;
     let results = with_progress("reloading", client, client.reload_all()).await;
     let summary = Summary::new(&connection.endpoints, &results);

@@ -1,0 +1,142 @@
+//! Replaces the TLS key pairs of the nodes in a directory, and keeps the former ones.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use keswick_base::clock::Timestamp;
+use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
+use keswick_crypto::tls::certificate::not_after;
+
+use super::certificates::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, encode_certificates, expiry,
+    new_key_pair, read_certificates, trusted_authority, verifies,
+};
+use super::node_config::NodeConfig;
+use super::refused;
+use crate::environment_file::SERVER_CERTIFICATES;
+use crate::failure::Failure;
+use crate::files;
+use crate::identity::IdentityError;
+use crate::terminal::output::quote;
+
+/// Folder for the replaced key pairs. It is outside the nodes' directories, which are installed as
+/// a whole.
+pub(crate) const FORMER_PAIRS: &str = "former-certificates";
+
+/// Returns the number and the certificate file of each replaced key pair of the node `name`.
+pub(crate) fn former(directory: &Path, name: &str) -> Result<Vec<(u32, PathBuf)>, Failure> {
+    let folder = directory.join(FORMER_PAIRS);
+    if !files::exists(&folder)? {
+        return Ok(Vec::new());
+    }
+
+    let entries = fs::read_dir(&folder).map_err(files::failed("open", &folder))?;
+    Ok(Vec::from_iter(entries.flatten().filter_map(|entry| {
+        let file = entry.file_name();
+        let number = file
+            .to_str()?
+            .strip_prefix(name)?
+            .strip_prefix('.')?
+            .strip_suffix(".crt")?;
+        Some((number.parse().ok()?, entry.path()))
+    })))
+}
+
+/// Gives `node` a new key pair for its former names and the `added_names`. Returns what the user
+/// must know.
+pub(crate) fn renew(
+    directory: &Path,
+    node: &NodeConfig,
+    authority: &Authority,
+    added_names: &[String],
+) -> Result<String, Failure> {
+    let key_file = node.directory.join(KEY_FILE);
+    let certificate_file = node.directory.join(CERTIFICATE_FILE);
+    let old = read_certificates(&certificate_file)?;
+    let names = ServerNames::of(&old[0]).map_err(IdentityError::from)?;
+    let names = added_names
+        .iter()
+        .fold(names, |names, name| names.with(name));
+    let (key, chain) = new_key_pair(Some(authority), &names)?;
+
+    let name = node.node()?.name;
+    let last = former(directory, &name)?.into_iter().max();
+    let number = last.map_or(1, |(last, _)| last.saturating_add(1));
+    let folder = directory.join(FORMER_PAIRS);
+    let copies = [
+        (
+            folder.join(format!("{name}.{number}.crt")),
+            files::read_text(&certificate_file)?,
+        ),
+        (
+            folder.join(format!("{name}.{number}.key")),
+            files::read_text(&key_file)?,
+        ),
+    ];
+    files::create_tree((!folder.is_dir()).then_some(folder).as_slice(), &copies)?;
+
+    files::rewrite_all(&[
+        (&certificate_file, &encode_certificates(&chain)),
+        (&key_file, key.expose()),
+    ])?;
+    Ok(format!(
+        "Renewed {name} until {}, for {}",
+        expiry(&chain[0])?,
+        quote(&names.to_list().join(", "))
+    ))
+}
+
+/// Returns whether `chain` is from an authority that has signed for `node` in this `directory`, and
+/// that clients no longer trust. A member misses that change while it is removed.
+pub(crate) fn is_from_dropped_authority(
+    directory: &Path,
+    node: &NodeConfig,
+    chain: &[Certificate],
+) -> bool {
+    let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
+    let has_successor = trusted_authority(directory).is_ok_and(|authority| authority.is_some());
+    if !has_successor || !has_keswick_issuer(&chain[0]) || verifies(&trusted, chain, None) {
+        return false;
+    }
+
+    let former = node.node().and_then(|place| former(directory, &place.name));
+    let paths = former.into_iter().flatten().map(|(_, path)| path);
+    paths
+        .chain([node.directory.join(CERTIFICATE_FILE)])
+        .flat_map(|path| read_certificates(&path))
+        .any(|own| own.last() == chain.last())
+}
+
+/// Renews the key pair of a `node` that is added again, if clients would reject it. Returns what
+/// the user must know, or `None` if the pair stays.
+pub(crate) fn renew_if_rejected(
+    directory: &Path,
+    node: &NodeConfig,
+) -> Result<Option<String>, Failure> {
+    if node.node()?.home.is_some() && !node.reads_own_key_pair() {
+        return Ok(None);
+    }
+
+    let file = node.directory.join(CERTIFICATE_FILE);
+    let chain = read_certificates(&file)?;
+    let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES))?;
+    let is_trusted = verifies(&trusted, &chain, None);
+    let has_expired = not_after(&chain[0]).is_ok_and(|end| end < Timestamp::now().seconds);
+    let stays = match has_keswick_issuer(&chain[0]) {
+        true => is_trusted && !has_expired,
+        // The operator may have put an own certificate into the folder of a new node.
+        false => is_trusted || !node.is_marked_as_removed(),
+    };
+
+    if stays {
+        return Ok(None);
+    }
+    let authority = trusted_authority(directory)?.ok_or_else(|| {
+        refused(&format!(
+            "clients would reject '{}'. Put the current {AUTHORITY_FILE} back, or give the node a \
+             key pair that {SERVER_CERTIFICATES} verifies",
+            file.display()
+        ))
+    })?;
+    renew(directory, node, &authority, &[]).map(Some)
+}
