@@ -22,6 +22,12 @@ pub(crate) struct DeployStepArgs {
     /// Seconds to wait for a node or for the cluster
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
     pub(crate) timeout: u64,
+    /// Nodes whose hosts are left out
+    #[arg(long, value_name = "NAMES")]
+    pub(crate) dead: Option<String>,
+    /// Whether to 'restart' or 'keep' a node that serves while others do not
+    #[arg(long, value_name = "ACTION", value_parser = ["keep", "restart"], default_value = "keep")]
+    pub(crate) serving: String,
     #[arg(hide = true)]
     pub(crate) step: Step,
 }
@@ -32,6 +38,7 @@ pub(crate) enum Step {
     Plan,
     Reload,
     CheckOthers,
+    CheckRestart,
     AwaitStart,
     AwaitRestart,
     Complete,

@@ -6,14 +6,22 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keswick_base::secret::SecretBytes;
+use keswick_config::edit;
+use keswick_crypto::tls::pem;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize as _;
 
+use crate::directory::certificates::{CERTIFICATE_FILE, KEY_FILE};
 use crate::directory::deployed::DeployedNode;
 use crate::directory::node_config::NodeConfig;
-use crate::directory::{CONFIG_FILE, SERVICE_HOME, refused};
+use crate::directory::{CONFIG_FILE, SERVICE_HOME, check_not_encrypted, refused};
 use crate::failure::Failure;
 use crate::files;
+
+/// The setting with the path of the root key file.
+pub(super) const ROOT_KEY_FILE: &str = "cluster.root_key.file";
+
+const PEM_START: &[u8] = b"-----BEGIN ";
 
 /// Contents by file name.
 pub(super) type Files = BTreeMap<String, SecretBytes>;
@@ -36,6 +44,8 @@ pub(super) struct Host<'a> {
     pub(super) record: DeployedNode,
     pub(super) has_package: bool,
     pub(super) is_running: bool,
+    /// Whether the running node has reported that no client depends on it.
+    pub(super) serves_nothing: bool,
     /// Whether `/var/lib/kes` has any file.
     pub(super) has_data: bool,
     /// The files in `/etc/kes`, without the package's sample configuration.
@@ -69,12 +79,14 @@ impl<'a> Host<'a> {
         Ok(Self {
             installed: installed.ok_or_else(|| {
                 refused(&format!(
-                    "{name} was not inspected; all hosts must respond, so don't use '--limit'"
+                    "{name} was not inspected; name a failed host in 'kes_dead_hosts', and don't \
+                     use '--limit'"
                 ))
             })?,
             wanted: read_folder(config)?,
             has_package: has("package"),
             is_running: has("running"),
+            serves_nothing: false,
             has_data: has("data"),
             name,
             config,
@@ -83,7 +95,7 @@ impl<'a> Host<'a> {
     }
 
     /// Returns whether no node has ever been set up on the host.
-    pub(super) fn is_unused(&self) -> bool {
+    fn is_unused(&self) -> bool {
         !self.is_running && !self.has_data && self.is_blank()
     }
 
@@ -126,6 +138,7 @@ impl<'a> Host<'a> {
     /// Records that each file may now be the installed or the wanted one.
     pub(super) fn begin_changes(&mut self) {
         self.record.is_unfinished |= !self.changes().is_empty();
+        self.record.was_removed = false;
 
         let entries = self.managed_files().into_iter().map(|file| {
             let digests = [&self.installed, &self.wanted].map(|files| digest(files, file));
@@ -153,17 +166,80 @@ impl<'a> Host<'a> {
 
     /// Returns the name of the root key file, or `None` if the directory doesn't deploy one.
     pub(super) fn root_key_file(&self) -> Option<String> {
-        self.configured_root_key_file()
-            .filter(|file| self.wanted.contains_key(file))
+        configured_file(self.config, ROOT_KEY_FILE).filter(|file| self.wanted.contains_key(file))
     }
 
-    /// Returns the name of the root key file in the configuration, or `None` if it names no such
-    /// file in `/etc/kes`.
-    pub(super) fn configured_root_key_file(&self) -> Option<String> {
-        let path = self.config.get("cluster.root_key.file")?;
-        let file = Path::new(&path).strip_prefix(SERVICE_HOME).ok()?.to_str()?;
-        Some(file.to_owned())
+    /// Fails if the directory lacks a file that the node needs, as a clone without secrets does.
+    pub(super) fn check_complete(&self) -> Result<(), Failure> {
+        let root_key = configured_file(self.config, ROOT_KEY_FILE);
+        for file in named_files(self.config)? {
+            let step = match self.installed.contains_key(&file) {
+                _ if self.wanted.contains_key(&file) => continue,
+                true if self.record.files.contains_key(&file) => {
+                    "add '-e kes_keep=hosts' to take the files from the hosts"
+                }
+                false if root_key.as_ref() == Some(&file) => "copy it from another node",
+                _ => continue,
+            };
+            return Err(refused(&format!(
+                "the directory has lost {}/{file}; {step}",
+                self.name
+            )));
+        }
+        Ok(())
     }
+
+    /// Returns whether a new node may be installed on the host: it is unused, or this directory has
+    /// set it up.
+    pub(super) fn is_free_for_new_node(&self) -> bool {
+        let mut recorded = self.record.files.iter();
+        let is_unchanged =
+            recorded.all(|(file, digests)| digests.contains(&digest(&self.installed, file)));
+        let is_own = match self.record.was_removed {
+            true => is_unchanged && !self.is_blank(),
+            false => true,
+        };
+        self.is_unused() || self.changes().is_empty() || (is_own && !self.record.files.is_empty())
+    }
+
+    /// Returns whether `file` may change while it is unknown whether the node is a member. The
+    /// repair of a cluster may need the node's own files, and CA certificates.
+    pub(super) fn is_repair_file(&self, file: &str) -> bool {
+        let content = self.wanted.get(file).or(self.installed.get(file));
+        let has_only_certificates = content.is_some_and(|content| {
+            let labels = content
+                .expose()
+                .windows(PEM_START.len())
+                .filter(|text| *text == PEM_START);
+            pem::certificates(content.expose()).is_ok_and(|all| all.len() == labels.count())
+        });
+        has_only_certificates || [CONFIG_FILE, KEY_FILE, CERTIFICATE_FILE].contains(&file)
+    }
+
+    /// Returns whether the root keys or the join secrets of an installed node would change.
+    pub(super) fn changes_shared_secrets(&self) -> bool {
+        let Some(installed) = self.installed.get(CONFIG_FILE) else {
+            return false;
+        };
+
+        ["root_key", "join_secret"].into_iter().any(|section| {
+            let settings = |config: &SecretBytes| {
+                let text = str::from_utf8(config.expose()).unwrap_or_default();
+                edit::settings(text, &["cluster", section]).unwrap_or_default()
+            };
+            let file = configured_file(self.config, &format!("cluster.{section}.file"));
+            settings(installed) != settings(&self.wanted[CONFIG_FILE])
+                || file.is_some_and(|file| self.changes().contains(&&*file))
+        })
+    }
+}
+
+/// Returns the name of the file that `setting` names in `/etc/kes`, or `None` if it names none
+/// there.
+pub(super) fn configured_file(config: &NodeConfig, setting: &str) -> Option<String> {
+    let path = config.get(setting)?;
+    let file = Path::new(&path).strip_prefix(SERVICE_HOME).ok()?.to_str()?;
+    Some(file.to_owned())
 }
 
 /// Returns the digest of `file`, or `None` if it is missing.
@@ -178,7 +254,9 @@ pub(super) fn read_folder(config: &NodeConfig) -> Result<Files, Failure> {
     for file in named_files(config)? {
         let path = config.directory.join(&file);
         if path.is_file() {
-            contents.insert(file, files::read(&path)?);
+            let content = files::read(&path)?;
+            check_not_encrypted(&path, content.expose())?;
+            contents.insert(file, content);
         }
     }
     Ok(contents)

@@ -8,9 +8,12 @@ mod connections;
 mod host;
 mod nodes;
 mod plan;
+mod restart;
 mod root_keys;
 
 use std::time::Duration;
+
+use keswick_base::text::user_input;
 
 use self::args::{DeployStepArgs, Step};
 use self::nodes::Nodes;
@@ -20,10 +23,15 @@ use crate::terminal::output::Output;
 
 /// Runs `kes cluster deploy-step`.
 pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
+    let dead = Vec::from_iter(
+        user_input::split_list(args.dead.as_deref().unwrap_or_default()).map(str::to_owned),
+    );
     let nodes = Nodes {
         directory: &args.directory,
         configs: NodeConfig::read_all(&args.directory)?,
         timeout: Duration::from_secs(args.timeout),
+        dead: &dead,
+        may_interrupt: args.serving == "restart",
     };
     let node = nodes
         .configs
@@ -41,6 +49,7 @@ pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
         Step::Plan => output.print_json(&plan::run(&nodes).await?, false),
         Step::Reload => output.print(nodes.reload(node?).await?),
         Step::CheckOthers => nodes.check_others(node?).await,
+        Step::CheckRestart => output.print(nodes.check_restart(node?).await?),
         Step::AwaitStart => nodes.await_start(node?).await,
         Step::AwaitRestart => nodes.await_restart(node?).await,
         Step::Complete => output.print(&nodes.complete().await?),

@@ -3,14 +3,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use keswick_base::phase::Phase;
 use keswick_base::secret::SecretString;
 use keswick_client::{Client, ClientError};
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, JoinRequest};
-use keswick_wire::error::AbsenceCause;
 use keswick_wire::reload::ReloadResult;
+use tokio::time::timeout;
 
 use super::host::{digest, read_folder};
+use super::restart::{Candidate, Restart, serves_nothing, unhealthy_members};
+use super::root_keys::count_split_keys;
 use crate::directory::deployed::Deployed;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, UnknownCluster, Verification, clients};
@@ -18,37 +19,54 @@ use crate::failure::Failure;
 use crate::init::from_directory::POSTPONED_MARKER;
 use crate::wait::{NotYet, wait_until};
 
+/// Timeout for the report of a node, which also waits for the other members.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// The nodes of a directory.
 pub(super) struct Nodes<'a> {
     pub(super) directory: &'a Path,
     pub(super) configs: Vec<NodeConfig>,
     /// Time limit of each wait.
     pub(super) timeout: Duration,
-}
-
-/// Describes the members besides `except` that can't serve requests, or returns `None` if all can.
-pub(super) fn unhealthy_members(status: &ClusterStatus, except: &str) -> Option<String> {
-    let others = status.members.iter().filter(|member| member.name != except);
-    let problems = Vec::from_iter(others.filter_map(|member| {
-        let problem = match &*member.phase {
-            _ if AbsenceCause::of(&member.error) == Some(AbsenceCause::OtherDataDirectory) => {
-                "it lacks its data; mount its volume, or run 'kes cluster replace'"
-            }
-            _ if !member.reachable => &member.error,
-            _ if member.disk_full => "its disk is full",
-            _ if member.rejects_leader => "it rejects the leader",
-            _ if !status.has_quorum() => "there is no quorum",
-            phase if phase.is_empty() || phase == Phase::Ready.as_str() => return None,
-            phase => phase,
-        };
-        Some(format!("{} is not healthy: {problem}", member.name))
-    }));
-    (!problems.is_empty()).then(|| problems.join("; "))
+    /// Names of the nodes whose hosts the operator has named as dead.
+    pub(super) dead: &'a [String],
+    /// Whether the operator allows restarting a node that serves while others don't.
+    pub(super) may_interrupt: bool,
 }
 
 impl Nodes<'_> {
     pub(super) async fn cluster(&self) -> Result<RunningCluster, UnknownCluster> {
-        RunningCluster::of_directory(self.directory, &self.configs, Verification::Required).await
+        let live = Vec::from_iter(self.live_configs().cloned());
+        RunningCluster::of_directory(self.directory, &live, Verification::Required).await
+    }
+
+    pub(super) fn live_configs(&self) -> impl Iterator<Item = &NodeConfig> {
+        self.configs
+            .iter()
+            .filter(|node| !self.dead.contains(&node.name()))
+    }
+
+    fn clients_of(&self, node: &NodeConfig) -> Vec<Client> {
+        clients(
+            self.directory,
+            std::slice::from_ref(node),
+            Verification::Required,
+        )
+    }
+
+    /// Returns whether `node` itself reports that it serves no key and holds no key share.
+    pub(super) async fn serves_nothing(&self, node: &NodeConfig) -> bool {
+        let Some(split_keys) = count_split_keys(node) else {
+            return false;
+        };
+
+        for client in self.clients_of(node) {
+            if let Ok(Ok(survey)) = timeout(REPORT_TIMEOUT, client.survey_any()).await {
+                return survey.server.name == node.name()
+                    && serves_nothing(&survey.server, split_keys);
+            }
+        }
+        false
     }
 
     pub(super) async fn await_quorum(&self) -> Result<RunningCluster, Failure> {
@@ -78,11 +96,7 @@ impl Nodes<'_> {
         node: &NodeConfig,
         request: impl AsyncFn(&Client) -> Result<T, NotYet>,
     ) -> Result<T, Failure> {
-        let clients = clients(
-            self.directory,
-            std::slice::from_ref(node),
-            Verification::Required,
-        );
+        let clients = self.clients_of(node);
         let check = async || {
             let mut problem = "no credentials of an admin are loaded".to_owned();
             for client in &clients {
@@ -115,7 +129,15 @@ impl Nodes<'_> {
     /// Reloads `node`. Returns `restart` if a setting needs that, and otherwise an empty string.
     pub(super) async fn reload(&self, node: &NodeConfig) -> Result<&'static str, Failure> {
         let reload = async |client: &Client| Ok(client.reload_all().await.remove(0)?);
-        let report = self.await_node(node, reload).await?;
+        let report = match self.await_node(node, reload).await {
+            Ok(report) => report,
+            Err(_) if self.may_interrupt => return Ok("restart"),
+            Err(error) => {
+                return Err(Failure::Refused(format!(
+                    "{error}. If only its restart helps, add '-e kes_restart_serving=true'"
+                )));
+            }
+        };
 
         match report.result {
             ReloadResult::Applied => self.confirm(node).map(|()| ""),
@@ -132,9 +154,33 @@ impl Nodes<'_> {
 
     /// Waits until the cluster can do without `node`.
     pub(super) async fn check_others(&self, node: &NodeConfig) -> Result<(), Failure> {
-        self.await_cluster(|status| unhealthy_members(status, &node.name()))
+        self.await_cluster(|status| unhealthy_members(status, &[node.name()]))
             .await
             .map(drop)
+    }
+
+    /// Waits until `node` may be restarted. Returns `repair` if it need not serve afterwards, and
+    /// otherwise an empty string.
+    pub(super) async fn check_restart(&self, node: &NodeConfig) -> Result<&'static str, Failure> {
+        let check = async || {
+            let status = self.cluster().await.map(|cluster| cluster.status);
+            let candidate = Candidate {
+                name: node.name(),
+                serves_nothing: self.serves_nothing(node).await,
+                may_interrupt: self.may_interrupt,
+                dead: self.dead,
+            };
+            candidate
+                .decide(status.as_ref().map_err(ToString::to_string))
+                .map_err(NotYet::Pending)
+        };
+
+        Ok(
+            match Box::pin(wait_until("Waiting for the cluster", self.timeout, check)).await? {
+                Restart::Rolling => "",
+                Restart::Repair => "repair",
+            },
+        )
     }
 
     /// Waits until `node` responds. It may need the other nodes in order to become ready.
@@ -155,7 +201,7 @@ impl Nodes<'_> {
 
         let serves = async |client: &Client| {
             let (_, status) = client.find_member().await?;
-            match unhealthy_members(&status, "") {
+            match unhealthy_members(&status, self.dead) {
                 None if status.has_quorum() => Ok(()),
                 problem => Err(NotYet::Pending(problem.unwrap_or(status.problem))),
             }
@@ -171,7 +217,7 @@ impl Nodes<'_> {
         let RunningCluster { client, status, .. } = self.await_quorum().await?;
 
         let mut changes = String::new();
-        for node in &self.configs {
+        for node in self.live_configs() {
             let record = deployed.node(&node.name());
             let request = JoinRequest {
                 name: node.name(),
@@ -197,8 +243,10 @@ impl Nodes<'_> {
         })?;
 
         let hint = "'kes diagnose' names the next step, such as 'kes cluster unseal'";
-        self.await_cluster(|status| Some(format!("{}; {hint}", unhealthy_members(status, "")?)))
-            .await?;
+        self.await_cluster(|status| {
+            Some(format!("{}; {hint}", unhealthy_members(status, self.dead)?))
+        })
+        .await?;
         Ok(changes)
     }
 

@@ -6,19 +6,20 @@ use std::path::{Path, PathBuf};
 
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_state_machine::MinimumRelease;
-use keswick_wire::cluster::ClusterStatus;
+use keswick_wire::cluster::{ClusterHealth, ClusterStatus};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::connections;
 use super::host::{Host, SecretText, named_files};
-use super::nodes::{Nodes, unhealthy_members};
+use super::nodes::Nodes;
+use super::restart::unhealthy_members;
 use super::root_keys::{self, RotationStage};
-use crate::directory::certificates::{CERTIFICATE_FILE, KEY_FILE};
 use crate::directory::deployed::Deployed;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
-use crate::directory::{CONFIG_FILE, refused};
+use crate::directory::{CONFIG_FILE, check_not_encrypted, refused};
+use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::Failure;
 use crate::files;
 
@@ -69,7 +70,6 @@ struct HostPlan {
     /// The changes in words. Empty if there are none.
     summary: Vec<String>,
     needs_package: bool,
-    is_running: bool,
     /// Input of `write.sh` that makes the changes.
     write: SecretText,
     /// Input of `write.sh` that takes them back.
@@ -79,31 +79,60 @@ struct HostPlan {
 /// Reads the request, queries the cluster, and returns the plan.
 pub(super) async fn run(nodes: &Nodes<'_>) -> Result<Plan, Failure> {
     let request = read_request()?;
-    let hosts = read_hosts(nodes, &request)?;
-    decide(nodes.directory, &request, hosts, nodes.cluster().await)
+    let trusted = nodes.directory.join(SERVER_CERTIFICATES);
+    check_not_encrypted(&trusted, files::read(&trusted)?.expose())?;
+
+    let mut hosts = read_hosts(nodes, &request)?;
+    let cluster = nodes.cluster().await;
+    if !cluster
+        .as_ref()
+        .is_ok_and(|cluster| cluster.status.health == ClusterHealth::Healthy)
+    {
+        for host in hosts.iter_mut().filter(|host| host.is_running) {
+            host.serves_nothing = nodes.serves_nothing(host.config).await;
+        }
+    }
+    decide(nodes, &request, hosts, cluster)
 }
 
-/// Returns the plan for `request`. Unless it is a check, the `directory` then knows the planned
+/// Returns the plan for `request`. Unless it is a check, the directory then knows the planned
 /// files, and has archived their root keys.
 fn decide(
-    directory: &Path,
+    nodes: &Nodes<'_>,
     request: &Request,
     mut hosts: Vec<Host<'_>>,
     cluster: Result<RunningCluster, UnknownCluster>,
 ) -> Result<Plan, Failure> {
+    let directory = nodes.directory;
     let former_keys = cluster
         .as_ref()
         .map(RunningCluster::former_root_keys)
         .unwrap_or_default();
 
+    // Only 'kes_keep=hosts' helps with such a host, so don't report it as a conflict.
+    if request.keep != "hosts"
+        && let Ok(running) = &cluster
+    {
+        let mut others = hosts
+            .iter()
+            .filter(|host| running.status.member(&host.name).is_none());
+        if let Some(host) = others.find(|host| host.record.is_new && !host.is_free_for_new_node()) {
+            return Err(refused(&used_host_problem(&host.name)));
+        }
+    }
+
     let replaced = resolve_conflicts(&mut hosts, &request.keep)?;
+    if request.keep != "hosts" && request.job != Job::Upgrade {
+        hosts.iter().try_for_each(Host::check_complete)?;
+    }
+    check_dead_hosts(nodes, &hosts, request.job)?;
     if let (Ok(running), Job::Deploy) = (&cluster, request.job) {
         connections::check_join_secrets(&hosts, running)?;
     }
 
     let cluster = cluster.map(|cluster| cluster.status);
     let status = cluster.as_ref().ok();
-    check_members(&mut hosts, &cluster)?;
+    check_members(nodes, &mut hosts, &cluster)?;
     check_package(&hosts, request)?;
     if let Job::Rotation(stage) = request.job {
         let status = check_all_healthy(&hosts, &cluster)?;
@@ -122,6 +151,12 @@ fn decide(
         notes.extend(connections::check_certificates(directory, &hosts)?);
         notes.extend(root_keys::rotation_note(&hosts, status.is_some()));
     }
+    notes.extend(nodes.dead.iter().map(|name| {
+        format!(
+            "WARNING: {name} is left out. If it runs again, it keeps its old admin, configured \
+             policies and certificate until its next deployment"
+        )
+    }));
     notes.extend(replaced.keys().map(|file| {
         format!("the replaced {file} goes to '{REPLACED_FOLDER}'; delete it when all is well")
     }));
@@ -133,7 +168,8 @@ fn decide(
     // running node has tried the files.
     hosts.sort_by_key(|host| {
         let member = status.and_then(|status| status.member(&host.name));
-        let is_up = host.is_running && member.is_none_or(|member| member.reachable);
+        let is_up =
+            host.is_running && !host.serves_nothing && member.is_none_or(|member| member.reachable);
         let is_leader = status.is_some_and(|status| status.leader == host.name);
         (host.record.is_new, is_up, is_leader)
     });
@@ -166,7 +202,7 @@ fn read_hosts<'a>(nodes: &'a Nodes<'_>, request: &Request) -> Result<Vec<Host<'a
     if !request.hosts.keys().eq(&names) {
         return Err(refused(&format!(
             "the group 'kes' of the inventory has {}, but the directory has {}; change the members \
-             with 'kes cluster add' and 'remove'",
+             with 'kes cluster add --files-only NAME' and 'kes cluster remove'",
             Vec::from_iter(request.hosts.keys().cloned()).join(", "),
             Vec::from_iter(names).join(", ")
         )));
@@ -174,8 +210,7 @@ fn read_hosts<'a>(nodes: &'a Nodes<'_>, request: &Request) -> Result<Vec<Host<'a
 
     let mut deployed = Deployed::read(nodes.directory)?;
     let hosts = nodes
-        .configs
-        .iter()
+        .live_configs()
         .map(|config| match config.node()?.home {
             Some(_) => Err(refused("the directory is not from 'kes init --hosts'")),
             None => Host::new(
@@ -274,29 +309,64 @@ fn take_installed_files(host: &mut Host<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Checks that `job` can do without the hosts that the operator has named as dead.
+fn check_dead_hosts(nodes: &Nodes<'_>, hosts: &[Host<'_>], job: Job) -> Result<(), Failure> {
+    let is_unknown = |name: &&String| nodes.configs.iter().all(|node| node.name() != **name);
+    if let Some(name) = nodes.dead.iter().find(is_unknown) {
+        return Err(refused(&format!(
+            "'kes_dead_hosts' has {name}, which is not the name of a host in the inventory"
+        )));
+    }
+
+    let changes_secrets = |host: &Host<'_>| !host.record.is_new && host.changes_shared_secrets();
+    match !nodes.dead.is_empty() && (job != Job::Deploy || hosts.iter().any(changes_secrets)) {
+        true => Err(refused(&format!(
+            "an upgrade, and a change of root keys or join secrets, needs all hosts; repair or \
+             replace {} first",
+            nodes.dead.join(", ")
+        ))),
+        false => Ok(()),
+    }
+}
+
+fn used_host_problem(name: &str) -> String {
+    format!(
+        "the host of the new node {name} is in use: it has files that this directory has not \
+         deployed. If it is the right host, stop its node, and move the content of /etc/kes and \
+         /var/lib/kes away"
+    )
+}
+
 /// Checks that secrets go only to members, and to unused hosts that are being installed.
 fn check_members(
+    nodes: &Nodes<'_>,
     hosts: &mut [Host<'_>],
     cluster: &Result<ClusterStatus, UnknownCluster>,
 ) -> Result<(), Failure> {
+    let removed = NodeConfig::read_removed(nodes.directory);
     for member in cluster.iter().flat_map(|status| &status.members) {
-        if hosts.iter().all(|host| host.name != member.name) {
-            return Err(refused(&format!(
-                "the directory lacks the member {}; use its latest copy, or copy that node's files \
-                 into it, and run 'kes cluster save-id'",
-                member.name
-            )));
+        let name = &member.name;
+        let is_member = |node: &NodeConfig| node.name() == *name;
+        if nodes.configs.iter().any(is_member) {
+            continue;
         }
+
+        return Err(refused(&match removed.iter().any(is_member) {
+            true => format!(
+                "the directory marks the member {name} as removed; run 'kes cluster add \
+                 --files-only {name}'"
+            ),
+            false => format!(
+                "the directory lacks the member {name}; use its latest copy, or copy that node's \
+                 files into it, and run 'kes cluster save-id'"
+            ),
+        }));
     }
 
-    let has_no_data = hosts.iter().all(|host| !host.has_data && !host.is_running);
+    let has_no_data =
+        nodes.dead.is_empty() && hosts.iter().all(|host| !host.has_data && !host.is_running);
     for host in hosts {
         let name = &host.name;
-        // A node's own files may be needed to repair a cluster that doesn't respond.
-        let is_own = |file: &&str| [CONFIG_FILE, KEY_FILE, CERTIFICATE_FILE].contains(file);
-        let is_prepared =
-            host.is_unused() || !host.record.files.is_empty() || host.changes().is_empty();
-
         let problem = match cluster {
             Ok(status) if status.member(name).is_some() => {
                 host.record.is_new &= !host.record.has_joined(status.member(name));
@@ -308,15 +378,13 @@ fn check_members(
                 host.record.is_new |= !host.config.has("cluster.id");
                 continue;
             }
-            _ if host.record.is_new && is_prepared => continue,
-            _ if host.record.is_new => format!(
-                "the host of the new node {name} is in use: /etc/kes or /var/lib/kes has files"
-            ),
+            _ if host.record.is_new && host.is_free_for_new_node() => continue,
+            _ if host.record.is_new => used_host_problem(name),
             Ok(_) => format!(
                 "{name} is not a member. If it was removed, run 'kes cluster remove --if-exists \
                  {name}'. To add it, run 'kes cluster add --files-only {name}'"
             ),
-            Err(_) if host.changes().iter().all(is_own) => continue,
+            Err(_) if host.changes().iter().all(|file| host.is_repair_file(file)) => continue,
             Err(reason) => format!(
                 "{name} gets no secrets while it is unknown whether it is a member: {reason}. \
                  Start the nodes that have their data ('systemctl start kes'). For a restore, \
@@ -362,7 +430,7 @@ fn check_all_healthy<'a>(
     let status = cluster
         .as_ref()
         .map_err(|reason| refused(&reason.to_string()))?;
-    if let Some(problem) = unhealthy_members(status, "") {
+    if let Some(problem) = unhealthy_members(status, &[]) {
         return Err(refused(&problem));
     }
 
@@ -437,7 +505,6 @@ impl HostPlan {
         Self {
             summary,
             needs_package: !host.has_package,
-            is_running: host.is_running,
             write: host.script_input(&host.installed, &host.wanted),
             undo: host.script_input(&host.wanted, &host.installed),
         }

@@ -8,8 +8,9 @@ use keswick_node::{KeyProtection, RootKeyFile};
 use keswick_wire::cluster::ClusterStatus;
 use serde::Deserialize;
 
-use super::host::{Files, Host};
+use super::host::{Files, Host, ROOT_KEY_FILE, configured_file};
 use super::nodes::Nodes;
+use crate::directory::node_config::NodeConfig;
 use crate::directory::{refused, root_key_archive};
 use crate::failure::{Failure, OrFailure};
 use crate::wait::{NotYet, wait_until};
@@ -58,6 +59,14 @@ fn is_plain(key: &KeyProtection) -> bool {
     key.wrapped().is_none()
 }
 
+/// Returns the number of root keys of `node` that have key shares, or `None` if the directory
+/// doesn't have its root key file.
+pub(super) fn count_split_keys(node: &NodeConfig) -> Option<usize> {
+    let path = node.directory.join(configured_file(node, ROOT_KEY_FILE)?);
+    let keys = RootKeyFile::read(ROOT_KEY_FILE, &path).ok()?.protections();
+    Some(keys.iter().filter(|key| key.shares().is_some()).count())
+}
+
 /// Checks that no changed file locks a node out, or exposes a protected key.
 pub(super) fn check_changes(
     hosts: &[Host<'_>],
@@ -68,17 +77,6 @@ pub(super) fn check_changes(
     let is_protected = installed.iter().any(|keys| !keys.iter().any(is_plain));
 
     for host in hosts {
-        if let Some(file) = host.configured_root_key_file()
-            && !host.wanted.contains_key(&file)
-            && host.changes().contains(&&*file)
-        {
-            return Err(refused(&format!(
-                "the directory has lost {}/{file}; add '-e kes_keep=hosts' to take the files from \
-                 the hosts",
-                host.name
-            )));
-        }
-
         let has_changed = host
             .root_key_file()
             .is_some_and(|file| host.changes().contains(&&*file));
@@ -309,13 +307,30 @@ pub(super) async fn rotate(nodes: &Nodes<'_>) -> Result<String, Failure> {
         );
     }
 
-    let is_clean = async || match &cluster.client.cluster_status().await?.root_key.old_records[..] {
-        [] => Ok(()),
-        names => Err(NotYet::Pending(format!(
-            "{} still need the former key; repeat the playbook later",
-            names.join(", ")
-        ))),
+    let is_clean = async || {
+        let status = cluster.client.cluster_status().await?;
+        unfinished_erasure(&status).map_or(Ok(()), |problem| Err(NotYet::Pending(problem)))
     };
     wait_until("Erasing older records", nodes.timeout, is_clean).await?;
     Ok(text)
+}
+
+/// Describes which members still need the former root key, or returns `None` if none does.
+pub(super) fn unfinished_erasure(status: &ClusterStatus) -> Option<String> {
+    let names = &status.root_key.old_records;
+    let members = names.iter().filter_map(|name| status.member(name));
+    let copies = Vec::from_iter(members.flat_map(|member| {
+        member
+            .blocking_copies()
+            .map(|path| format!("{path} on {}", member.name))
+    }));
+
+    let step = match copies.is_empty() {
+        true => "repeat the playbook later".to_owned(),
+        false => format!(
+            "if the last repair has succeeded, delete {}, and repeat the playbook",
+            copies.join(", ")
+        ),
+    };
+    (!names.is_empty()).then(|| format!("{} still need the former key; {step}", names.join(", ")))
 }

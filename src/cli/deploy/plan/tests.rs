@@ -1,6 +1,7 @@
 //! Table tests of the plan. In the tables, a word stands for a root key file, and a letter for a
 //! key: `a` is a plain key, `A` is that key wrapped by a service, and `S` has key shares.
 
+mod failures;
 mod files;
 mod members;
 mod root_keys;
@@ -15,7 +16,7 @@ use keswick_client::{Client, ClientConfig, Credentials, TrustedServerCertificate
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::at_rest::key_share::split;
 use keswick_crypto::at_rest::{RootKey, WrappedRootKey};
-use keswick_wire::cluster::{ClusterHealth, MemberStatus};
+use keswick_wire::cluster::MemberStatus;
 use keswick_wire::diagnosis::{NodeReport, SecretFacts};
 use tempfile::TempDir;
 
@@ -95,6 +96,7 @@ struct Deployment {
     secrets: SecretFacts,
     /// Reason why the next plan gets no status.
     unknown: Option<UnknownCluster>,
+    dead: Vec<String>,
 }
 
 impl Deployment {
@@ -127,6 +129,7 @@ impl Deployment {
             },
             secrets: SecretFacts::default(),
             unknown: None,
+            dead: Vec::new(),
             directory,
         };
 
@@ -208,11 +211,13 @@ impl Deployment {
             directory,
             configs: NodeConfig::read_all(directory).unwrap(),
             timeout: Duration::ZERO,
+            dead: &self.dead,
+            may_interrupt: false,
         };
 
         let before = contents(directory);
         let plan = read_hosts(&nodes, &self.request)
-            .and_then(|hosts| decide(directory, &self.request, hosts, cluster));
+            .and_then(|hosts| decide(&nodes, &self.request, hosts, cluster));
         if plan.is_err() || self.request.is_check {
             assert_eq!(contents(directory), before);
         }

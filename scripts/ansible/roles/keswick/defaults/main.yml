@@ -5,6 +5,10 @@ kes_package: ""
 kes_new_root_key: ""
 # Which side wins if a host has files that the directory has not deployed: "hosts" or "directory".
 kes_keep: ""
+# Names of the hosts that deploy.yml leaves out, separated by commas.
+kes_dead_hosts: ""
+# Whether deploy.yml may restart a node that still decrypts, or holds key shares, while the cluster is not healthy.
+kes_restart_serving: false
 # Seconds to wait for a node or for the cluster.
 kes_timeout: 120
 # Seconds between two restarts. MinIO without a sidecar avoids a restarted node for that long.

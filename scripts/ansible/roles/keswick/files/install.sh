@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs the package in the file $1, or prints `unchanged` if its version is installed. $2 is the oldest release that opens the data.
+# Installs the package in the file $1, or prints `unchanged` if its program is installed. $2 is the oldest release that opens the data.
 set -eu
 
 case $1 in
@@ -10,13 +10,21 @@ if ! printf '%s\n' "$2" "${version%%[~+-]*}" | sort --version-sort --check=quiet
     echo "the package has release $version, but the cluster's data needs $2 or newer" >&2 && exit 1
 fi
 
+# Two builds can have one version, and an interrupted installation can leave the former program running.
+has_program() { # SHA-256
+    pid=$(systemctl show --property MainPID kes | cut -d = -f 2)
+    [ "$(sha256sum </usr/bin/kes)" = "$1  -" ] && { [ "$pid" = 0 ] || [ "$(sha256sum <"/proc/$pid/exe")" = "$1  -" ]; }
+}
+
 case $1 in
 *.deb)
     installed=$(dpkg-query --show --showformat '${Status} ${Version}' keswick 2>/dev/null || true)
     [ "$installed" = "install ok installed $version" ] || exec dpkg --install "$1"
+    has_program "$(dpkg-deb --fsys-tarfile "$1" | tar -xO ./usr/bin/kes | sha256sum | cut -d ' ' -f 1)" || exec dpkg --install "$1"
     ;;
 *.rpm)
     [ "$(rpm --query keswick)" = "$(rpm --query --package "$1")" ] || exec rpm --upgrade --oldpackage "$1"
+    has_program "$(rpm --query --dump --package "$1" | grep '^/usr/bin/kes ' | cut -d ' ' -f 4)" || exec rpm --upgrade --force "$1"
     ;;
 esac
 echo unchanged

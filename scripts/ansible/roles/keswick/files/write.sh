@@ -1,6 +1,6 @@
 #!/bin/sh
 # Replaces files in /etc/kes durably, and keeps no backups. Each line of the input is OLD:NEW:BASE64:NAME, with the SHA-256 digests
-# of the expected and of the new content. An empty digest stands for a missing file.
+# of the expected and of the new content. An empty digest stands for a missing file. Prints `running` if the service runs.
 set -eu
 umask 077
 cd /etc/kes
@@ -30,5 +30,6 @@ for name; do
 done
 sync .
 
-# Only a signal can make a node load another admin.
-! systemctl is-active --quiet kes || systemctl reload kes
+# Only a signal can make a node load another admin. This fails if the service is stopped.
+systemctl reload kes 2>/dev/null || true
+! systemctl is-active --quiet kes || echo running

@@ -10,15 +10,18 @@
 - name: Put the files to use
   vars:
     kes_needs_restart: "{{ kes_reloaded.stdout | default('') == 'restart' }}"
+    kes_is_repair: "{{ kes_checked.stdout | default('') == 'repair' }}"
   block:
     - name: Write the files
-      ansible.builtin.command:
-        argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'write.sh') }}"]
-        stdin: "{{ kes_host.write }}"
-        expand_argument_vars: false
-      become: true
-      changed_when: true
-      no_log: true
+      ansible.builtin.import_tasks: script.yml
+      vars:
+        kes_script: write.sh
+        kes_input: "{{ kes_host.write }}"
+
+    # The service may have started or stopped since the plan.
+    - name: Note whether the service runs
+      ansible.builtin.set_fact:
+        kes_was_running: "{{ 'running' in kes_ran.stdout_lines }}"
 
     - name: Reload the node
       ansible.builtin.command:
@@ -27,24 +30,25 @@
       become: false
       register: kes_reloaded
       changed_when: true
-      when: kes_host.is_running
+      when: kes_was_running
 
-    - name: Check that the other nodes are healthy
+    - name: Check that the node may be restarted
       ansible.builtin.command:
-        argv: "{{ kes_step + ['check-others'] }}"
+        argv: "{{ kes_step + ['check-restart'] }}"
       delegate_to: localhost
       become: false
+      register: kes_checked
       changed_when: false
       when: kes_needs_restart
 
     - name: Start the service
-      ansible.builtin.systemd_service:
+      ansible.builtin.systemd:
         name: kes
         state: restarted
         enabled: true
       become: true
       register: kes_started
-      when: kes_needs_restart or not kes_host.is_running
+      when: kes_needs_restart or not kes_was_running
 
     - name: Wait until the node responds
       ansible.builtin.command:
@@ -52,32 +56,33 @@
       delegate_to: localhost
       become: false
       changed_when: false
-      when: not kes_host.is_running
+      when: kes_is_repair or not kes_was_running
 
     - name: Wait for the node
       ansible.builtin.include_tasks: restarted.yml
-      when: kes_needs_restart
+      when: kes_needs_restart and not kes_is_repair
 
   rescue:
+    - name: Note the reason
+      ansible.builtin.set_fact:
+        kes_reason: "{{ ansible_failed_result.stderr_lines | default([ansible_failed_result.msg], true) | last }}"
+
     - name: Put the former files back
-      ansible.builtin.command:
-        argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'write.sh') }}"]
-        stdin: "{{ kes_host.undo }}"
-        expand_argument_vars: false
-      become: true
-      changed_when: true
-      no_log: true
+      ansible.builtin.import_tasks: script.yml
+      vars:
+        kes_script: write.sh
+        kes_input: "{{ kes_host.undo }}"
 
     - name: Put the service back
-      ansible.builtin.systemd_service:
+      ansible.builtin.systemd:
         name: kes
-        state: "{{ 'restarted' if kes_host.is_running else 'stopped' }}"
+        state: "{{ 'restarted' if kes_was_running else 'stopped' }}"
       become: true
       when: kes_started is changed # noqa: no-handler
 
     - name: Leave the other hosts alone
       ansible.builtin.fail:
         msg: >-
-          {{ ansible_failed_result.stderr_lines | default(['See the error above'], true) | last }}.
+          {{ kes_reason }}.
           {{ inventory_hostname }} has its former files again, and 'journalctl -u kes' there has its log.
           Correct the cause, and repeat this command.

@@ -10,7 +10,6 @@
 - name: Install the package, which restarts a running node
   ansible.builtin.command:
     argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'install.sh') }}", sh, "{{ kes_uploaded_package }}", "{{ kes_plan.oldest_release }}"]
-    expand_argument_vars: false
   become: true
   register: kes_installed
   changed_when: kes_installed.stdout != "unchanged"

@@ -1,4 +1,20 @@
 ---
+- name: Check the release of Ansible
+  ansible.builtin.fail:
+    msg: These playbooks need ansible-core 2.14 or newer, but this is {{ ansible_version.full }}.
+  run_once: true
+  when: (ansible_version.major, ansible_version.minor) < (2, 14)
+
+- name: Check that a host is left
+  ansible.builtin.fail:
+    msg: kes_dead_hosts names all hosts.
+  run_once: true
+  when: ansible_play_hosts | difference(kes_dead) == []
+
+- name: Leave out the dead hosts
+  ansible.builtin.meta: end_host
+  when: inventory_hostname in kes_dead
+
 - name: Change the cluster
   ansible.builtin.command:
     argv: "{{ kes_step + [kes_first_step] }}"
@@ -12,24 +28,28 @@
 - name: Check the access to the host
   ansible.builtin.ping:
   become: true
+  register: kes_pinged
+  ignore_unreachable: true
   when: not kes_is_continued
 
+- name: Stop for a host that does not respond
+  ansible.builtin.fail:
+    msg: >-
+      {{ kes_pinged.msg | trim }}. Nothing was changed. If this host is dead, deploy.yml can leave it out:
+      add '-e kes_dead_hosts={{ (kes_dead + [inventory_hostname]) | join(',') }}'.
+  when: kes_pinged is unreachable
+
 - name: Inspect the host
-  ansible.builtin.command:
-    argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'inspect.sh') }}"]
-    expand_argument_vars: false
-  become: true
-  register: kes_inspected
-  changed_when: false
-  check_mode: false
-  no_log: true
+  ansible.builtin.import_tasks: script.yml
+  vars:
+    kes_script: inspect.sh
 
 - name: Plan the changes
   ansible.builtin.command:
     argv: "{{ kes_step + ['plan'] }}"
     stdin: "{{ kes_request | to_json }}"
   vars:
-    kes_reports: "{{ groups.kes | map('extract', hostvars) | map(attribute='kes_inspected.stdout', default='') }}"
+    kes_reports: "{{ groups.kes | map('extract', hostvars) | map(attribute='kes_ran.stdout', default='') }}"
     kes_request:
       job: "{{ kes_job }}"
       is_check: "{{ ansible_check_mode }}"
@@ -48,9 +68,9 @@
 
 - name: Stop before any change
   ansible.builtin.fail:
-    msg: "{{ kes_planned.stderr | default('Failed to run ' ~ kes_program ~ ' on this machine', true) }}"
+    msg: "{{ kes_planned.stderr | default('Failed to run ' ~ kes_program ~ ' on this machine: ' ~ kes_planned.msg, true) }}"
   run_once: true
-  when: kes_planned.rc != 0
+  when: kes_planned.rc | default(1) != 0
 
 - name: Show the notes
   ansible.builtin.debug:

@@ -2,6 +2,7 @@
 # Without pipelining, Ansible would put the secrets into temporary files.
 ansible_pipelining: true
 
+kes_dead: "{{ kes_dead_hosts | string | regex_findall('[A-Za-z0-9_.:-]+') }}"
 kes_step:
   - "{{ kes_program }}"
   - cluster
@@ -9,6 +10,8 @@ kes_step:
   - --directory={{ kes_directory | expanduser | realpath }}
   - --timeout={{ kes_timeout }}
   - --node={{ inventory_hostname }}
+  - --dead={{ kes_dead | join(',') }}
+  - --serving={{ 'restart' if kes_restart_serving | bool else 'keep' }}
 kes_package_path: "{{ kes_package and kes_package | expanduser | realpath }}"
 kes_uploaded_package: /var/cache/keswick{{ kes_package_path | splitext | last }}
 kes_plan: "{{ kes_planned.stdout | from_json }}"

@@ -1,0 +1,118 @@
+//! Tests the plans for dead and returning hosts, for a cluster that is down, and for lost files.
+
+use super::*;
+use crate::deploy::root_keys::unfinished_erasure;
+use crate::directory::certificates::{encode_certificates, new_authority};
+
+#[test]
+fn a_dead_host_is_left_out_unless_all_hosts_are_needed() {
+    let rows: &[(Change, &str)] = &[
+        (|_| (), "node2 [] node1 [] WARNING: node3 is left out"),
+        (
+            |cluster| cluster.configure("node1", "# new"),
+            "node1 [write config.yml",
+        ),
+        (
+            |cluster| cluster.dead.push("10.0.0.3".to_owned()),
+            "not the name of a host",
+        ),
+        (
+            |cluster| cluster.request.job = Job::Upgrade,
+            "needs all hosts",
+        ),
+        (
+            |cluster| cluster.write("node1/root.key", &key_file("ab")),
+            "needs all hosts",
+        ),
+        (
+            |cluster| cluster.configure("node1", "  join_secret:\n    file: /run/secret\n"),
+            "needs all hosts",
+        ),
+        (
+            |cluster| {
+                cluster.make_unreachable();
+                cluster.hosts = Default::default();
+            },
+            "node1 gets no secrets",
+        ),
+    ];
+
+    for (change, expected) in rows {
+        let mut cluster = Deployment::new("a a a");
+        cluster.dead.push("node3".to_owned());
+        change(&mut cluster);
+        let described = cluster.describe_plan();
+        assert!(described.contains(expected), "{expected}: {described}");
+    }
+}
+
+/// Removes `node3`, and adds it again with a changed configuration.
+fn add_third_again(cluster: &mut Deployment) {
+    cluster.status.members.pop();
+    cluster.configure("node3", "# new");
+    let change = |deployed: &mut Deployed| {
+        deployed.record_removal("node3");
+        deployed.node("node3").is_new = true;
+    };
+    Deployed::edit(cluster.directory.path(), change).unwrap();
+}
+
+#[test]
+fn the_digests_of_a_removed_host_count_only_if_its_files_match() {
+    check_table(&[(add_third_again, "node3 [write config.yml; reload")]);
+
+    for keep in ["", "directory"] {
+        let mut cluster = Deployment::new("a a a");
+        add_third_again(&mut cluster);
+        cluster.request.keep = keep.to_owned();
+        cluster.hosts[2]
+            .files
+            .insert("root.key".to_owned(), key_file("b"));
+        assert!(cluster.describe_plan().contains("node3 is in use"));
+    }
+}
+
+#[test]
+fn a_node_of_unknown_membership_gets_ca_certificates_but_no_private_key() {
+    let authority = new_authority().unwrap();
+    let certificate = encode_certificates(std::slice::from_ref(authority.certificate()));
+    for (content, expected) in [
+        (&*certificate, "write ca.crt"),
+        (authority.to_pem().expose(), "gets no secrets"),
+    ] {
+        let mut cluster = Deployment::new("a a a");
+        cluster.make_unreachable();
+        cluster.configure("node1", "audit:\n  syslog:\n    ca: /etc/kes/ca.crt\n");
+        cluster.write("node1/ca.crt", content);
+        assert!(cluster.describe_plan().contains(expected), "{expected}");
+    }
+}
+
+#[test]
+fn lost_and_encrypted_files_reach_no_host() {
+    check_table(&[
+        (
+            |cluster| cluster.write("node2/server.key", "$ANSIBLE_VAULT;1.1;AES256\n00"),
+            "ansible-vault decrypt",
+        ),
+        (
+            |cluster| {
+                cluster.deploy(1, "server.key", "key");
+                fs::remove_file(cluster.directory.path().join("node2/server.key")).unwrap();
+            },
+            "has lost node2/server.key",
+        ),
+    ]);
+}
+
+#[test]
+fn a_rotation_names_the_copy_that_it_waits_for() {
+    let mut status = Deployment::new("a a a").status;
+    status.root_key.old_records = vec!["node1".to_owned()];
+    status.members[0].other_copies = vec!["/data/before-recovery".to_owned()];
+    assert!(
+        unfinished_erasure(&status)
+            .unwrap()
+            .contains("delete /data/before-recovery on node1")
+    );
+}

@@ -1,0 +1,216 @@
+//! Decides whether a running node may be restarted.
+
+use keswick_base::phase::Phase;
+use keswick_wire::cluster::ClusterStatus;
+use keswick_wire::diagnosis::NodeReport;
+use keswick_wire::error::AbsenceCause;
+
+/// The phases in which a node serves no key, not even from its cache.
+const PHASES_WITHOUT_SERVICE: [Phase; 7] = [
+    Phase::Starting,
+    Phase::Sealed,
+    Phase::Stale,
+    Phase::Removed,
+    Phase::Excluded,
+    Phase::Outdated,
+    Phase::Unrecorded,
+];
+
+/// What a node must show after its restart in order to keep its new files.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum Restart {
+    /// The node serves again.
+    Rolling,
+    /// The node responds. It may need other repaired nodes in order to serve.
+    Repair,
+}
+
+/// A running node whose new files need a restart.
+pub(super) struct Candidate<'a> {
+    pub(super) name: String,
+    /// Result of [`serves_nothing`]; `false` if the node has not responded.
+    pub(super) serves_nothing: bool,
+    /// Value of `kes_restart_serving`.
+    pub(super) may_interrupt: bool,
+    /// Names of the hosts that the operator has named as dead.
+    pub(super) dead: &'a [String],
+}
+
+impl Candidate<'_> {
+    /// Returns how the node may be restarted, or why it may not. `status` is that of the cluster,
+    /// or the reason why it is unknown.
+    pub(super) fn decide(&self, status: Result<&ClusterStatus, String>) -> Result<Restart, String> {
+        let name = &self.name;
+        if status
+            .as_ref()
+            .is_ok_and(|status| costs_quorum(status, name))
+        {
+            return Err(format!(
+                "a restart of {name} would cost the quorum; repair or replace the failed members first"
+            ));
+        }
+
+        let except = [self.dead, std::slice::from_ref(name)].concat();
+        let problem = match status {
+            Ok(status) if !status.has_quorum() => Some("there is no quorum".to_owned()),
+            Ok(status) => unhealthy_members(status, &except),
+            Err(reason) => Some(reason),
+        };
+
+        match problem {
+            _ if self.serves_nothing => Ok(Restart::Repair),
+            None => Ok(Restart::Rolling),
+            Some(_) if self.may_interrupt => Ok(Restart::Repair),
+            Some(problem) => Err(format!(
+                "{problem}, and {name} may still serve clients or hold key shares. If only its \
+                 restart helps, add '-e kes_restart_serving=true'"
+            )),
+        }
+    }
+}
+
+/// Returns whether failed voters have made the vote of `name` necessary for the current quorum.
+fn costs_quorum(status: &ClusterStatus, name: &str) -> bool {
+    let voters = Vec::from_iter(status.members.iter().filter(|member| member.voter));
+    let working = Vec::from_iter(
+        voters
+            .iter()
+            .filter(|voter| voter.reachable && !voter.rejects_leader && !voter.disk_full),
+    );
+
+    status.has_quorum()
+        && working.iter().any(|voter| voter.name == name)
+        && working.len() < voters.len()
+        && working.len() - 1 <= voters.len() / 2
+}
+
+/// Returns whether a node's own `report` shows that it serves no key, and holds no entered key
+/// share. `split_keys` is the number of its root keys that have shares.
+pub(super) fn serves_nothing(report: &NodeReport, split_keys: usize) -> bool {
+    let is_in = |phase: &Phase| report.not_ready.contains_key(phase.as_str());
+
+    // Released nodes report their shares only as text: "root key ID has 0 of 3 key shares".
+    let sealed = report
+        .not_ready
+        .get(Phase::Sealed.as_str())
+        .map_or("", String::as_str);
+    let incomplete = sealed.matches(" has ").count();
+    let untouched = sealed.matches(" has 0 of ").count();
+
+    PHASES_WITHOUT_SERVICE.iter().any(is_in) && untouched >= split_keys.max(incomplete)
+}
+
+/// Describes the members besides `except` that can't serve requests, or returns `None` if all can.
+pub(super) fn unhealthy_members(status: &ClusterStatus, except: &[String]) -> Option<String> {
+    let others = status
+        .members
+        .iter()
+        .filter(|member| !except.contains(&member.name));
+    let problems = Vec::from_iter(others.filter_map(|member| {
+        let problem = match &*member.phase {
+            _ if AbsenceCause::of(&member.error) == Some(AbsenceCause::OtherDataDirectory) => {
+                "it lacks its data; mount its volume, or run 'kes cluster replace'"
+            }
+            _ if !member.reachable => &member.error,
+            _ if member.disk_full => "its disk is full",
+            _ if member.rejects_leader => "it rejects the leader",
+            _ if !status.has_quorum() => "there is no quorum",
+            phase if phase.is_empty() || phase == Phase::Ready.as_str() => return None,
+            phase => phase,
+        };
+        Some(format!("{} is not healthy: {problem}", member.name))
+    }));
+    (!problems.is_empty()).then(|| problems.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_wire::cluster::{ClusterHealth, MemberStatus};
+
+    use super::*;
+
+    /// Returns the status of voters that are named by their index, and reachable if it has `+`.
+    fn status(voters: &str) -> ClusterStatus {
+        let members = voters.char_indices().map(|(index, state)| MemberStatus {
+            name: index.to_string(),
+            voter: true,
+            reachable: state == '+',
+            ..MemberStatus::default()
+        });
+        let has_quorum = voters.matches('+').count() > voters.len() / 2;
+        ClusterStatus {
+            cluster_id: "01".to_owned(),
+            health: if has_quorum {
+                ClusterHealth::Degraded
+            } else {
+                ClusterHealth::NoQuorum
+            },
+            members: members.collect(),
+            ..ClusterStatus::default()
+        }
+    }
+
+    #[test]
+    fn a_restart_never_costs_the_quorum_and_interrupts_clients_only_on_request() {
+        // `d` is a voter that the operator has named as dead.
+        for (voters, facts, expected) in [
+            ("+", "", "Rolling"),
+            ("+++", "", "Rolling"),
+            ("+++", "allowed", "Rolling"),
+            ("-++", "idle", "Repair"),
+            ("++d", "", "cost the quorum"),
+            ("++-", "idle allowed", "cost the quorum"),
+            ("++++d", "", "Rolling"),
+            ("++++-", "", "4 is not healthy"),
+            ("+--", "idle", "Repair"),
+            ("+dd", "", "kes_restart_serving"),
+            ("+--", "allowed", "Repair"),
+            ("", "idle", "Repair"),
+            ("", "", "kes_restart_serving"),
+        ] {
+            let dead = Vec::from_iter(
+                voters
+                    .match_indices('d')
+                    .map(|(index, _)| index.to_string()),
+            );
+            let candidate = Candidate {
+                name: "0".to_owned(),
+                serves_nothing: facts.contains("idle"),
+                may_interrupt: facts.contains("allowed"),
+                dead: &dead,
+            };
+
+            let status = status(voters);
+            let known = (!voters.is_empty())
+                .then_some(&status)
+                .ok_or_else(String::new);
+            let decision = format!("{:?}", candidate.decide(known));
+            assert!(decision.contains(expected), "{voters} {facts}: {decision}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_decrypts_or_holds_key_shares_counts_as_serving() {
+        for (phase, details, split_keys, expected) in [
+            (Phase::Starting, "", 0, true),
+            (Phase::Starting, "", 1, false),
+            (Phase::NoQuorum, "", 0, false),
+            (Phase::DecryptOnly, "", 0, false),
+            (Phase::StoreUnreachable, "", 0, false),
+            (Phase::Sealed, "server is starting", 0, true),
+            (Phase::Sealed, "root key a has 0 of 2 key shares", 1, true),
+            (Phase::Sealed, "root key a has 0 of 2 key shares", 2, false),
+            (Phase::Sealed, "root key a has 1 of 2 key shares", 0, false),
+        ] {
+            let report = NodeReport {
+                not_ready: [(phase.as_str().to_owned(), details.to_owned())].into(),
+                ..NodeReport::default()
+            };
+            assert_eq!(
+                serves_nothing(&report, split_keys),
+                expected,
+                "{phase:?} {details}"
+            );
+        }
+    }
+}
