@@ -14,7 +14,7 @@ cd -P "$(dirname "$0")/.."
 . scripts/release/common.sh
 
 # Pinned packages for the image's C library and CA certificates. When Debian replaces a version, apt no longer finds the
-# old one: update the version here.
+# old one, and the image gets the current versions until you update them here.
 debian=trixie
 debian_version=13
 debian_packages=(libc6=2.41-12+deb13u5 libgcc-s1=14.2.0-19 gcc-14-base=14.2.0-19 ca-certificates=20250419+deb13u1)
@@ -49,7 +49,7 @@ tools=$target/release-tools
 export PATH="$tools/bin:$PATH"
 [ -x "$tools/bin/pip" ] || python3 -m venv "$tools"
 pip install --quiet cargo-zigbuild==0.24.0 ziglang==0.15.2
-GOBIN=$tools/bin go install github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0
+install_nfpm "$tools/bin"
 cargo install --quiet --locked --root "$tools" cargo-cyclonedx@0.5.9
 rustup --quiet target add "${triples[@]}"
 
@@ -65,7 +65,10 @@ debian() { # ARCH
         -o "Dir::Etc::SourceList=$state/sources.list" -o Dir::Etc::SourceParts=/dev/null -o "APT::Architecture=$1"
         -o "APT::Architectures=$1" -o Acquire::Languages=none -o "APT::Sandbox::User=$(id -un)")
     apt-get "${options[@]}" update
-    (cd "$state" && apt-get "${options[@]}" download "${debian_packages[@]}")
+    env -C "$state" apt-get "${options[@]}" download "${debian_packages[@]}" && return
+
+    echo "WARNING: the image gets Debian's current packages, so it may differ from earlier builds of this commit" >&2
+    env -C "$state" apt-get "${options[@]}" download "${debian_packages[@]%%=*}"
 }
 for arch in "${archs[@]}"; do debian "$arch"; done
 
@@ -97,23 +100,10 @@ git log --no-merges --format='* %s' "${last:+$last..}HEAD" >"$work/changes"
     cat "$work/changes"
 } >"$dist/RELEASE-NOTES.md"
 
-MAINTAINER=${MAINTAINER:-$(git log -1 --format='%an <%ae>')}
-{
-    echo "keswick ($version-1) unstable; urgency=medium"
-    echo
-    fold -s -w 74 "$work/changes" | sed '/^\* /!s/^/  /; s/^/  /; s/ *$//'
-    echo
-    echo " -- $MAINTAINER  $(date -R -d "@$SOURCE_DATE_EPOCH")"
-} | gzip -9n >"$work/debian/changelog.Debian.gz"
-cat >"$work/debian/copyright" <<END
-Copyright $(date -d "@$SOURCE_DATE_EPOCH" +%Y) Keswick authors
-
-Licensed under the Apache License, Version 2.0: /usr/share/common-licenses/Apache-2.0
-The licences of the libraries in the program: /usr/share/doc/keswick/third-party-licences.txt
-END
+write_debian_files "$work/changes" "$work/debian"
 
 step "packages"
-export MAINTAINER VERSION=$version FILES=$files DEBIAN_FILES=$work/debian
+export MAINTAINER GLIBC=2.17 VERSION=$version FILES=$files DEBIAN_FILES=$work/debian
 for arch in "${archs[@]}"; do
     name=keswick-$version-linux-$arch
     install -m 0755 "$(program "$arch")" "$files/kes"

@@ -1,4 +1,4 @@
-# The .deb and .rpm packages. scripts/release.sh sets the variables.
+# The .deb and .rpm packages. scripts/release.sh and scripts/packages.sh set the variables.
 name: keswick
 arch: ${ARCH}
 version: ${VERSION}
@@ -86,13 +86,13 @@ suggests:
 overrides:
   deb:
     depends:
-      - libc6 (>= 2.17)
+      - libc6 (>= ${GLIBC})
       - passwd
     recommends:
       - ca-certificates
   rpm:
     depends:
-      - glibc >= 2.17
+      - glibc >= ${GLIBC}
       - /usr/sbin/useradd
 
 rpm:

@@ -36,6 +36,26 @@ write_documentation() { # KES TRIPLE FOLDER
         scripts/packages/licences.py >"$3/doc/third-party-licences.txt"
 }
 
+install_nfpm() { GOBIN=$1 go install github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0; } # FOLDER
+
+# Writes the changelog and the copyright file of the .deb package, and sets MAINTAINER. Needs SOURCE_DATE_EPOCH.
+write_debian_files() { # LIST-OF-CHANGES FOLDER
+    MAINTAINER=${MAINTAINER:-$(git log -1 --format='%an <%ae>')}
+    {
+        echo "keswick ($version-1) unstable; urgency=medium"
+        echo
+        fold -s -w 74 "$1" | sed '/^\* /!s/^/  /; s/^/  /; s/ *$//'
+        echo
+        echo " -- $MAINTAINER  $(date -R -d "@$SOURCE_DATE_EPOCH")"
+    } | gzip -9n >"$2/changelog.Debian.gz"
+    cat >"$2/copyright" <<END
+Copyright $(date -d "@$SOURCE_DATE_EPOCH" +%Y) Keswick authors
+
+Licensed under the Apache License, Version 2.0: /usr/share/common-licenses/Apache-2.0
+The licences of the libraries in the program: /usr/share/doc/keswick/third-party-licences.txt
+END
+}
+
 # Prints the checksums of all files in a release, except the list of checksums and its signature.
 checksums() { # FOLDER
     (cd "$1" && printf '%s\0' * | grep -zvxE 'SHA256SUMS(\.minisig)?' | LC_ALL=C sort -z | xargs -0 sha256sum --)

@@ -20,7 +20,7 @@ if [ $# -gt 1 ]; then
     pack "$work/released-kes" old.deb
     ln -s "$3" bin/minio && ln -s "$4" bin/mc && ln -s "$5" bin/bao
     first_package=old.deb chosen=(installation start_minio upgrade "${@:6}")
-    [ $# -gt 5 ] || chosen+=(restart settings renewal growth rotation wrapped_keys restore)
+    [ $# -gt 5 ] || chosen+=(restart settings renewal growth dead_host rotation wrapped_keys revoked_secret missing_routes restore)
 fi
 
 # Runs a playbook of the package. All output is also kept, for the search for secrets.
@@ -168,11 +168,60 @@ growth() {
     healthy | jq -e '[.members[] | select(.voter)] | length == 4'
     are_equal 1 2 3 4
 
+    step "another build of the same version"
+    objcopy --add-section .other-build=base.yaml bin/kes other-kes
+    for format in deb rpm; do
+        local number=4
+        [ $format = rpm ] || number=2
+        pack ./other-kes "host$number/root/other.$format"
+        cp "$root/scripts/ansible/roles/keswick/files/install.sh" host$number/root
+        on $number sh /install.sh /other.$format 0 >/dev/null
+        cmp files/kes host$number/root/usr/bin/kes
+        healthy >/dev/null
+        prints '^unchanged$' on $number sh /install.sh /other.$format 0
+    done
+
     step "a removed member gets no secrets from an older copy"
     cp -a kes-cluster with-four
     kes cluster remove node4
     directory=with-four changes_no_host stops_with 'node4 is not a member' deploy
     destroy 4
+    succeeds deploy
+}
+
+dead_host() {
+    power_off 3
+    kes cert renew >/dev/null
+    changes_no_host stops_with 'kes_dead_hosts=node3' deploy
+    succeeds deploy -e kes_dead_hosts=node3
+    grep -q 'keeps its old admin' last.log
+    are_equal 1 2
+
+    step "no restart costs the quorum"
+    set_in_cluster 'keep_deleted: 100h'
+    changes_no_host stops_with 'cost the quorum' deploy -e 'kes_dead_hosts=node3 kes_restart_serving=true kes_timeout=15'
+    sed -i /keep_deleted/d kes-cluster/node?/config.yml
+    changes_no_host stops_with 'needs all hosts' upgrade -e 'kes_dead_hosts=node3 kes_package=new.deb'
+
+    step "a new host replaces the dead one"
+    boot 5
+    kes cluster add --files-only --host 10.77.0.15 node5 >/dev/null
+    succeeds deploy -e 'kes_dead_hosts=node3 kes_package=new.deb'
+    kes cluster remove node3
+    succeeds deploy
+
+    step "the old host returns, and is added"
+    power_on 3
+    kes access grant reset --preset monitor --out host3/root/srv/reset-access >/dev/null
+    on 3 systemctl stop kes
+    on 3 "bash -c '. /srv/reset-access/env && kes cluster reset /var/lib/kes/data'"
+    kes cluster add --files-only node3 >/dev/null
+    succeeds deploy
+    healthy | jq -e '[.members[] | select(.voter)] | length == 4'
+    are_equal 1 2 3 5
+
+    kes cluster remove node5
+    destroy 5
     succeeds deploy
 }
 
@@ -245,10 +294,54 @@ wrapped_keys() {
     are_equal 1 2 3
 }
 
+restart_all() { for verb in stop start; do for number in 1 2 3; do on $number systemctl $verb kes; done; done; }
+
+# All nodes start with a revoked secret for their unseal service.
+revoked_secret() {
+    [ -e approle.secret ] || wrapped_keys
+    stop_load
+    bao write auth/approle/role/kes/secret-id/destroy secret_id=@approle.secret
+    restart_all
+
+    bao write -f -field secret_id auth/approle/role/kes/secret-id >next-approle.secret
+    sed -i "s/$(<approle.secret)/$(<next-approle.secret)/" kes-cluster/node?/config.yml
+    succeeds deploy
+    are_equal 1 2 3
+}
+
+# The nodes reach each other only at other addresses. The first node keeps serving, and the others have restarted.
+missing_routes() {
+    stop_load
+    local routes='' other
+    for number in 1 2 3; do
+        ip -n host$number link set lo up
+        ip -n host$number address add 10.78.0.1$number/24 dev eth0
+        for other in 1 2 3; do [ $other = $number ] || ip -n host$number route add unreachable 10.77.0.1$other; done
+        routes+="'10.77.0.1$number:7374': '10.78.0.1$number:7374', "
+    done
+    set_in_cluster "routes: {${routes%, }}"
+    retry 60 mentions 'no quorum' kes cluster status
+    changes_no_host stops_with 'kes_restart_serving=true' deploy -e kes_timeout=10
+
+    for number in 2 3; do on $number systemctl restart kes; done
+    succeeds deploy
+    are_equal 1 2 3
+
+    step "only a restart of serving nodes helps"
+    for number in 1 2 3; do
+        ip -n host$number address del 10.78.0.1$number/24 dev eth0
+        ip -n host$number route flush type unreachable
+    done
+    sed -i '/^  routes:/d' kes-cluster/node?/config.yml
+    retry 60 mentions 'no quorum' kes cluster status
+    succeeds deploy -e kes_restart_serving=true
+    are_equal 1 2 3
+}
+
 restore() {
     stop_load
     kes cluster snapshot save latest
-    for number in 1 2 3; do on $number systemctl stop kes && on $number mv /var/lib/kes/data /srv; done
+    for number in 1 2 3; do on $number systemctl stop kes && on $number "sh -c 'mv /var/lib/kes/data* /srv'"; done
     stops_with 'mount the volumes' deploy -e kes_timeout=10
     kes cluster status --json | jq -e '.cluster_id == ""'
 

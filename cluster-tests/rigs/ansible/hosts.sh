@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Functions for hosts with the real systemd and sshd. Source this file in the project's root, with the command line of the caller.
 # It repeats that command in new namespaces, and enters an empty directory. Host N has the address 10.77.0.1N.
+# KES_TEST_ANSIBLE names a folder with the programs of another release of Ansible.
 root=$PWD
 cache=$(realpath -m "${CARGO_TARGET_DIR:-target}")/hosts
 . cluster-tests/rigs/ansible/install.sh
@@ -26,7 +27,7 @@ mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs "$work"
 cd "$work" || exit
 mkdir bin
-export HOME=$work PATH=$work/bin:$ansible:$cache/systemd/wrappers:$PATH LC_ALL=C.UTF-8
+export HOME=$work PATH=$work/bin:${KES_TEST_ANSIBLE:-$ansible}:$cache/systemd/wrappers:$PATH LC_ALL=C.UTF-8
 ip link add hosts type bridge
 ip address add 10.77.0.1/24 dev hosts
 ip link set hosts up
@@ -48,7 +49,7 @@ declare -A containers=()
 
 # Boots a new Debian. Its files are in hostN/root.
 boot() { # N
-    local host=$work/host$1 cgroup
+    local host=$work/host$1
     mkdir -p "$host"/{root,upper,work}
     mount -t overlay overlay -o "lowerdir=$cache/debian,upperdir=$host/upper,workdir=$host/work" "$host/root"
     chroot "$host/root" useradd --create-home --password '*' admin
@@ -63,6 +64,12 @@ boot() { # N
         ip -n "host$1" address add "10.77.0.1$1/24" dev eth0
         ip -n "host$1" link set eth0 up
     fi
+    power_on "$1"
+}
+
+power_on() { # N
+    local host=$work/host$1 cgroup
+    ip link set "port$1" up
     (
         for cgroup in $(cgroups_of "$1"); do mkdir "$cgroup" && echo 0 >"$cgroup/cgroup.procs"; done
         SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 exec systemd-nspawn --quiet --keep-unit --register=no --link-journal=no --resolv-conf=off \
@@ -72,9 +79,11 @@ boot() { # N
     retry 60 on "$1" true || fail "host $1 has not started: $(cat "$host.log")"
 }
 
-# Cuts the power of a host, and destroys its disk.
-destroy() { # N
+# Cuts the power of a host, which closes no connection.
+power_off() { # N
     local cgroup
+    ssh -F "$work/ssh.conf" -O exit "10.77.0.1$1" 2>/dev/null || true
+    ip link set "port$1" down
     # Kill by cgroup, which also works while the host is starting.
     for cgroup in $(cgroups_of "$1"); do
         grep -rhx --include=cgroup.procs '[1-9][0-9]*' "$cgroup" | xargs -r kill -KILL || true
@@ -82,6 +91,11 @@ destroy() { # N
     wait "${containers[$1]}" 2>/dev/null || true
     unset "containers[$1]"
     for cgroup in $(cgroups_of "$1"); do retry 10 find "$cgroup" -depth -type d -delete; done
+}
+
+# Cuts the power of a host, and destroys its disk.
+destroy() { # N
+    power_off "$1"
     umount "$work/host$1/root"
     rm -rf --one-file-system "$work/host$1"
 }
@@ -106,6 +120,6 @@ pack() { # KES PACKAGE
     cp -R "$root"/scripts/ansible/* "$files/ansible"
     strip -o "$files/kes" "$1"
     sed '/^rpm:/,/^deb:/s/: xz/: gzip:0/; s/: xz/: none/' "$root/scripts/packages/nfpm.yaml" >"$work/nfpm.yaml"
-    env -C "$root" MAINTAINER=test "VERSION=$("$1" --version | grep -Eom1 '[0-9]+\.[0-9]+\.[0-9]+')" "ARCH=$(dpkg --print-architecture)" \
+    env -C "$root" GLIBC=2.17 MAINTAINER=test "VERSION=$("$1" --version | grep -Eom1 '[0-9]+\.[0-9]+\.[0-9]+')" "ARCH=$(dpkg --print-architecture)" \
         "FILES=$files" "DEBIAN_FILES=$files" "$cache/nfpm" package --config "$work/nfpm.yaml" --target "$work/$2" >/dev/null
 }

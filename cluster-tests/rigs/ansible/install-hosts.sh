@@ -9,7 +9,7 @@ cd "$(dirname "$0")/../../.."
 cache=$(realpath -m "${CARGO_TARGET_DIR:-target}")/hosts
 mkdir -p "$cache"
 
-[ -x "$cache/nfpm" ] || GOBIN=$cache go install "$(grep -o 'github.com/goreleaser/nfpm.*' scripts/release.sh)"
+[ -x "$cache/nfpm" ] || (. scripts/release/common.sh && install_nfpm "$cache")
 if [ ! -x "$cache/systemd/wrappers/systemd-nspawn" ]; then
     unpack_packages "$cache/systemd" '' systemd-container
     write_wrappers "$cache/systemd" bin/systemd-nspawn
