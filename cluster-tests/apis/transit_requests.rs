@@ -341,3 +341,56 @@ async fn a_client_lists_its_prefix_and_its_unserved_requests_are_reported() {
         until_finding(&server, "unserved_request", path);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_joins_the_list_rules_of_its_client() {
+    let (server, mut client) = start().await;
+    for name in ["a", "a1", "a2", "b", "b1", "c"] {
+        client
+            .send_ok("POST", &format!("transit/keys/{name}"), &json!({}))
+            .await;
+    }
+    let admin = ClientSettings::named(server.port, "admin");
+    let rules = |patterns: &str| {
+        Vec::from_iter(
+            patterns
+                .split(' ')
+                .map(|pattern| format!("/v1/key/list/{pattern}")),
+        )
+    };
+    client.token = api_key("unknown");
+
+    for (allow, deny, query, expected) in [
+        ("b* a*", "x", "", json!(["a", "a1", "a2", "b", "b1"])),
+        ("a1 a a* a2* b", "x", "", json!(["a", "a1", "a2", "b"])),
+        ("a c missing", "x", "", json!(["a", "c"])),
+        ("a* b* c", "a* b1", "", json!(["b", "c"])),
+        ("*", "a*", "?limit=2", json!(["b", "b1"])),
+        ("a* b c", "x", "?after=a1&limit=2", json!(["a2", "b"])),
+        ("a* b c", "x", "?after=b", json!(["c"])),
+        ("missing", "x", "", json!(404)),
+        ("a*", "*", "", json!(403)),
+    ] {
+        post(
+            &admin,
+            "/v1/policy/write/lister",
+            &json!({"allow": rules(allow), "deny": rules(deny)}),
+        )
+        .await;
+        post(
+            &admin,
+            "/v1/policy/assign/lister",
+            &json!({"identity": identity("unknown")}),
+        )
+        .await;
+
+        let response = client
+            .send("LIST", &format!("transit/keys{query}"), &Value::Null)
+            .await;
+        let result = match response.status {
+            200 => response.json()["data"]["keys"].take(),
+            status => status.into(),
+        };
+        assert_eq!(result, expected, "{allow}, not {deny}{query}");
+    }
+}

@@ -1,5 +1,6 @@
 //! Tests the KV API and `kes kv`. `rigs/clients` tests them with real clients, and `faults` checks linearizability.
 
+mod failures;
 mod import;
 mod lifecycle;
 mod requests;

@@ -112,11 +112,12 @@ async fn a_request_beyond_a_limit_gets_400_and_changes_nothing() {
         let body = json!({"data": {"v": largest.clone() + &"x".repeat(extra)}});
         assert_eq!(kv.send("POST data/a", body).await.0, 400);
     }
-    until_finding(
+    let finding = until_finding(
         cluster.nodes[0].server(),
         "unserved_request",
-        "a KV request has failed",
+        "KV secret 'secret/a'",
     );
+    assert_eq!(finding["severity"], "warning");
 
     let too_many = json!({"versions": Vec::from_iter(1..=101)});
     assert_eq!(kv.send("POST destroy/a", too_many).await.0, 400);

@@ -260,3 +260,27 @@ async fn a_token_is_audited_and_gains_neither_time_nor_rights() {
         });
     }
 }
+
+#[tokio::test]
+async fn a_token_near_its_end_is_refused_a_renewal_and_stays_valid() {
+    for (ttl, status) in [(79, 200), (80, 400)] {
+        let (run, key) = (TestDirectory::new(), IssuerKey::new("k", "ES256"));
+        run.write("issuer.pem", key.public_pem());
+        let server = start(&run, PEM_ISSUER, &format!("{ROLE}, ttl: {ttl}s"));
+        let parent = client(
+            server.port,
+            &token_of(&log_in(server.port, &key.sign(&claims())).await),
+        );
+
+        let ending = token_of(
+            &parent
+                .send("POST", "auth/token/create", &json!({"ttl": 65}))
+                .await,
+        );
+        let renewed = client(server.port, &ending)
+            .send("POST", "auth/token/renew-self", &Value::Null)
+            .await;
+        assert_eq!(renewed.status, status, "{}", renewed.text());
+        assert_eq!(encrypt(server.port, &ending).await, 200);
+    }
+}

@@ -516,6 +516,23 @@ impl Guard {
         decided.is_ok() && !self.is_undecided(request, &decided)
     }
 
+    /// Returns whether this node's policies allow `identity` to call `path`, whatever their age.
+    pub fn policy_allows(&self, identity: &Identity, path: &str) -> bool {
+        self.decide(identity, path).is_ok()
+    }
+
+    /// Returns what follows `route` in each `allow` rule of `identity` that starts with it.
+    pub fn rules_below(&self, identity: &Identity, route: &str) -> Vec<String> {
+        let policies = self.authorizer.policies();
+        let rules = policies
+            .assigned_policy(identity)
+            .map_or(&[][..], |assigned| assigned.policy.allow());
+        let targets = rules
+            .iter()
+            .filter_map(|rule| rule.as_str().strip_prefix(route));
+        targets.map(str::to_owned).collect()
+    }
+
     /// Decides whether `identity` may call `path`. `deny` rules may match case-insensitively, but
     /// `allow` rules are always case-sensitive.
     fn decide<'p>(&self, identity: &Identity, path: &'p str) -> Result<Permit, DenialReason<'p>> {

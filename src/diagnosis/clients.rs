@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::{ClientProblemKind as Kind, ClientProblemSummary};
-use keswick_wire::error::TLS_ALERT_PREFIX;
+use keswick_wire::error::{KV_FAILURE_PREFIX, TLS_ALERT_PREFIX};
 
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};
@@ -93,6 +93,8 @@ fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
         _ if latest.is_resolved => Note,
         // An object store needs its oldest versions only at its start, and then runs without them.
         _ if latest.version.is_some() => Warning,
+        // NooBaa stops all its work after one such failure.
+        Kind::UnservedRequest if latest.message.starts_with(KV_FAILURE_PREFIX) => Warning,
         _ if latest.age > CURRENT_SECONDS => Note,
         Kind::RemovedKey => Critical,
         Kind::DisabledKey | Kind::RejectedCertificate => Warning,
@@ -162,7 +164,7 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
         Kind::InvalidBody => "correct the client; the error log has the paths of its requests",
         Kind::UnservedRequest => {
             "correct the client or the node; see 'Differences from Vault' in \
-             connect/vault-transit.md, or 'Requests' in connect/kv.md"
+             connect/vault-transit.md, or 'Requests' and 'Limits' in connect/kv.md"
         }
         Kind::Other => "read the error log; see repair/messages.md",
     }

@@ -1,6 +1,7 @@
 //! Lists keys, and removed keys that can still be restored.
 
 use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
 use keswick_base::name::{KeyName, ListPattern};
 use keswick_keystore::StoreError;
 use keswick_keystore::versions::RemovedKeySummary;
@@ -87,6 +88,78 @@ impl Keys {
         let is_admin = self.guard.is_admin(permission.identity());
         let is_usable = |name: &str| is_admin || !self.guard.is_reserved(name);
         self.list_at_most(permission.target, limit, is_usable).await
+    }
+
+    /// Returns the names, and the prefixes with `*`, that `identity` may list. They are sorted, and
+    /// don't overlap.
+    pub fn allowed_list_patterns(&self, identity: &Identity) -> Vec<String> {
+        let mut patterns = self.guard.rules_below(identity, Operation::List.path());
+        patterns.push("*".to_owned());
+        patterns.retain(|pattern| {
+            let is_valid = ListPattern::parse(pattern).is_some_and(|parsed| !parsed.is_token());
+            is_valid && !pattern.is_empty() && self.may_list(identity, pattern)
+        });
+
+        patterns.sort_by_cached_key(|pattern| (pattern.replace('*', ""), !pattern.ends_with('*')));
+        patterns.dedup_by(|later, earlier| {
+            later == earlier
+                || earlier
+                    .strip_suffix('*')
+                    .is_some_and(|prefix| later.starts_with(prefix))
+        });
+        patterns
+    }
+
+    fn may_list(&self, identity: &Identity, pattern: &str) -> bool {
+        self.guard
+            .policy_allows(identity, &Operation::List.path_of(pattern))
+    }
+
+    /// Lists the keys that follow the name `after`, like [`Self::list_usable`], but for all list
+    /// rules of the client. Vault's listing has no pattern.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::list`] if the listing for any rule fails.
+    pub async fn list_allowed(
+        &self,
+        permission: Permission<'_, List>,
+        after: &str,
+    ) -> Result<Listing, KeyError> {
+        let identity = permission.identity();
+        let is_admin = self.guard.is_admin(identity);
+        let is_allowed = |name: &str| {
+            is_admin || (!self.guard.is_reserved(name) && self.may_list(identity, name))
+        };
+
+        let mut names = Vec::new();
+        let mut bytes = 0;
+        for rule in self.allowed_list_patterns(identity) {
+            if bytes > LIST_RESPONSE_BYTES_MAX {
+                return Ok(Listing {
+                    names,
+                    continue_at: rule,
+                });
+            }
+
+            let whole = List::target(&rule)?;
+            let is_resumed = after > whole.prefix && after.starts_with(whole.prefix);
+            let token = is_resumed.then(|| whole.token(after));
+            let pattern = List::target(token.as_ref().unwrap_or(&rule))?;
+            let is_wanted = |name: &str| {
+                name > after && (rule.ends_with('*') || name == rule) && is_allowed(name)
+            };
+
+            let part = self.list_at_most(pattern, usize::MAX, is_wanted).await?;
+            bytes += part.names.iter().map(String::len).sum::<usize>();
+            names.extend(part.names);
+            if !part.continue_at.is_empty() {
+                return Ok(Listing { names, ..part });
+            }
+        }
+
+        let continue_at = String::new();
+        Ok(Listing { names, continue_at })
     }
 
     /// Lists at most `limit` stored aliases with their keys, from `start` (inclusive).

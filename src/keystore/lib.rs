@@ -288,6 +288,11 @@ pub trait KeyStore: Send + Sync + 'static {
     /// Returns what the keystore guarantees.
     fn properties(&self) -> KeystoreGuarantees;
 
+    /// Returns whether the keystore has KV secrets, which no listing shows.
+    fn has_secrets(&self) -> bool {
+        false
+    }
+
     /// Returns the key directory, or `None` if the keystore is not file-based.
     fn files(&self) -> Option<&fs::AsyncDirectory>;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
+use keswick_base::identity::Identity;
 use keswick_base::secret::SecretString;
 use keswick_crypto::at_rest::{RootKey, RootKeyId};
 use keswick_crypto::hmac::HmacKey;
@@ -154,6 +155,14 @@ impl Logins {
             Some((_, digest)) if *digest == token.role => Ok(token),
             _ => Err(TokenError::RoleChanged),
         }
+    }
+
+    /// Returns the lifetime of new tokens for the role of `identity` in seconds, or `None` if it
+    /// has no role.
+    pub fn ttl_of(&self, identity: &Identity) -> Option<u64> {
+        let (mount, role) = identity.login_role()?;
+        let (role, _) = self.mount(mount)?.roles.get(role)?;
+        Some(role.ttl)
     }
 
     /// Contacts all issuers, to update their cached keys and [`Self::issuer_problems`].

@@ -17,6 +17,9 @@ pub const KEY_NOT_FOUND: &str = "key does not exist";
 pub const KEY_EXISTS: &str = "key already exists";
 /// Start of the reason for a handshake that a client has ended. The name of the TLS alert follows.
 pub const TLS_ALERT_PREFIX: &str = "remote error: tls: ";
+
+/// Start of the report of a KV request that fails until the operator acts, as at a limit.
+pub const KV_FAILURE_PREFIX: &str = "a KV request has failed: ";
 /// Error message (502) when an external keystore keeps a deleted key of that name.
 pub const DELETED_KEY_HAS_NAME: &str = "failed to create key: the keystore still has a deleted key \
                                         of this name; recover it there, or wait until it is \

@@ -21,7 +21,7 @@ enable_kv secret
 # RustFS reads every key that it can list, so its policy must hide this key.
 "$kes" key create other-application
 rights=(--kv 'secret/rustfs/*')
-[ "$mode" != transit ] || rights+=(--preset rustfs --keys 'rustfs*')
+[ "$mode" != transit ] || rights+=(--preset rustfs --keys 'rustfs*,tenant-*')
 "$kes" access grant rustfs "${rights[@]}"
 find_leader
 

@@ -10,6 +10,7 @@ use keswick_keys::{KeyError, USES};
 use keswick_keystore::StoreError;
 use keswick_state_machine::VersionStage;
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
+use keswick_wire::error::KV_FAILURE_PREFIX;
 use keswick_wire::kv::SECRET_RIGHTS_PATH;
 
 use crate::context::Api;
@@ -86,14 +87,16 @@ pub(crate) fn explain(
 /// Describes why a client can't use a KV secret until the operator acts. Returns `None` for other
 /// errors and requests.
 pub(crate) fn explain_secret(request: &Request<'_>, error: &ApiError) -> Option<String> {
-    if !request.info.path.starts_with(SECRET_RIGHTS_PATH) {
-        return None;
-    }
+    let (_, secret) = request
+        .info
+        .path
+        .strip_prefix(SECRET_RIGHTS_PATH)?
+        .split_once('/')?;
 
     let (status, message) = status_and_message(error);
     let needs_operator =
         matches!(error, ApiError::Secret(SecretError::Limit(_))) || matches!(status, 413 | 501);
-    needs_operator.then(|| format!("a KV request has failed: {message}"))
+    needs_operator.then(|| format!("{KV_FAILURE_PREFIX}{message} (KV secret '{secret:.200}')"))
 }
 
 /// Updates the `summaries` whose keys or versions have appeared since the failed requests.

@@ -4,22 +4,28 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use keswick_access::Refusal;
+use keswick_cluster::SecretError;
 use keswick_crypto::cipher::Cipher;
 use keswick_crypto::signing::{SignatureError, SigningKeyType};
 use keswick_keys::KeyError;
 use keswick_wire::transit::error_response;
 
-use super::kv;
 use super::route::TransitOperation;
 use crate::message::error::ApiError;
 use crate::message::error_reply::status_and_message;
 use crate::message::reply::Reply;
+use crate::route::Operation;
 
 /// Returns the Vault response for `error`.
 pub(super) fn error_reply(call: TransitOperation, error: &ApiError) -> Reply {
-    let (status, text) = match (call, status_and_text(call, error)) {
-        (TransitOperation::Kv(_), (status, text)) => kv::status_and_text(error, status, &text),
-        (_, response) => response,
+    let (status, text) = match (call.operation(), status_and_text(call, error)) {
+        (Operation::Key(_), response) => response,
+        (Operation::Secret(_), _) if matches!(error, ApiError::Secret(SecretError::Absent)) => {
+            (404, "".into())
+        }
+        (Operation::Secret(_), (413, text)) => (400, text),
+        (_, (404, text)) => (503, without_words_of_absence(&text)),
+        (_, (status, text)) => (status, without_words_of_absence(&text)),
     };
 
     Reply {
@@ -29,10 +35,17 @@ pub(super) fn error_reply(call: TransitOperation, error: &ApiError) -> Reply {
     }
 }
 
+/// Replaces the words that NooBaa takes for a missing secret, even in the error of a login. They
+/// may come from a lower layer, or from the request.
+fn without_words_of_absence(text: &str) -> Cow<'static, str> {
+    let text = text.replace("not found", "missing");
+    text.replace("does not exist", "is missing").into()
+}
+
 /// Returns the 404 response for an unknown path.
 pub(super) fn no_route(path: &str) -> Reply {
     let path = path.strip_prefix("/v1/").unwrap_or(path);
-    let text = format!("no handler for route \"{path}\". route entry not found.");
+    let text = without_words_of_absence(&format!("no handler for route \"{path}\""));
     Reply {
         status: 404,
         ..Reply::with_content_type("application/json", Bytes::from(error_response(&text)))
@@ -134,10 +147,14 @@ fn missing_key_error(call: TransitOperation) -> (u16, Cow<'static, str>) {
 
 #[cfg(test)]
 mod tests {
+    use keswick_base::phase::Phase;
     use keswick_keys::gateway::StoreCall;
     use keswick_keystore::StoreError;
 
     use super::*;
+    use crate::message::reply::ReplyBody;
+    use crate::transit::kv::route::KV_ROUTES;
+    use crate::transit::route::SERVER_ROUTES;
 
     #[test]
     fn a_missing_key_is_reported_as_in_vault() {
@@ -150,6 +167,65 @@ mod tests {
             status_and_text(TransitOperation::ReadKey, &absent),
             (404, "".into())
         );
+    }
+
+    #[test]
+    fn only_a_missing_secret_reads_as_absence_on_the_way_to_a_secret() {
+        const WORDS: &str = "file not found: the folder does not exist";
+
+        let mut errors = Vec::from(Phase::ALL.map(ApiError::NotReady));
+        errors.extend([
+            ApiError::Refused(Refusal::NotAllowed),
+            ApiError::Refused(Refusal::Undecided),
+            ApiError::Unusable(WORDS.into()),
+            ApiError::Secret(SecretError::Limit(WORDS.into())),
+            ApiError::Secret(SecretError::Conflict(WORDS.into())),
+            ApiError::Secret(SecretError::CasMismatch),
+            ApiError::Secret(SecretError::unsupported()),
+            ApiError::Secret(SecretError::Store(StoreError::NotFound)),
+            ApiError::Key(KeyError::store(StoreCall::Get, StoreError::NotFound)),
+            ApiError::PolicyNotFound,
+            ApiError::IdentityNotFound,
+            ApiError::LoginRejected(403),
+            ApiError::LoginUnavailable,
+            ApiError::InvalidBody,
+            ApiError::LostBody,
+            ApiError::BodyTooLarge(1),
+            ApiError::BodyTimedOut,
+            ApiError::TimedOut,
+            ApiError::Overloaded,
+            ApiError::MemoryLimit,
+            ApiError::WrongPort,
+            ApiError::OtherCluster,
+            ApiError::OutdatedConnection,
+            ApiError::NoForwardedCertificate,
+            ApiError::SeveralForwardedCertificates,
+            ApiError::InvalidForwardedCertificate,
+            ApiError::UntrustedForwardedCertificate,
+        ]);
+
+        let mut calls = Vec::from(SERVER_ROUTES.map(|(.., call)| call));
+        calls.extend(KV_ROUTES.map(|(.., call)| TransitOperation::Kv(call)));
+        calls.extend([
+            TransitOperation::LogInByJwt,
+            TransitOperation::ReadMount,
+            TransitOperation::Unsupported,
+        ]);
+
+        for call in calls {
+            for error in &errors {
+                let reply = error_reply(call, error);
+                let ReplyBody::Bytes(body) = &reply.body else {
+                    panic!("no text")
+                };
+                let text = String::from_utf8_lossy(body);
+                let has_words = text.contains("not found") || text.contains("does not exist");
+                assert!(
+                    reply.status != 404 && !has_words,
+                    "{call:?}: {error:?}: {text}"
+                );
+            }
+        }
     }
 
     /// Temporary errors must be 503, because clients treat other statuses as final.

@@ -263,14 +263,9 @@ fn check_min_decryption_version(
 
 pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<List>::of(&request.common)?;
-    let listing = api.keys().list_usable(permission, usize::MAX).await?;
+    let after = parameter(request.head.query, "after").unwrap_or_default();
+    let listing = api.keys().list_allowed(permission, after).await?;
     let mut names = listing.names;
-
-    // A KES listing includes the start name, but a Vault listing begins after it.
-    let after = parameter(request.head.query, "after");
-    if after.is_some() && names.first().map(String::as_str) == after {
-        names.remove(0);
-    }
 
     let limit = parameter(request.head.query, "limit").and_then(|limit| limit.parse().ok());
     // As in OpenBao, 0 means no limit.
@@ -293,26 +288,18 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     Ok(data_reply(request, &json!({ "keys": names })))
 }
 
-/// Narrows the `path` that lists all keys, if the client may list only the keys with one prefix.
-/// Vault's listing has no parameter for that.
-pub(super) fn allowed_listing(api: &Api, peer: &Peer, path: &str) -> Option<String> {
-    let route = keswick_keys::Operation::List.path();
-    let policies = api.authorizer.policies();
-    let policy = policies
-        .assigned_policy(peer.identity.as_ref().ok()?)?
-        .policy;
-
-    let rules = policy.allow().iter().map(|rule| rule.as_str());
-    let mut prefixes = rules.filter_map(|rule| rule.strip_prefix(route)?.strip_suffix('*'));
-    let prefix = prefixes
-        .next()
-        .filter(|_| prefixes.next().is_none() && !policy.allows(path))?;
-
-    // The name at which a listing continues is given without the prefix.
-    match path.split_once('~').filter(|(_, after)| *after > prefix) {
-        Some((_, after)) => Some(format!("{route}{prefix}*~{}", after.strip_prefix(prefix)?)),
-        None => Some(format!("{route}{prefix}*")),
+/// Returns the path under which a listing is authorized and recorded if the client may list only
+/// some keys: that of its first rule. Returns `None` to keep `path`, which lists all keys.
+pub(super) async fn allowed_listing(api: &Api, peer: &Peer, path: &str) -> Option<String> {
+    let identity = peer.identity.as_ref().ok()?;
+    if api.guard().policy_allows(identity, path) {
+        return None;
     }
+
+    // Outdated rules would hide keys. Ignore a failure: the guard decides whether they are too old.
+    let _ = api.authorizer.catch_up().await;
+    let patterns = api.keys().allowed_list_patterns(identity);
+    Some([keswick_keys::Operation::List.path(), patterns.first()?].concat())
 }
 
 /// Describes a key after a successful change. Returns `None` if the client lacks permission or the

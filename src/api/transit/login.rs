@@ -24,6 +24,14 @@ use crate::request::routed_request::RoutedRequest;
 /// clients then log in again, although their tokens never expire.
 const TOKEN_LEASE_SECONDS: u64 = 32 * 24 * 3600;
 
+/// Remaining lifetime from which a login token is refused a renewal. RustFS renews at half of the
+/// lifetime, logs in again only after a refusal, and stops working when 30 s are left.
+const REFUSED_RENEWAL_SECONDS: u64 = 65;
+
+/// Shortest `ttl` of a role whose tokens are ever refused a renewal. OpenBao's agent renews a token
+/// right after its login.
+const REFUSED_RENEWAL_TTL_MIN: u64 = 80;
+
 /// Placeholder token for a client that authenticates with its certificate.
 const CERTIFICATE_TOKEN: &str = "kes-certificate";
 
@@ -112,9 +120,25 @@ pub(super) async fn approle_login(
     Ok(token_reply(api, request, key.to_text().expose(), &identity))
 }
 
-/// Handles token renewal and certificate login. Returns the client's current token, or the
-/// placeholder for its certificate.
+/// Handles a renewal, which extends no token.
 pub(super) async fn renew(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let reply = confirm_token(api, request).await?;
+
+    let ttl = api.routes.load().logins.ttl_of(request.common.identity());
+    let left = expiry(api, current_token(request)).map(seconds_until);
+    match ttl.zip(left) {
+        Some((REFUSED_RENEWAL_TTL_MIN.., ..=REFUSED_RENEWAL_SECONDS)) => Err(invalid_request(
+            "this token expires soon, and cannot be extended; log in again",
+        )),
+        _ => Ok(reply),
+    }
+}
+
+/// Returns the client's current token, or the placeholder for its certificate.
+pub(super) async fn confirm_token(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+) -> Result<Reply, ApiError> {
     let identity = require_known_identity(api, request).await?;
     Ok(token_reply(api, request, current_token(request), identity))
 }

@@ -50,23 +50,15 @@ pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<Trans
     let routes = api.routes.load();
     let Some(settings) = routes
         .transit()
-        .filter(|settings| settings.has(head.path) || is_for_another_engine(api, head))
+        .filter(|settings| settings.has(head.path) || unserved::is_for_another_engine(api, head))
     else {
-        return unserved::is_for_kv(api, head).then_some(None);
+        return unserved::needs_vault_response(api, head).then_some(None);
     };
 
     let found = settings
         .find(head)
         .or_else(|| route::find_login(&routes.logins, head));
     Some(found.filter(|_| !unserved::has_namespace(head)))
-}
-
-/// Returns whether a Vault client requests a path that no API serves. Such a client can't parse the
-/// 404 of the KES API.
-fn is_for_another_engine(api: &Api, head: &RequestHead<'_>) -> bool {
-    unserved::has_vault_header(head)
-        && head.path.starts_with("/v1/")
-        && unserved::has_no_kes_route(api, head)
 }
 
 /// Rejects a request that has arrived at the port of another API.
@@ -110,7 +102,7 @@ pub(crate) async fn respond(
         .await;
     }
     if found.call == TransitOperation::ListKeys
-        && let Some(path) = keys::allowed_listing(api, &peer, &found.path)
+        && let Some(path) = Box::pin(keys::allowed_listing(api, &peer, &found.path)).await
     {
         found.path = Cow::Owned(path);
     }
@@ -225,7 +217,8 @@ impl FrontEndOperation for TransitOperation {
             Self::Kv(operation) => Box::pin(kv::serve(api, request, operation, body)).await,
             Self::CreateToken => login::create_token(api, request, body).await,
             Self::LogInByRole => login::approle_login(api, request, body).await,
-            Self::LogInByCertificate | Self::RenewSelf => login::renew(api, request).await,
+            Self::LogInByCertificate => login::confirm_token(api, request).await,
+            Self::RenewSelf => login::renew(api, request).await,
             Self::LogInByJwt => Box::pin(jwt_login::log_in(api, request, body)).await,
             Self::LookUpSelf => login::lookup_self(api, request).await,
             Self::RevokeSelf => Err(login::not_revocable(request)),

@@ -71,7 +71,7 @@ impl PathArguments {
 }
 
 /// The routes outside of the mount: method, path below `/v1/`, and operation.
-const SERVER_ROUTES: [(&str, &str, TransitOperation); 11] = [
+pub(super) const SERVER_ROUTES: [(&str, &str, TransitOperation); 11] = [
     ("GET", "sys/health", TransitOperation::Health),
     ("GET", "sys/seal-status", TransitOperation::SealStatus),
     ("GET", "sys/init", TransitOperation::InitStatus),
@@ -214,7 +214,7 @@ pub(crate) struct TransitRoute<'a> {
 impl TransitOperation {
     /// Returns the equivalent KES operation. The Vault request shares its policies, limits and
     /// metrics.
-    fn operation(self) -> Operation {
+    pub(super) fn operation(self) -> Operation {
         Operation::Key(match self {
             Self::Encrypt => keswick_keys::Operation::Encrypt,
             Self::Decrypt => keswick_keys::Operation::Decrypt,

@@ -3,6 +3,7 @@
 //! Some clients take the 404 for a missing key or object, and give their operator no other hint.
 //! KV clients would even replace their key, so they get 400.
 
+use std::borrow::Cow;
 use std::time::Instant;
 
 use keswick_access::{ClientProblem, Peer};
@@ -16,6 +17,7 @@ use super::login::api_key_token;
 use super::route::TransitOperation;
 use crate::context::Api;
 use crate::message::error::ApiError;
+use crate::message::error_reply::redirect;
 use crate::message::incoming::RequestHead;
 use crate::message::path;
 use crate::message::reply::Reply;
@@ -31,19 +33,47 @@ pub(super) fn has_namespace(head: &RequestHead<'_>) -> bool {
 }
 
 /// Returns whether the request has a header that only the clients of Vault send.
-pub(super) fn has_vault_header(head: &RequestHead<'_>) -> bool {
+fn has_vault_header(head: &RequestHead<'_>) -> bool {
     let has = |header| head.headers.last(header).is_some();
     has("x-vault-request") || has("x-vault-token")
 }
 
 /// Returns whether the KES API would respond with 404.
-pub(super) fn has_no_kes_route(api: &Api, head: &RequestHead<'_>) -> bool {
+fn has_no_kes_route(api: &Api, head: &RequestHead<'_>) -> bool {
     let found = route::find(head.path, api.is_clustered());
     matches!(found, RouteMatch::NotFound)
 }
 
+/// Returns whether the response of the KES API could mislead the client of an unserved request. Its
+/// 404 says "not found", and its 301 turns a write into a read.
+pub(super) fn needs_vault_response(api: &Api, head: &RequestHead<'_>) -> bool {
+    let has_token = || has_vault_header(head) || api_key_token(head.headers).is_some();
+    let is_redirected = || without_double_slashes(api, head).is_some() && has_token();
+
+    head.path.starts_with("/v1/auth/")
+        || is_for_another_engine(api, head)
+        || is_for_kv(api, head)
+        || is_redirected()
+}
+
+/// Returns whether a Vault client requests a path that no API serves.
+pub(super) fn is_for_another_engine(api: &Api, head: &RequestHead<'_>) -> bool {
+    has_vault_header(head) && head.path.starts_with("/v1/") && has_no_kes_route(api, head)
+}
+
+/// Returns the path that a client means whose mount begins or ends with a slash. Returns `None` for
+/// other requests, and for those of the KES API.
+fn without_double_slashes<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Cow<'a, str>> {
+    let cleaned = head.path.contains("//").then(|| path::clean(head.path))?;
+    let has_no_route = matches!(
+        route::find(&cleaned, api.is_clustered()),
+        RouteMatch::NotFound
+    );
+    (cleaned.starts_with("/v1/") && has_no_route).then_some(cleaned)
+}
+
 /// Returns whether an unserved request may be that of a KV client, whatever this node's settings.
-pub(super) fn is_for_kv(api: &Api, head: &RequestHead<'_>) -> bool {
+fn is_for_kv(api: &Api, head: &RequestHead<'_>) -> bool {
     let path = path::decode(head.path).unwrap_or(head.path.into());
     let below = path.strip_prefix("/v1/").unwrap_or_default();
     if split_mount(api.routes.load().kv_mounts(), below).is_some() {
@@ -60,8 +90,17 @@ pub(super) fn is_for_kv(api: &Api, head: &RequestHead<'_>) -> bool {
         && has_no_kes_route(api, head)
 }
 
-/// Reports an unserved request, and returns its response.
+/// Redirects an unserved request, or reports it and returns its error.
 pub(super) fn reject(api: &Api, head: &RequestHead<'_>, peer: &Peer) -> Reply {
+    if let Some(path) = without_double_slashes(api, head) {
+        let mut location = path.into_owned();
+        location.extend(head.query.into_iter().flat_map(|query| ["?", query]));
+        return Reply {
+            status: 307,
+            ..redirect("", location)
+        };
+    }
+
     let is_for_kv = is_for_kv(api, head);
     let cause = match is_for_kv {
         _ if has_namespace(head) => "namespaces are not supported",

@@ -519,6 +519,10 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
         }
     }
 
+    fn has_secrets(&self) -> bool {
+        self.raft.with_state(|state| state.secret_usage().count > 0)
+    }
+
     fn properties(&self) -> KeystoreGuarantees {
         KeystoreGuarantees::STRICT
     }

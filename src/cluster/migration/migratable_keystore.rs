@@ -126,6 +126,10 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
         self.store(self.place()).describe()
     }
 
+    fn has_secrets(&self) -> bool {
+        self.store(self.place()).has_secrets()
+    }
+
     fn properties(&self) -> KeystoreGuarantees {
         KeystoreGuarantees {
             has_atomic_create: true,

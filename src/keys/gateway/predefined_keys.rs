@@ -131,7 +131,7 @@ pub async fn ensure_keys(
     names: &[KeyName<'_>],
     creator: &KeyCreationSettings,
 ) -> Result<(), EnsureKeysError> {
-    let was_empty = is_empty(store, names).await;
+    let was_empty = is_empty(store, names).await && !store.has_secrets();
 
     // Warn about a new keystore only if this node created a key. If another cluster node created
     // the keys first, that node logs the warning.

@@ -1,11 +1,10 @@
 //! The part of Vault's KV API, version 2, with which storage systems keep their own keys.
 //!
 //! These clients replace a key after a 404, and NooBaa also after any error with certain words.
-//! Only [`SecretError::Absent`] and a deleted or destroyed version may therefore look like that.
+//! Only `SecretError::Absent` and a deleted or destroyed version may therefore look like that.
 
 pub(super) mod route;
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use keswick_access::audit::Detail;
 use keswick_base::limits::SMALL_BODY_BYTES_MAX;
 use keswick_base::secret::SecretString;
 use keswick_base::secret_path::{InvalidSecretPath, is_valid_folder};
-use keswick_cluster::{SecretError, SecretVersionChange};
+use keswick_cluster::SecretVersionChange;
 use keswick_keys::offload_if_large;
 use keswick_wire::transit::kv::{
     VersionMetadata, list_response, metadata_response, parse_version, parse_versions, parse_write,
@@ -167,39 +166,4 @@ async fn remove(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiErro
     let work = async move { Ok(secrets.remove(&path).await?) };
     run_audited(api, request, message, work).await?;
     Ok(no_content())
-}
-
-/// Adapts the `status` and `text` that the transit API has for `error`.
-pub(super) fn status_and_text(
-    error: &ApiError,
-    status: u16,
-    text: &str,
-) -> (u16, Cow<'static, str>) {
-    let status = match (error, status) {
-        (ApiError::Secret(SecretError::Absent), _) => return (404, "".into()),
-        (_, 404) => 503,
-        (_, 413) => 400,
-        (_, status) => status,
-    };
-
-    // Messages of lower layers may have the words that NooBaa takes for a 404.
-    let text = text.replace("not found", "missing");
-    (status, text.replace("does not exist", "is missing").into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_proven_absence_looks_like_absence() {
-        let absent = ApiError::Secret(SecretError::Absent);
-        assert_eq!(status_and_text(&absent, 404, "text"), (404, "".into()));
-
-        let text = "file not found: the folder does not exist";
-        assert_eq!(
-            status_and_text(&ApiError::PolicyNotFound, 404, text),
-            (503, "file missing: the folder is missing".into())
-        );
-    }
 }
