@@ -115,3 +115,21 @@ END"#,
         (server.stdout() + &server.stderr()).find("still name it: login:jwt:ci:*")
     });
 }
+
+#[test]
+fn other_keys_keep_the_preset_of_an_edited_policy() {
+    let (cluster, _server) = NewCluster::running();
+    let edit = |rights: &str| {
+        cluster.succeeds(&format!(
+            r#"printf '{{"allow": [%s "/v1/metrics"]}}' "$(printf '"/v1/key/%s/a",' {rights})" | kes policy create app -"#
+        ));
+    };
+    cluster.succeeds("kes access grant app --preset sign --keys a");
+
+    edit("sign verify describe delete");
+    cluster.succeeds("kes access grant app --keys b --force | grep /v1/key/sign/b");
+
+    edit("sign verify");
+    let refusal = cluster.output("kes access grant app --keys b --force");
+    assert!(refusal.contains("choose one with '--preset'"), "{refusal}");
+}

@@ -190,3 +190,20 @@ fn a_tenant_gets_exported_variables_and_keeps_its_endpoints() {
         "{GRANT} --endpoints ''; {GRANT}; grep $KES_SERVER minio-access/tenant.env"
     ));
 }
+
+#[test]
+fn the_mistakes_of_a_move_are_reported_and_a_new_api_key_keeps_the_settings() {
+    let (cluster, _server) = NewCluster::running();
+    for (option, text) in [
+        ("--endpoints 'kes-{0,1}:7373'", "braces"),
+        ("--default-key minio-own", "does not exist"),
+    ] {
+        let printed = cluster.output(&format!("{GRANT} {option}"));
+        assert!(printed.contains(text), "{printed}");
+    }
+
+    cluster.succeeds(
+        "echo MINIO_ROOT_USER=own >>minio-access/service.env
+        kes access grant minio --out new; grep ROOT_USER=own new/service.env",
+    );
+}

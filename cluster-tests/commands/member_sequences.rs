@@ -6,7 +6,7 @@ use super::new_cluster::NewCluster;
 use crate::harness::rng::Rng;
 use crate::harness::seed::fault_seed;
 use crate::harness::server::{Server, output_within};
-use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+use crate::harness::wait::WAIT_TIMEOUT;
 
 /// Hides the directory from the commands that follow, as on a node's host.
 const ON_HOST: &str = r#"cp "$KES_CA_FILE" copy.crt; export KES_CA_FILE=copy.crt"#;
@@ -102,14 +102,9 @@ impl Game {
         for node in self.members() {
             let port = self.cluster.port_of(node);
             let check = format!(
-                r#"export KES_CA_FILE="$1/node{node}/server.crt"; kes status --check live -s 127.0.0.1:{port}; echo loaded"#
+                r#"export KES_CA_FILE="$1/node{node}/server.crt"; kes status --check live --server 127.0.0.1:{port}; echo is loaded"#
             );
-            wait_for(&check, WAIT_TIMEOUT, || {
-                self.cluster
-                    .output(&check)
-                    .ends_with("loaded\n")
-                    .then_some(())
-            });
+            self.cluster.until_printed(&check, "is loaded");
         }
     }
 

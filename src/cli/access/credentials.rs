@@ -39,6 +39,9 @@ pub(super) struct Credentials {
     service_directory: Option<String>,
     /// URLs at which the application reaches the servers. Empty if it uses those of the admin.
     endpoints: Vec<String>,
+    /// The settings of MinIO that the user has added to `service.env` of the first identity, if
+    /// this is a further one.
+    inherited_settings: Option<WrittenEnvironment>,
     directory: PathBuf,
     /// `directory` as text.
     directory_text: String,
@@ -72,16 +75,20 @@ impl Credentials {
             sidecar: Sidecar::wanted(&directory, args)?,
             service_directory: service_directory(&directory, args)?,
             endpoints: endpoints(&directory, args)?,
+            inherited_settings: None,
             directory,
             directory_text,
         })
     }
 
-    /// Gives a new identity the sidecar, service directory and endpoints of the one in `first`.
+    /// Gives a new identity the settings of the identity in `first`.
     pub(super) fn inherit_from(&mut self, first: &Path, args: &GrantArgs) -> Result<(), Failure> {
         self.sidecar = Sidecar::wanted(first, args)?;
         self.service_directory = service_directory(first, args)?;
         self.endpoints = endpoints(first, args)?;
+        self.inherited_settings = read_variables(&first.join(SERVICE_FILE))?
+            .as_ref()
+            .map(service_file::other_minio_settings);
         Ok(())
     }
 
@@ -287,7 +294,7 @@ impl Credentials {
             print_labeled_error("WARNING:", &warning);
         }
 
-        let new = file.text(old.as_ref());
+        let new = file.text(old.as_ref().or(self.inherited_settings.as_ref()));
         let old = old.as_ref().map_or("", |old| old.0.expose());
         replace_or_create(&path, new.expose())?;
 
@@ -363,9 +370,16 @@ fn endpoints(directory: &Path, args: &GrantArgs) -> Result<Vec<String>, Failure>
         (given, _) => (given.join(","), "'--endpoints'".to_owned()),
     };
 
+    let invalid =
+        |problem: &str| Failure::usage("kes access grant", format!("{source}: {problem}"));
+    if list.contains(['{', '}']) {
+        return Err(invalid(
+            "the shell has not expanded the braces; write out each address",
+        ));
+    }
+
     let urls = user_input::split_list(&list).map(keswick_client::server_url);
-    Result::from_iter(urls)
-        .map_err(|error| Failure::usage("kes access grant", format!("{source}: {error}")))
+    Result::from_iter(urls).map_err(|error| invalid(&error.to_string()))
 }
 
 /// Reads a file with variables. Returns `None` if it doesn't exist.

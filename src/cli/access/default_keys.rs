@@ -159,6 +159,18 @@ pub(super) async fn record(
     }
 }
 
+/// Warns if the default key `name` is known to be missing, because MinIO would create it.
+pub(super) async fn warn_if_missing(client: &Client, name: &str) {
+    let key = client.describe_key_with_versions(name).await;
+    if key.is_err_and(|error| error.is_api(404, KEY_NOT_FOUND)) {
+        let warning = format!(
+            "the default key '{name}' does not exist, so MinIO will create it. If this MinIO has \
+             encrypted data, do not start it until its key is here"
+        );
+        print_labeled_error("WARNING:", &warning);
+    }
+}
+
 /// Protects the key `name` against removal, and makes it essential if a node decrypts without a
 /// quorum. Returns what has changed.
 pub(super) async fn protect(client: &Client, name: &str) -> Result<Vec<String>, Failure> {

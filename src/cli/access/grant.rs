@@ -137,6 +137,11 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
             .extend(recorded.or_failure("failed to record the default key; repeat the command: ")?);
     }
 
+    if let Some(key) = &wanted.default_key
+        && (args.default_key.is_some() || args.reuse)
+    {
+        default_keys::warn_if_missing(&client, key).await;
+    }
     wanted.warn_if_default_key_is_denied();
     wanted.warn_if_default_key_is_overridden();
     wanted.warn_of_wrong_purposes(&client).await;
@@ -194,7 +199,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
 
 /// What the application has after the command.
 struct Wanted {
-    /// The preset of the rules. A custom policy counts as `encrypt`.
+    /// The preset of the rules. An unchanged custom policy counts as `encrypt`.
     preset: Preset,
     rules: WritePolicyRequest,
     /// MinIO's default key, or `None` if the application is no object store.
@@ -214,12 +219,16 @@ impl Wanted {
         let object_store = environment
             .filter(|file| file.is_for_object_store())
             .map(|_| Preset::ObjectStore);
-        let preset = given
-            .or(policy.and_then(Preset::of))
-            .or(object_store)
-            .unwrap_or(Preset::Encrypt);
-
         let unchanged = policy.filter(|_| given.is_none() && keys.is_empty() && kv.is_empty());
+        let preset = match (
+            given.or(policy.and_then(Preset::of)).or(object_store),
+            policy,
+        ) {
+            (Some(preset), _) => preset,
+            (None, Some(custom)) if unchanged.is_none() => Preset::underlying(custom)?,
+            (None, _) => Preset::Encrypt,
+        };
+
         if keys.is_empty() && preset != Preset::Monitor {
             keys = policy.map(preset::keys_of).unwrap_or_default();
         }

@@ -82,6 +82,24 @@ impl Preset {
         preset.filter(|_| policy.deny.is_empty() && !policy.allow.is_empty())
     }
 
+    /// Returns the preset from which the custom `policy` was derived. Returns a usage error if that
+    /// preset would give back rights that the policy lacks.
+    pub(super) fn underlying(policy: &PolicyResponse) -> Result<Self, &'static str> {
+        let keys = keys_of(policy);
+        let secrets = secrets::patterns_of(policy);
+        let presets = [Self::Encrypt, Self::Sign, Self::ObjectStore, Self::RustFs];
+        let candidates = presets.map(|preset| (preset, preset.allowed_paths(&keys, &secrets).0));
+
+        let closest = candidates
+            .into_iter()
+            .min_by_key(|(_, rules)| rules.symmetric_difference(&policy.allow.0).count());
+        match closest.filter(|_| !keys.is_empty()) {
+            None | Some((Self::Encrypt, _)) => Ok(Self::Encrypt),
+            Some((preset, rules)) if rules.is_subset(&policy.allow.0) => Ok(preset),
+            Some(_) => Err("the policy has the rules of no preset; choose one with '--preset'"),
+        }
+    }
+
     /// Returns the paths that the application may request for the `keys` and the KV `secrets`.
     pub(super) fn allowed_paths(self, keys: &[&str], secrets: &[&str]) -> Patterns {
         let (operations, others): (&[&str], &[&str]) = match self {

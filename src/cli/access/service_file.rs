@@ -134,6 +134,15 @@ pub(super) fn for_tenant(service: &SecretString) -> SecretString {
     SecretString::new(Vec::from_iter(["\n"].into_iter().chain(exports)).concat())
 }
 
+/// Returns the variables of MinIO in `service` that don't depend on its identity.
+pub(super) fn other_minio_settings(service: &WrittenEnvironment) -> WrittenEnvironment {
+    let lines = service.0.expose().lines().filter(|line| {
+        let line = line.trim_start_matches("export ");
+        line.starts_with("MINIO_") && !line.starts_with("MINIO_KMS_KES_")
+    });
+    WrittenEnvironment(SecretString::new(Vec::from_iter(lines).join("\n")))
+}
+
 fn assignment(variable: &str, value: &str) -> String {
     format!("{variable}={}\n", shell_word(value))
 }

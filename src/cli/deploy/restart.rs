@@ -46,7 +46,8 @@ impl Candidate<'_> {
             .is_ok_and(|status| costs_quorum(status, name))
         {
             return Err(format!(
-                "a restart of {name} would cost the quorum; repair or replace the failed members first"
+                "a restart of {name} would cost the quorum; repair or replace the failed members \
+                 first"
             ));
         }
 

@@ -489,10 +489,12 @@ impl Directory<'_> {
                 _ if !is_signed_by(authority, &node.certificate) => {
                     match self.has_only(authority) {
                         true => {
-                            "has no certificate of the current authority; run 'kes cert renew' first"
+                            "has no certificate of the current authority; run 'kes cert renew' \
+                             first"
                         }
                         false => {
-                            "has no certificate of the current authority; renew it first with '--switch'"
+                            "has no certificate of the current authority; renew it first with \
+                             '--switch'"
                         }
                     }
                 }
