@@ -16,7 +16,7 @@ install_nfpm "$target/release-tools/bin"
 
 umask 022
 files=$(mktemp -d)
-trap 'rm -rf "$files"' EXIT
+trap 'scripts/testing/isolate.sh rm -rf "$files" 2>/dev/null || echo "you can delete $files"' EXIT
 strip -o "$files/kes" "${program:-$target/release/kes}"
 write_documentation "$files/kes" "$(rustc --print host-tuple)" "$files"
 cp scripts/packages/{kes.service,kes-sidecar@.service,config.yml} "$files"

@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/deploy/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 2236392235 39978
+# Chart: 3943953496 40268
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1

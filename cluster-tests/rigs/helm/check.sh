@@ -80,7 +80,7 @@ for version in "$kubernetes" "$oldest"; do
 done
 
 step "values that cannot work are refused"
-for values in replicas=2 replicas=0 tls.source=init serviceMonitor.enabled=true root_key.secret=x login.roles.a.policy=p; do
+for values in replicas=2 replicas=0 tls.source=init serviceMonitor.enabled=true root_key.secret=x login.roles.a.policy=p config.cluster.id=ID; do
     if "$HELM" template test keswick --kube-version 1.37 --set "$values" >/dev/null 2>"$work/error"; then
         echo "accepted: $values" >&2
         exit 1
@@ -94,7 +94,7 @@ for line in 'topologyKey: rack' 'minDomains: 7' 'mountPath: /ca' 'subPath: audit
     prints "$line" render statefulset
 done
 [ "$(render statefulset | grep -c topologyKey)" = 3 ] || fail "a spread constraint is missing or repeated"
-diff <(render statefulset) <(render statefulset --set config.cluster.id=abc) || fail "the cluster ID restarts the nodes"
+diff <(render statefulset) <(render statefulset --set config.cluster.id=3ddb04574ef19d97cb5cc525a66cab63) || fail "the cluster ID restarts the nodes"
 
 step "the audit log cannot fill the data volume"
 prints 'size: "1073741824"' render config

@@ -9,7 +9,7 @@
   ansible.builtin.fail:
     msg: kes_dead_hosts names all hosts.
   run_once: true
-  when: ansible_play_hosts | difference(kes_dead) == []
+  when: groups.kes | difference(kes_dead) == []
 
 - name: Leave out the dead hosts
   ansible.builtin.meta: end_host
@@ -30,6 +30,7 @@
   become: true
   register: kes_pinged
   ignore_unreachable: true
+  any_errors_fatal: false # or ansible-core 2.14 stops before the next task reports the reason
   when: not kes_is_continued
 
 - name: Stop for a host that does not respond

@@ -9,6 +9,7 @@
   changed_when: kes_input is defined
   failed_when: false
   ignore_unreachable: true
+  any_errors_fatal: false # or ansible-core 2.14 stops before the next task reports the reason
   check_mode: false
   no_log: true
 
