@@ -129,6 +129,13 @@ fn other_keys_keep_the_preset_of_an_edited_policy() {
     edit("sign verify describe delete");
     cluster.succeeds("kes access grant app --keys b --force | grep /v1/key/sign/b");
 
+    edit("decrypt");
+    let refusal = cluster.output("kes access grant app --kv secret/a --force");
+    assert!(refusal.contains("has custom rules"), "{refusal}");
+
+    let warning = cluster.output("kes access grant fs --preset rustfs --keys a --kv secret/a");
+    assert!(warning.contains("rustfs-internal-kms-probe"), "{warning}");
+
     edit("sign verify");
     let refusal = cluster.output("kes access grant app --keys b --force");
     assert!(refusal.contains("choose one with '--preset'"), "{refusal}");

@@ -41,7 +41,7 @@ daemon spring java -cp "$clients/spring/*" "$here/spring/App.java" app.jwt $((3 
 is_running() { kill -0 "${daemons[spring]}" 2>/dev/null; }
 if [ "$ttl" -ge 80 ]; then
     { echo create rustfs-default && while is_running; do printf '%s object\n' generate decrypt && sleep 0.2; done; } |
-        client env -i RUSTFS_KMS_BACKEND=vault-transit RUSTFS_KMS_DEFAULT_KEY_ID=rustfs-default RUSTFS_KMS_VAULT_ADDRESS="$VAULT_ADDR" \
+        client env -i RUSTFS_KMS_BACKEND=vault-transit RUSTFS_KMS_DEFAULT_KEY_ID=rustfs-default RUSTFS_KMS_VAULT_ADDRESS="$(node_url 2)" \
             RUSTFS_KMS_VAULT_CA_CERT="$SSL_CERT_FILE" RUSTFS_KMS_VAULT_KUBERNETES_{ROLE=app,MOUNT=jwt,JWT_PATH="$PWD/app.jwt"} \
             "$clients/rustfs-client" >rustfs.out &
     rustfs=$!

@@ -123,7 +123,7 @@ forward_port() {
     retry 180 k exec keswick-0 -c kes -- /kes status --check live --insecure
     daemon kubectl -n kms port-forward pod/keswick-0 7373
     forward_pid=$!
-    KES_SERVER=https://localhost:7373
+    export KES_SERVER=https://localhost:7373
     retry 60 kes status --check live
 }
 

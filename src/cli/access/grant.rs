@@ -144,6 +144,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     }
     wanted.warn_if_default_key_is_denied();
     wanted.warn_if_default_key_is_overridden();
+    wanted.warn_if_probe_key_is_denied();
     wanted.warn_of_wrong_purposes(&client).await;
 
     let roles = login_roles_of(&client, name).await;
@@ -239,6 +240,10 @@ impl Wanted {
             kv = active.map(secrets::patterns_of).unwrap_or_default();
         }
 
+        if let Some(policy) = policy.filter(|_| given.is_none() && unchanged.is_none()) {
+            check_patterns_are_known(policy, &keys, &kv)?;
+        }
+
         let is_only_for_kv = !kv.is_empty() && preset == Preset::Encrypt;
         let (mut allow, deny) = match (unchanged, preset, keys.is_empty() && !is_only_for_kv) {
             (Some(policy), ..) => (policy.allow.clone(), policy.deny.clone()),
@@ -250,7 +255,8 @@ impl Wanted {
             }
             (None, Preset::Encrypt | Preset::Sign | Preset::ObjectStore | Preset::RustFs, true) => {
                 return Err(
-                    "no keys specified; use '--keys', or '--preset admin' or '--preset monitor'",
+                    "no keys specified; use '--keys' with the application's '--preset', or \
+                     '--preset admin' or '--preset monitor'",
                 );
             }
             (None, Preset::RustFs, _) if kv.is_empty() => {
@@ -302,8 +308,11 @@ impl Wanted {
     }
 
     fn allows_key(&self, key: &str) -> bool {
-        let policy = Policy::new(self.rules.allow.0.clone(), self.rules.deny.0.clone());
-        policy.allows(format!("/v1/key/generate/{key}"))
+        self.allows(&format!("/v1/key/generate/{key}"))
+    }
+
+    fn allows(&self, path: &str) -> bool {
+        Policy::new(self.rules.allow.0.clone(), self.rules.deny.0.clone()).allows(path)
     }
 
     /// Adds the rule that a sidecar needs, or returns a usage error if none can serve the
@@ -336,6 +345,15 @@ impl Wanted {
                      need it. Only a new MinIO can have another '--default-key'"
                 ),
             );
+        }
+    }
+
+    fn warn_if_probe_key_is_denied(&self) {
+        const KEY: &str = "rustfs-internal-kms-probe";
+
+        if self.preset == Preset::RustFs && !self.allows(&format!("/v1/key/create/{KEY}")) {
+            let warning = format!("the health check of RustFS needs '{KEY}'; add it to '--keys'");
+            print_labeled_error("WARNING:", &warning);
         }
     }
 
@@ -388,6 +406,25 @@ impl Wanted {
                 }
             }
         }
+    }
+}
+
+/// Returns a usage error if the edited `policy` has rules for keys or for secrets, but the patterns
+/// `keys` or `kv` that would keep them are unknown.
+fn check_patterns_are_known(
+    policy: &PolicyResponse,
+    keys: &[&str],
+    kv: &[&str],
+) -> Result<(), &'static str> {
+    let has_rules = |path| policy.allow.0.iter().any(|rule| rule.starts_with(path));
+    let loses_keys = keys.is_empty() && has_rules("/v1/key/");
+    let loses_secrets = kv.is_empty() && has_rules(SECRET_RIGHTS_PATH) && !policy.kv_rules_inactive;
+
+    match loses_keys || loses_secrets {
+        true => {
+            Err("the policy has custom rules; name its '--preset', with all '--keys' and '--kv'")
+        }
+        false => Ok(()),
     }
 }
 
