@@ -168,10 +168,10 @@ fn decide(
     // running node has tried the files.
     hosts.sort_by_key(|host| {
         let member = status.and_then(|status| status.member(&host.name));
-        let is_up =
-            host.is_running && !host.serves_nothing && member.is_none_or(|member| member.reachable);
+        let may_serve = host.is_running && !host.serves_nothing;
+        let is_reachable = member.is_none_or(|member| member.reachable);
         let is_leader = status.is_some_and(|status| status.leader == host.name);
-        (host.record.is_new, is_up, is_leader)
+        (host.record.is_new, may_serve, is_reachable, is_leader)
     });
 
     let level = status.and_then(|status| status.level?.try_into().ok());

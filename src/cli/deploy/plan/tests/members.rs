@@ -35,6 +35,13 @@ fn failed_members_come_first_and_the_leader_before_only_new_nodes() {
             "node3 [start] node2 [] node1 []",
         ),
         (
+            |cluster| {
+                cluster.status.members[1].reachable = false;
+                cluster.hosts[2].state = "package data";
+            },
+            "node3 [start] node2 [] node1 []",
+        ),
+        (
             add_third,
             "node1 [] node3 [install the package; write config.yml; write root.key; start]",
         ),
