@@ -231,7 +231,10 @@ scenario_minio() {
     scale_stores 0
     follow 'Copy the snapshots' 1
     forward_port
-    follow 'When all volumes are lost' 1
+    retry 120 follow 'When all volumes are lost' 1
+    check_that_stores_exit
+    scale_stores 0
+    follow 'When all volumes are lost' 2
     for store in "${stores[@]}"; do follow_for "$store" 'Stop MinIO for a restore'; done
     scale_stores 1
     for store in "${stores[@]}"; do until_serving "$store"; done
