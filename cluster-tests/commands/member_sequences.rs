@@ -143,6 +143,12 @@ fn a_member_that_returns_after_a_change_of_the_authority_is_trusted() {
         }
         game.check_clients();
     }
+
+    for step in ["remove", "--add-name lb.example.org", "add"] {
+        game.play(step);
+    }
+    game.cluster
+        .succeeds(r#"kes cert renew --directory "$1" node3 | grep lb.example.org"#);
 }
 
 #[test]

@@ -150,6 +150,7 @@ fn decide(
     if request.job == Job::Deploy {
         notes.extend(connections::check_certificates(directory, &hosts)?);
         notes.extend(root_keys::rotation_note(&hosts, status.is_some()));
+        notes.extend(root_keys::shares_note(&hosts));
     }
     notes.extend(nodes.dead.iter().map(|name| {
         format!(
@@ -387,8 +388,8 @@ fn check_members(
             Err(_) if host.changes().iter().all(|file| host.is_repair_file(file)) => continue,
             Err(reason) => format!(
                 "{name} gets no secrets while it is unknown whether it is a member: {reason}. \
-                 Start the nodes that have their data ('systemctl start kes'). For a restore, \
-                 stop all nodes, and move the content of /var/lib/kes away"
+                 Start and unseal the nodes that have their data. Only if that data is lost, see \
+                 'Restore a snapshot' in operate/backup.md"
             ),
         };
         return Err(refused(&problem));

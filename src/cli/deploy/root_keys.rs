@@ -150,6 +150,25 @@ pub(super) fn notes(directory: &Path, hosts: &[Host<'_>]) -> Vec<String> {
     notes.collect()
 }
 
+/// Warns if the new files have other key shares for a root key, as after a repeated split.
+pub(super) fn shares_note(hosts: &[Host<'_>]) -> Option<String> {
+    hosts.iter().find_map(|host| {
+        let wanted = parse(host, &host.wanted).ok()??.protections();
+        let installed = installed_keys(host);
+        let changed = installed.iter().find(|old| {
+            old.shares().is_some()
+                && wanted
+                    .iter()
+                    .any(|new| new.id() == old.id() && new.shares() != old.shares())
+        })?;
+        Some(format!(
+            "WARNING: the nodes will reject the present key shares of root key {}. The file that \
+             accepts them is kept in 'root-keys'",
+            changed.id()
+        ))
+    })
+}
+
 /// Says if the new files leave a rotation unfinished, or may undo one because no cluster runs.
 pub(super) fn rotation_note(hosts: &[Host<'_>], has_cluster: bool) -> Option<String> {
     hosts.iter().find_map(|host| {

@@ -8,7 +8,7 @@ use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer}
 use keswick_crypto::tls::certificate::not_after;
 
 use super::certificates::{
-    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, encode_certificates, expiry,
+    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, encode_certificates, expiry, names_of,
     new_key_pair, read_certificates, trusted_authority, verifies,
 };
 use super::node_config::NodeConfig;
@@ -107,11 +107,12 @@ pub(crate) fn is_from_dropped_authority(
         .any(|own| own.last() == chain.last())
 }
 
-/// Renews the key pair of a `node` that is added again, if clients would reject it. Returns what
-/// the user must know, or `None` if the pair stays.
+/// Renews the key pair of a `node` that is added again, if clients would reject it under one of
+/// the `names`. Returns what the user must know, or `None` if the pair stays.
 pub(crate) fn renew_if_rejected(
     directory: &Path,
     node: &NodeConfig,
+    names: &[String],
 ) -> Result<Option<String>, Failure> {
     if node.node()?.home.is_some() && !node.reads_own_key_pair() {
         return Ok(None);
@@ -122,8 +123,11 @@ pub(crate) fn renew_if_rejected(
     let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES))?;
     let is_trusted = verifies(&trusted, &chain, None);
     let has_expired = not_after(&chain[0]).is_ok_and(|end| end < Timestamp::now().seconds);
+    let own_names = names_of(&chain[0]);
+    let has_missed_name =
+        node.is_marked_as_removed() && names.iter().any(|name| !own_names.contains(name));
     let stays = match has_keswick_issuer(&chain[0]) {
-        true => is_trusted && !has_expired,
+        true => is_trusted && !has_expired && !has_missed_name,
         // The operator may have put an own certificate into the folder of a new node.
         false => is_trusted || !node.is_marked_as_removed(),
     };
@@ -138,5 +142,5 @@ pub(crate) fn renew_if_rejected(
             file.display()
         ))
     })?;
-    renew(directory, node, &authority, &[]).map(Some)
+    renew(directory, node, &authority, names).map(Some)
 }

@@ -107,9 +107,12 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         let config = new_config(args, &node, model, status)?;
         write_node(&args.directory, &node, model, config, &nodes)?;
     }
+
     let config = NodeConfig::read(args.directory.join(name))?;
+    nodes.retain(|other| other.directory != config.directory);
+    let names = served_names(&node, &nodes).to_list();
     if existing.is_some()
-        && let Some(renewed) = key_pairs::renew_if_rejected(&args.directory, &config)?
+        && let Some(renewed) = key_pairs::renew_if_rejected(&args.directory, &config, &names)?
     {
         print_steps(
             args,

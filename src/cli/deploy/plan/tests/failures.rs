@@ -116,3 +116,17 @@ fn a_rotation_names_the_copy_that_it_waits_for() {
             .contains("delete /data/before-recovery on node1")
     );
 }
+
+#[test]
+fn another_split_of_the_root_key_causes_a_warning() {
+    let mut cluster = Deployment::new("S S S");
+    cluster.activate('s');
+    assert!(!cluster.describe_plan().contains("key shares"));
+
+    cluster.write("node1/root.key", &key_file("S"));
+    assert!(
+        cluster
+            .describe_plan()
+            .contains("reject the present key shares")
+    );
+}
