@@ -93,7 +93,7 @@ async fn no_response_of_a_failing_node_reads_as_absence() {
 #[ignore = "slow: .ci/run runs it"]
 async fn no_response_of_a_sealed_node_reads_as_absence() {
     let cluster = cluster_with_sealed_member(|node| {
-        node.replace_in_config("\ncluster:\n", &format!("\n{KV_API}cluster:\n"))
+        node.replace_in_config("\ncluster:\n", &format!("\n{KV_API}cluster:\n"));
     })
     .await;
     assert_nothing_reads_as_absent(cluster.nodes.last().expect("a node")).await;
