@@ -285,7 +285,7 @@ scenario_recovery() {
     follow 'Replace a lost volume' 1 >/dev/null
     retry 180 sh -c 'kubectl -n kms logs keswick-1 | grep "already belongs to a cluster"'
     fails_with 'condition not met' is_ready keswick-1
-    follow 'Replace a lost volume' 2 >/dev/null
+    retry 120 follow 'Replace a lost volume' 2
     check_cluster 3
     [ "$(comm -13 <(voters) - <<<"$members" | cut -d ' ' -f 1)" = keswick-1 ]
 

@@ -4,8 +4,9 @@ use keswick_crypto::at_rest::JoinSecret;
 use keswick_node::KeptConfig;
 
 use super::*;
-use crate::directory::certificates::CERTIFICATE_FILE;
-use crate::directory::certificates::{encode_certificates, names_for, new_authority, new_key_pair};
+use crate::directory::certificates::{
+    CERTIFICATE_FILE, encode_certificates, names_for, new_authority, new_key_pair,
+};
 
 fn edit_on_host(cluster: &mut Deployment) {
     let text = config("node2") + "# by hand";
