@@ -275,6 +275,8 @@ async fn responses_match_those_of_openbao() {
         let (status, expected) = bao
             .try_root_request(method, path, &body)
             .expect("an answer");
+        // Keswick leaves out the words that NooBaa takes for a missing secret.
+        let expected = expected.replace(". route entry not found.", "");
         let mut expected = relevant_response_parts(status, &expected);
         // Keswick returns the same message, without OpenBao's list formatting.
         if status == 405 {
