@@ -241,8 +241,13 @@ async fn no_route_serves_a_client_without_the_right() {
     let mut for_other_key = rules("other");
     for_other_key.retain(|rule| rule.starts_with("/v1/key/"));
     grant(node, &for_other_key).await;
+    let gets_nothing = |_, route: &ListedRoute, verdict| match &*route.target {
+        // Vault's listing has only the other key, which does not exist.
+        "/v1/transit/keys" => verdict == Verdict::Handled(404),
+        _ => verdict == Verdict::Denied,
+    };
     client
-        .expect("rights for another key", node, &guarded, denied)
+        .expect("rights for another key", node, &guarded, gets_nothing)
         .await;
 
     // Check that the same requests get through with the right.

@@ -265,6 +265,8 @@ async fn compare(
         )?;
     }
 
+    print_uncompared(client).await?;
+
     for file in files {
         let mut steps = Vec::new();
         if !status.keys_elsewhere {
@@ -311,7 +313,7 @@ async fn compare(
         steps.iter().try_for_each(|step| print_line(step))?;
     }
 
-    print_uncompared(client).await
+    Ok(())
 }
 
 /// Tells the operator what to do about each kind of difference between the snapshot `file` and the
