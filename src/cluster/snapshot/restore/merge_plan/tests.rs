@@ -1,5 +1,8 @@
 //! Tests of merge plans. They apply the plans directly to states, without a running cluster.
 
+mod histories;
+mod properties;
+
 use keswick_crypto::aws_secret_record::{Salts, name_of};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
@@ -7,7 +10,6 @@ use keswick_state_machine::{
     Command, KeyKind, KeyRecord, Level, Outcome, Proposal, Rejection, SealedVersion, SettingChange,
     VersionChange,
 };
-use proptest::prelude::*;
 
 use super::*;
 use crate::snapshot::restore::merge::{MergeReport, compare};
@@ -64,12 +66,16 @@ impl TestCluster {
     }
 
     fn create_with(&mut self, name: &str, value: &SecretBytes) {
+        self.create_of_kind(name, KeyKind::Encryption, value);
+    }
+
+    fn create_of_kind(&mut self, name: &str, kind: KeyKind, value: &SecretBytes) {
         let (version, sealed) = (FIRST_VERSION, self.seal(name, FIRST_VERSION, value));
         let record = KeyRecord {
             request_id: 0,
             versions: vec![SealedVersion { version, sealed }],
             created_at: Timestamp::ZERO,
-            kind: KeyKind::Encryption,
+            kind,
         };
         let name = name.to_owned();
         self.apply(Op::CreateKey { name, record });
@@ -80,12 +86,15 @@ impl TestCluster {
     }
 
     fn rotate(&mut self, name: &str) {
+        self.add_version(name, &KeyVersion::generate_encoded("").expect("a key"));
+    }
+
+    fn add_version(&mut self, name: &str, value: &SecretBytes) {
         let (key, number) = (self.id(name), self.state.next_version(name).unwrap_or(2));
-        let value = KeyVersion::generate_encoded("").expect("a key");
         let record = VersionRecord {
             request_id: 0,
             stage: VersionStage::Added,
-            sealed: self.seal(name, number, &value),
+            sealed: self.seal(name, number, value),
             created_at: Timestamp::ZERO,
         };
         self.apply(Op::AddVersion {
@@ -106,10 +115,8 @@ impl TestCluster {
     /// Performs the first `steps` of disabling, removing and erasing a version.
     fn withdraw_version(&mut self, name: &str, number: u32, steps: usize) {
         let key = self.id(name);
-        let first = self.secrets(name).first().map(|(_, value)| {
-            let version = KeyVersion::decode(value).expect("a key");
-            let erased = version.encode_without_key().expect("a value");
-            self.seal(name, FIRST_VERSION, &erased)
+        let first = self.state.key(name).map(|record| {
+            erased_first_version(&seals(), &self.state, name, record).expect("a value")
         });
         let change = |change| Op::ChangeVersion {
             name: name.to_owned(),
@@ -159,7 +166,7 @@ impl TestCluster {
     }
 
     /// Returns the decrypted versions of the current key.
-    fn secrets(&self, name: &str) -> Vec<(u32, Vec<u8>)> {
+    fn material(&self, name: &str) -> Vec<(u32, Vec<u8>)> {
         let mut key = self.state.whole_key(name);
         let secrets = key.iter_mut().flat_map(WholeKey::secrets_mut);
         let opened = secrets.map(|(number, sealed)| {
@@ -249,7 +256,7 @@ fn only_missing_keys_are_created() {
         cluster.apply(Op::DeleteKey { name });
     }
     cluster.create("other");
-    let other = cluster.secrets("other");
+    let other = cluster.material("other");
     let expected = MergeReport {
         missing: names(&["missing"]),
         deleted: names(&["deleted"]),
@@ -260,8 +267,8 @@ fn only_missing_keys_are_created() {
         ..MergeReport::default()
     };
     assert_eq!(cluster.merge(&snapshot), expected);
-    assert_eq!(cluster.secrets("missing"), snapshot.secrets("missing"));
-    assert_eq!(cluster.secrets("other"), other);
+    assert_eq!(cluster.material("missing"), snapshot.material("missing"));
+    assert_eq!(cluster.material("other"), other);
     assert_eq!(cluster.compare(&snapshot).same, 2);
 }
 
@@ -325,7 +332,7 @@ fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
     );
     let (name, key) = ("removed".to_owned(), removed);
     cluster.apply(Op::RestoreKey { name, key });
-    assert_eq!(cluster.secrets("removed"), snapshot.secrets("removed"));
+    assert_eq!(cluster.material("removed"), snapshot.material("removed"));
 }
 
 #[test]
@@ -336,7 +343,7 @@ fn a_key_is_recognized_after_its_first_version_was_erased() {
     let mut migrated = TestCluster::new(2, KEY_MERGES_LEVEL);
     migrated.create_with(
         "key",
-        &SecretBytes::new(snapshot.secrets("key").remove(0).1),
+        &SecretBytes::new(snapshot.material("key").remove(0).1),
     );
     let mut other = TestCluster::new(2, KEY_MERGES_LEVEL);
     other.create("key");
@@ -344,11 +351,11 @@ fn a_key_is_recognized_after_its_first_version_was_erased() {
     snapshot.rotate("key");
     snapshot.withdraw_version("key", 1, 3);
     for mut cluster in [behind, migrated] {
-        let first = cluster.secrets("key").remove(0);
+        let first = cluster.material("key").remove(0);
         assert_eq!(cluster.merge(&snapshot).missing, names(&["key"]));
         assert_eq!(
-            cluster.secrets("key"),
-            [first, snapshot.secrets("key").remove(1)]
+            cluster.material("key"),
+            [first, snapshot.material("key").remove(1)]
         );
         assert_eq!(snapshot.compare(&cluster).same, 1);
     }
@@ -365,7 +372,7 @@ fn an_added_key_is_merged_or_reported() {
     let mut without_first = TestCluster::new(2, KEY_MERGES_LEVEL);
     without_first.create_with(
         "key",
-        &SecretBytes::new(snapshot.secrets("key").remove(0).1),
+        &SecretBytes::new(snapshot.material("key").remove(0).1),
     );
     snapshot.add("key", first);
 
@@ -422,13 +429,13 @@ fn a_version_that_both_sides_created_is_merged_as_an_added_key() {
     let mut cluster = snapshot.fork();
     snapshot.rotate("key");
     cluster.rotate("key");
-    let own = cluster.secrets("key");
+    let own = cluster.material("key");
     let merged = cluster.merge(&snapshot);
     assert_eq!(
         (merged.missing, merged.conflicts),
         (names(&["key"]), names(&[]))
     );
-    assert_eq!(cluster.secrets("key"), own);
+    assert_eq!(cluster.material("key"), own);
     let second = |(key, _): &(WholeKey, _)| key.version(2).cloned();
     let (added, lost) = (
         cluster.comparable("key").remove(1),
@@ -520,7 +527,7 @@ fn a_key_whose_merge_lost_a_race_for_its_name_can_be_merged_later() {
     cluster.apply(Op::DeleteKey { name });
     let step = cluster.plan(&snapshot, "key").steps.remove(0);
     cluster.propose(step.request_id, step.op);
-    assert_eq!(cluster.secrets("key"), snapshot.secrets("key"));
+    assert_eq!(cluster.material("key"), snapshot.material("key"));
 }
 
 #[test]
@@ -587,99 +594,6 @@ fn deadlines_keep_their_remaining_time_on_another_cluster_clock() {
         VersionStage::Removed { until: 112 }
     );
     assert_eq!(removed.key.settings.schedule.map(|one| one.next), Some(122));
-}
-
-/// Performs the action with the number `kind` on the name "key".
-fn act(site: &mut TestCluster, (kind, choice): (u8, u8)) {
-    let removed: Vec<_> = site
-        .state
-        .removed_keys_of("key")
-        .map(|(id, _)| id)
-        .collect();
-    let key = removed.get(usize::from(choice) % removed.len().max(1));
-    let (key, name) = (key.copied().unwrap_or_default(), "key".to_owned());
-    match kind {
-        0..3 => site.create("key"),
-        3..6 => site.rotate("key"),
-        6..9 => site.withdraw_version("key", u32::from(choice % 3) + 1, usize::from(kind) - 5),
-        9 => site.set("key", SettingChange::Disable),
-        10 => site.set("key", SettingChange::RotateEvery(5)),
-        11..13 => drop(site.remove("key")),
-        13..15 => site.add("key", key),
-        15 => site.apply(Op::RestoreKey { name, key }),
-        _ => site.purge("key", key),
-    }
-}
-
-fn history() -> impl Strategy<Value = Vec<(u8, u8)>> {
-    prop::collection::vec((0..17_u8, any::<u8>()), 0..30)
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
-
-    #[test]
-    fn a_merge_into_an_empty_cluster_copies_every_key_and_never_enables_anything(
-        history in history(),
-    ) {
-        let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
-        history.into_iter().for_each(|action| act(&mut snapshot, action));
-        let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
-        let usable = |site: &TestCluster| {
-            let is_used = |number: &u32| {
-                let stage = site.state.stage("key", *number);
-                matches!(stage, Some(VersionStage::Added | VersionStage::Used))
-            };
-            let is_enabled = !site.state.settings("key").is_disabled;
-            (1..40).filter(|number| is_enabled && is_used(number)).collect::<BTreeSet<u32>>()
-        };
-        let merged = cluster.merge_with(&snapshot, |cluster, name| {
-            assert!(usable(cluster).is_subset(&usable(&snapshot)));
-            let encrypting = cluster.state.stage(name, cluster.state.encrypting_version(name));
-            assert!(encrypting.is_none_or(|stage| stage == VersionStage::Used));
-        });
-        prop_assert!(merged.conflicts.is_empty() && merged.deleted.is_empty(), "{merged:?}");
-        prop_assert_eq!(cluster.comparable("key"), snapshot.comparable("key"));
-    }
-
-    #[test]
-    fn a_merge_of_diverged_histories_loses_no_secret_without_a_report(
-        shared in history(), lost in history(), later in history(),
-    ) {
-        let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
-        shared.into_iter().for_each(|action| act(&mut snapshot, action));
-        let mut cluster = snapshot.fork();
-        lost.into_iter().take(10).for_each(|action| act(&mut snapshot, action));
-        later.into_iter().take(4).for_each(|action| act(&mut cluster, action));
-        let before = cluster.comparable("key");
-        let merged = cluster.merge(&snapshot);
-        let after = cluster.comparable("key");
-        let find = |id| after.iter().find(|(key, _)| key.id() == id);
-        for (key, stage) in &before {
-            let (kept, kept_stage) = find(key.id()).expect("a key of the cluster");
-            prop_assert_eq!((&kept.record, kept_stage), (&key.record, stage));
-            prop_assert_eq!(kept.settings, key.settings);
-            prop_assert!(key.versions.iter().all(|version| kept.versions.contains(version)));
-        }
-        let is_reported = !merged.conflicts.is_empty() || !merged.deleted.is_empty();
-        for (key, _) in snapshot.comparable("key").iter().filter(|_| !is_reported) {
-            let Some((own, _)) = find(key.id()) else {
-                // The cluster has purged the key, or the key that it was part of.
-                let removed = snapshot.state.removed_record("key", key.id());
-                let owner = removed.expect("a removed key").stage.added_to();
-                prop_assert!(
-                    owner.into_iter().chain([key.id()]).any(|id| cluster.state.has_deleted(id))
-                );
-                continue;
-            };
-            for (number, version) in later_versions(key) {
-                let own = own.version(number).expect("a version");
-                let mut same_number = after.iter().filter_map(|(key, _)| key.version(number));
-                let is_kept = same_number.any(|known| known.sealed == version.sealed);
-                prop_assert!(is_kept || own.sealed.is_empty() || version.sealed.is_empty());
-            }
-        }
-    }
 }
 
 #[test]

@@ -1,0 +1,193 @@
+//! Random histories of one name, in a snapshot and in a cluster that have diverged.
+
+use keswick_crypto::signing::{SigningKeyType, SigningKeyVersion};
+use keswick_state_machine::level::SECRETS_LEVEL;
+use keswick_state_machine::{KeyEdit, SiteChange};
+use proptest::prelude::*;
+
+use super::*;
+
+/// A client's or an operator's change. A `usize` selects one of the removed keys.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Action {
+    Create,
+    /// Adds a version. The versions of a secret are equal if this number is.
+    AddVersion(u8),
+    WithdrawVersion {
+        number: u32,
+        steps: usize,
+    },
+    Set(SettingChange),
+    Describe,
+    /// Gives the alias to the key, or else uses it as the name of another key.
+    Alias(bool),
+    Remove,
+    Add(usize),
+    Restore(usize),
+    Purge(usize),
+    /// Removes the key, creates another one, and adds the former key to it.
+    Replace,
+    /// Removes the key, and creates it again with a new ID, as a migration or an import does.
+    Reimport,
+}
+
+/// How a snapshot and a cluster came about.
+#[derive(Clone, Debug)]
+pub(super) struct Histories {
+    pub(super) kind: KeyKind,
+    pub(super) level: Level,
+    pub(super) is_takeover: bool,
+    shared: Vec<Action>,
+    only_snapshot: Vec<Action>,
+    only_cluster: Vec<Action>,
+}
+
+fn actions(count_max: usize) -> impl Strategy<Value = Vec<Action>> {
+    let withdrawal = (1..4_u32, 1..4_usize);
+    let action = prop_oneof![
+        3 => Just(Action::Create),
+        5 => (0..2_u8).prop_map(Action::AddVersion),
+        3 => withdrawal.prop_map(|(number, steps)| Action::WithdrawVersion { number, steps }),
+        1 => Just(Action::Set(SettingChange::Disable)),
+        1 => Just(Action::Set(SettingChange::RotateEvery(5))),
+        1 => Just(Action::Describe),
+        1 => any::<bool>().prop_map(Action::Alias),
+        2 => Just(Action::Remove),
+        2 => (0..8_usize).prop_map(Action::Add),
+        1 => (0..8_usize).prop_map(Action::Restore),
+        2 => (0..8_usize).prop_map(Action::Purge),
+        2 => Just(Action::Replace),
+        1 => Just(Action::Reimport),
+    ];
+    prop::collection::vec(action, 0..=count_max)
+}
+
+pub(super) fn histories() -> impl Strategy<Value = Histories> {
+    let setting = prop::sample::select(vec![
+        (KeyKind::Encryption, KEY_MERGES_LEVEL),
+        (KeyKind::Encryption, SECRETS_LEVEL),
+        (KeyKind::Signing(SigningKeyType::Ed25519), SECRETS_LEVEL),
+        (KeyKind::Secret, SECRETS_LEVEL),
+    ]);
+    let parts = (setting, any::<bool>(), actions(20), actions(10), actions(5));
+    parts.prop_map(
+        |((kind, level), is_takeover, shared, only_snapshot, only_cluster)| Histories {
+            kind,
+            level,
+            is_takeover: is_takeover && level == SECRETS_LEVEL,
+            shared,
+            only_snapshot,
+            only_cluster,
+        },
+    )
+}
+
+impl Histories {
+    pub(super) fn name(&self) -> &'static str {
+        match self.kind {
+            KeyKind::Secret => "/mount/secret",
+            _ => "key",
+        }
+    }
+
+    /// Returns the snapshot and the cluster.
+    pub(super) fn states(&self) -> (TestCluster, TestCluster) {
+        let mut snapshot = TestCluster::new(1, self.level);
+        self.perform_all(&mut snapshot, &self.shared);
+
+        let mut cluster = snapshot.fork();
+        self.perform_all(&mut snapshot, &self.only_snapshot);
+        self.perform_all(&mut cluster, &self.only_cluster);
+        (snapshot, self.before_merge(cluster))
+    }
+
+    /// Returns a cluster with another root key and without keys.
+    pub(super) fn empty_cluster(&self) -> TestCluster {
+        self.before_merge(TestCluster::new(2, self.level))
+    }
+
+    fn before_merge(&self, mut cluster: TestCluster) -> TestCluster {
+        if self.is_takeover {
+            let change = SiteChange::BeginTakeover {
+                excluded: vec!["node1".to_owned()],
+                future_voters: BTreeSet::new(),
+            };
+            cluster.apply(Op::ChangeSites { change });
+            assert!(cluster.state.awaits_merge());
+        }
+        cluster
+    }
+
+    fn new_value(&self, site: &TestCluster, content: u8) -> SecretBytes {
+        match self.kind {
+            KeyKind::Secret => {
+                let origin = site.last_request.to_be_bytes();
+                let json = &format!(r#"{{"value":{content}}}"#);
+                SecretValue { origin, json }.encode()
+            }
+            KeyKind::Signing(key_type) => {
+                let version = SigningKeyVersion::generate(key_type, String::new());
+                version.expect("a key").encode().expect("a value")
+            }
+            _ => KeyVersion::generate_encoded("").expect("a key"),
+        }
+    }
+
+    pub(super) fn perform_all(&self, site: &mut TestCluster, actions: &[Action]) {
+        for action in actions {
+            self.perform(site, *action);
+        }
+    }
+
+    /// Performs `action`, which has no effect if the state rejects it.
+    fn perform(&self, site: &mut TestCluster, action: Action) {
+        let name = self.name();
+        let key = site.id(name);
+        let removed = Vec::from_iter(site.state.removed_keys_of(name).map(|(id, _)| id));
+        let removed = |choice| removed.iter().cycle().nth(choice).copied().unwrap_or(0);
+
+        match action {
+            Action::Create => {
+                site.create_of_kind(name, self.kind.clone(), &self.new_value(site, 0));
+            }
+            Action::AddVersion(content) => site.add_version(name, &self.new_value(site, content)),
+            Action::WithdrawVersion { number, steps } => site.withdraw_version(name, number, steps),
+            Action::Set(_) if self.kind == KeyKind::Secret => {}
+            Action::Set(change) => site.set(name, change),
+            Action::Describe => site.apply(Op::EditKey {
+                name: name.to_owned(),
+                key,
+                edit: KeyEdit {
+                    description: Some(site.last_request.to_string()),
+                    ..KeyEdit::default()
+                },
+            }),
+            Action::Alias(true) => site.apply(Op::ChangeAlias {
+                alias: "alias".to_owned(),
+                from: None,
+                to: Some((name.to_owned(), key)),
+            }),
+            Action::Alias(false) => site.create("alias"),
+            Action::Remove => drop(site.remove(name)),
+            Action::Add(choice) => site.add(name, removed(choice)),
+            Action::Restore(choice) => site.apply(Op::RestoreKey {
+                name: name.to_owned(),
+                key: removed(choice),
+            }),
+            Action::Purge(choice) => site.purge(name, removed(choice)),
+            Action::Replace => {
+                self.perform_all(site, &[Action::Remove, Action::Create]);
+                site.add(name, key);
+            }
+            Action::Reimport => {
+                if let [(_, first)] = &site.material(name)[..]
+                    && site.state.latest_version(name) == Some(FIRST_VERSION)
+                    && site.state.version(name, FIRST_VERSION).is_none()
+                {
+                    site.remove(name);
+                    site.create_of_kind(name, self.kind.clone(), &SecretBytes::new(first.clone()));
+                }
+            }
+        }
+    }
+}

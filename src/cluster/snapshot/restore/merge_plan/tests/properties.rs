@@ -1,0 +1,103 @@
+//! Properties of every merge: for encryption keys, signing keys and secrets, also after a takeover.
+
+use proptest::prelude::*;
+
+use super::histories::histories;
+use super::*;
+
+/// Returns the numbers of the versions that clients can use.
+fn usable_versions(site: &TestCluster, name: &str) -> BTreeSet<u32> {
+    let is_used = |number: &u32| {
+        let stage = site.state.stage(name, *number);
+        matches!(stage, Some(VersionStage::Added | VersionStage::Used))
+    };
+    let is_enabled = !site.state.settings(name).is_disabled;
+    (1..40)
+        .filter(|number| is_enabled && is_used(number))
+        .collect()
+}
+
+/// Returns what a client gets from the decrypted version `value`.
+fn content(value: &[u8]) -> Vec<u8> {
+    SecretValue::decode(value)
+        .map_or(value, |secret| secret.json.as_bytes())
+        .to_vec()
+}
+
+/// Returns whether `snapshot` has a version that `cluster` lacks, and has not deleted itself.
+fn lacks_material(cluster: &TestCluster, snapshot: &TestCluster, name: &str) -> bool {
+    let is_erased = |key: &WholeKey, number| {
+        key.version(number)
+            .is_some_and(|version| version.stage == VersionStage::Erased)
+    };
+    let contents = |key: &WholeKey| {
+        let mut copy = key.clone();
+        let readable = copy
+            .secrets_mut()
+            .filter(|(number, _)| !is_erased(key, *number));
+        Vec::from_iter(readable.map(|(number, value)| (number, content(value))))
+    };
+
+    let kept = cluster.comparable(name);
+    let is_known = |version: &(u32, Vec<u8>)| {
+        kept.iter()
+            .any(|(key, _)| is_erased(key, version.0) || contents(key).contains(version))
+    };
+    let is_purged =
+        |id| cluster.state.has_deleted(id) && kept.iter().all(|(key, _)| key.id() != id);
+
+    snapshot.comparable(name).iter().any(|(key, stage)| {
+        let owner = stage.and_then(RemovedStage::added_to);
+        !owner.into_iter().chain([key.id()]).any(is_purged) && !contents(key).iter().all(is_known)
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(256))]
+
+    #[test]
+    fn a_merge_into_an_empty_cluster_copies_every_key_and_never_enables_anything(
+        histories in histories(),
+    ) {
+        let (snapshot, _) = histories.states();
+        let mut cluster = histories.empty_cluster();
+
+        let merged = cluster.merge_with(&snapshot, |cluster, name| {
+            assert!(usable_versions(cluster, name).is_subset(&usable_versions(&snapshot, name)));
+
+            let state = &cluster.state;
+            if histories.kind == KeyKind::Secret {
+                assert_eq!(state.latest_version(name), snapshot.state.latest_version(name));
+            } else {
+                let encrypting = state.stage(name, state.encrypting_version(name));
+                assert!(encrypting.is_none_or(|stage| stage == VersionStage::Used));
+            }
+        });
+
+        let name = histories.name();
+        prop_assert!(merged.conflicts.is_empty() && merged.deleted.is_empty(), "{merged:?}");
+        prop_assert_eq!(cluster.comparable(name), snapshot.comparable(name));
+    }
+
+    #[test]
+    fn a_merge_of_diverged_histories_loses_no_material_without_a_report(histories in histories()) {
+        let name = histories.name();
+        let (snapshot, mut cluster) = histories.states();
+        let before = cluster.comparable(name);
+
+        let merged = cluster.merge(&snapshot);
+
+        let after = cluster.comparable(name);
+        for (key, stage) in &before {
+            let kept = after.iter().find(|(kept, _)| kept.id() == key.id());
+            let (kept, kept_stage) = kept.expect("a key of the cluster");
+            prop_assert_eq!((&kept.record, kept_stage), (&key.record, stage));
+            prop_assert_eq!(kept.settings, key.settings);
+            prop_assert!(key.versions.iter().all(|version| kept.versions.contains(version)));
+        }
+
+        if lacks_material(&cluster, &snapshot, name) {
+            prop_assert!(merged.conflicts.contains(name), "{merged:?}");
+        }
+    }
+}
