@@ -14,6 +14,7 @@ pub mod phase;
 pub mod recent_events;
 pub mod secret;
 pub mod secret_path;
+pub mod stored_name;
 pub mod tasks;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;

@@ -1,15 +1,11 @@
 //! Paths of the secrets that storage systems keep in the KV API.
-//!
-//! A secret is stored like a key with the name `/MOUNT/PATH`. No key name has a slash, so a
-//! [`SecretPath`] never names a key, and a [`KeyName`](crate::name::KeyName) never names a secret.
 
 use std::fmt;
 
+use crate::stored_name::StoredName;
+
 /// Maximum length of `MOUNT/PATH`. The ID of a record has 47 more bytes, and at most 255.
 pub const SECRET_PATH_BYTES_MAX: usize = 200;
-
-/// A text that sorts after the stored names of all secrets, and not after any key name.
-pub const AFTER_SECRET_NAMES: &str = "0";
 
 /// The text is not a valid path. The message omits it, because clients search errors for words.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -30,7 +26,7 @@ impl SecretPath {
     ///
     /// [`InvalidSecretPath`] if `text` is too long, or has an invalid segment or only one.
     pub fn parse(text: &str) -> Result<Self, InvalidSecretPath> {
-        let name = format!("/{text}");
+        let name = StoredName::Secret(text).encode();
         is_valid_secret_name(&name)
             .then_some(Self(name))
             .ok_or(InvalidSecretPath)
@@ -44,24 +40,14 @@ impl SecretPath {
 
 impl fmt::Display for SecretPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0[1..])
+        f.write_str(StoredName::decode(&self.0).for_clients())
     }
-}
-
-/// Returns `MOUNT/PATH` if the stored `name` belongs to a secret, and `None` if it belongs to a
-/// key.
-pub fn secret_path_of(name: &str) -> Option<&str> {
-    name.strip_prefix('/')
-}
-
-/// Returns whether the stored `name` belongs to a secret instead of a key.
-pub fn is_secret_name(name: &str) -> bool {
-    secret_path_of(name).is_some()
 }
 
 /// Returns whether a secret can be stored under `name`.
 pub fn is_valid_secret_name(name: &str) -> bool {
-    secret_path_of(name).is_some_and(|path| path.contains('/') && is_valid_folder(path))
+    let path = StoredName::decode(name).secret_path();
+    path.is_some_and(|path| path.contains('/') && is_valid_folder(path))
 }
 
 /// Returns whether `path` is a valid mount or a folder below one. It must have no final slash.
@@ -81,6 +67,7 @@ pub fn has_only_path_characters(text: &str) -> bool {
 mod tests {
     use super::*;
     use crate::name::is_valid_key_name;
+    use crate::stored_name::AFTER_SECRET_NAMES;
 
     #[test]
     fn a_path_has_a_mount_and_plain_segments() {

@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use keswick_base::name::has_dots;
-use keswick_base::secret_path::is_secret_name;
+use keswick_base::stored_name::StoredName;
 use serde::{Deserialize, Serialize};
 
 /// A feature level. Level 0 has the formats of the first release.
@@ -114,12 +114,10 @@ pub fn supported() -> Level {
 
 /// Returns the feature level that is needed to store a key under `name`.
 pub fn level_of_name(name: &str) -> Level {
-    if is_secret_name(name) {
-        SECRETS_LEVEL
-    } else if has_dots(name) {
-        DOTTED_NAMES_LEVEL
-    } else {
-        0
+    match StoredName::decode(name) {
+        StoredName::Secret(_) => SECRETS_LEVEL,
+        StoredName::Key(name) if has_dots(name) => DOTTED_NAMES_LEVEL,
+        StoredName::Key(_) => 0,
     }
 }
 

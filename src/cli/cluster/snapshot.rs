@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 use std::time::Instant;
 
-use keswick_base::secret_path::secret_path_of;
+use keswick_base::stored_name::StoredName;
 use keswick_client::{Client, SavedSnapshot};
 use keswick_cluster::MergeConflict;
 use keswick_wire::cluster::{MergeSummary, SnapshotSummary, TruncatedKeyList};
@@ -256,7 +256,10 @@ pub(super) fn merge_text(
 
 /// Returns the stored `name` of a key, or the path of a KV secret with a label.
 pub(super) fn label(name: &str) -> String {
-    secret_path_of(name).map_or_else(|| name.to_owned(), |path| format!("KV secret {path}"))
+    match StoredName::decode(name) {
+        StoredName::Key(name) => name.to_owned(),
+        StoredName::Secret(path) => format!("KV secret {path}"),
+    }
 }
 
 /// Formats the number of keys, followed by the first few key names.

@@ -14,7 +14,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::{KEEP_DELETED_HOURS, KEY_VERSIONS_MAX};
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_base::secret_path::AFTER_SECRET_NAMES;
+use keswick_base::stored_name::AFTER_SECRET_NAMES;
 use keswick_crypto::aws_secret_record::{Salts, parse_name};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::signing::SigningKeyVersion;

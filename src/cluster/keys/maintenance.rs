@@ -14,7 +14,7 @@ use crate::limits::RESEAL_BATCH;
 use futures_util::future::join_all;
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
 use keswick_base::clock::Timestamp;
-use keswick_base::secret_path::secret_path_of;
+use keswick_base::stored_name::StoredName;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::StoreError;
 use keswick_keystore::recent_uses::UnreportedKeyUses;
@@ -430,10 +430,13 @@ fn corrected_hour(hour: u32, time: MembersTime) -> u32 {
 /// Describes the purge of a removed key or version whose retention period has ended, for the audit
 /// log.
 fn expiry(key: &str, version: Option<u32>) -> OwnChange<'_> {
-    let secret = secret_path_of(key);
+    let name = StoredName::decode(key);
     OwnChange {
-        route: secret.map_or("/v1/key/purge/", |_| PURGE_SECRET_PATH),
-        key: secret.unwrap_or(key),
+        route: match name {
+            StoredName::Key(_) => "/v1/key/purge/",
+            StoredName::Secret(_) => PURGE_SECRET_PATH,
+        },
+        key: name.for_clients(),
         version,
         cause: "expiry",
     }

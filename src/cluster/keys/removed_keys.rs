@@ -409,7 +409,7 @@ fn reseal_for_name(
     };
 
     let mut sealed = Vec::new();
-    for (number, secret) in removed.key.secrets_mut() {
+    for (number, secret) in removed.key.material_mut() {
         let value = open_version(seals, state, name, number, secret)?;
         sealed.push(SealedVersion {
             version: number,

@@ -1,6 +1,7 @@
 //! Lists, restores and purges secrets for the admin.
 
-use keswick_base::secret_path::{SecretPath, secret_path_of};
+use keswick_base::secret_path::SecretPath;
+use keswick_base::stored_name::StoredName;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::command::Deleted;
 use keswick_raft::{ProposeError, request_id};
@@ -30,7 +31,7 @@ impl<R: Replica> SecretStore<R> {
         prefix: &str,
         continue_at: &str,
     ) -> Result<SecretList, SecretError> {
-        let prefix = &*format!("/{prefix}");
+        let prefix = &*StoredName::Secret(prefix).encode();
         let first_id = first_secret_id(prefix);
         let first_id = continue_at.max(&first_id);
 
@@ -176,7 +177,7 @@ fn page<'a>(
 fn listed_version(state: &State, name: &str, number: u32) -> Option<ListedSecret> {
     let version = metadata_of(state, name, number).ok()?;
     Some(ListedSecret {
-        path: secret_path_of(name)?.to_owned(),
+        path: StoredName::decode(name).secret_path()?.to_owned(),
         version: number,
         state: version.status.as_str().to_owned(),
         written_at: version.created_at.to_rfc3339(),
@@ -201,7 +202,7 @@ fn listed_removal(state: &State, name: &str, record: &RemovedKeyRecord) -> Optio
     };
 
     Some(ListedSecret {
-        path: secret_path_of(name)?.to_owned(),
+        path: StoredName::decode(name).secret_path()?.to_owned(),
         version,
         state: "removed".to_owned(),
         written_at: written_at.to_rfc3339(),

@@ -15,7 +15,7 @@ use keswick_base::limits::{
     CLUSTER_KEYS_MAX, CLUSTER_SECRET_BYTES_MAX, CLUSTER_VERSIONS_MAX, KEY_VERSIONS_MAX,
     SECRET_VALUE_BYTES_MAX,
 };
-use keswick_base::secret_path::secret_path_of;
+use keswick_base::stored_name::StoredName;
 use keswick_keystore::StoreError;
 use keswick_keystore::versions::unsupported;
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
@@ -175,7 +175,11 @@ pub(crate) fn secret_limit_warning(state: &State) -> Option<String> {
     }
 
     let names = usage.with_many_versions.iter();
-    let counted = names.filter_map(|name| state.latest_version(name).zip(secret_path_of(name)));
+    let counted = names.filter_map(|name| {
+        state
+            .latest_version(name)
+            .zip(StoredName::decode(name).secret_path())
+    });
     let (count, path) = counted.max()?;
     Some(format!(
         "the KV secret '{path}' has {count} of at most {KEY_VERSIONS_MAX} versions"

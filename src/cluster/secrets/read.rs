@@ -2,6 +2,7 @@
 
 use keswick_base::secret::SecretString;
 use keswick_base::secret_path::SecretPath;
+use keswick_base::stored_name::StoredName;
 use keswick_crypto::secret_value::SecretValue;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::unavailable::Unconfirmed;
@@ -93,7 +94,7 @@ impl<R: Replica> SecretStore<R> {
     ///
     /// [`SecretError`] if the folder has no secret, or if the cluster is unavailable.
     pub async fn folder(&self, path: &str) -> Result<SecretFolder, SecretError> {
-        let prefix = format!("/{path}/");
+        let prefix = StoredName::Secret(path).encode() + "/";
         self.with_current_state(|state| {
             let first = state.key_names_from(prefix.clone()).next();
             if !first.is_some_and(|name| name.starts_with(&prefix)) {

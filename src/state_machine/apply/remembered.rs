@@ -10,7 +10,7 @@
 //! final.
 
 use keswick_base::limits::CLUSTER_RESPONSES_MAX;
-use keswick_base::secret_path::is_secret_name;
+use keswick_base::stored_name::StoredName;
 
 use super::Batch;
 use crate::command::{Op, Proposal, RequestId};
@@ -205,7 +205,7 @@ fn must_remember_outcome(op: &Op) -> bool {
 fn must_remember_rejection(proposal: &Proposal, rejection: Rejection) -> bool {
     let is_creation = proposal.op.key_created_by(proposal.request_id).is_some();
     let is_secret_write =
-        matches!(&proposal.op, Op::AddVersion { name, .. } if is_secret_name(name));
+        matches!(&proposal.op, Op::AddVersion { name, .. } if StoredName::decode(name).is_secret());
     let is_change = matches!(
         proposal.op,
         Op::DeleteKey { .. }

@@ -8,7 +8,8 @@
 use std::fmt;
 
 use keswick_base::name::{has_dots, is_valid_key_name, is_valid_name};
-use keswick_base::secret_path::{is_secret_name, is_valid_secret_name};
+use keswick_base::secret_path::is_valid_secret_name;
+use keswick_base::stored_name::StoredName;
 
 const TILDE: char = '~';
 
@@ -17,9 +18,9 @@ pub(crate) struct Stem<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Stem<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match has_dots(self.0) || is_secret_name(self.0) {
-            true => write!(f, "{TILDE}{}{TILDE}", self.0),
-            false => f.write_str(self.0),
+        match StoredName::decode(self.0) {
+            StoredName::Key(name) if !has_dots(name) => f.write_str(name),
+            StoredName::Key(_) | StoredName::Secret(_) => write!(f, "{TILDE}{}{TILDE}", self.0),
         }
     }
 }
@@ -37,7 +38,7 @@ pub(crate) fn split_id(id: &str) -> Option<(&str, &str)> {
 
 /// Returns whether a record ID, or a name without a suffix, belongs to a KV secret.
 pub(crate) fn is_id_of_secret(id: &str) -> bool {
-    is_secret_name(id.strip_prefix(TILDE).unwrap_or(id))
+    StoredName::decode(id.strip_prefix(TILDE).unwrap_or(id)).is_secret()
 }
 
 /// Returns the start of the record IDs of all KV secrets whose stored names start with `prefix`.

@@ -418,7 +418,7 @@ impl Batch<'_> {
         sealed: &[SealedVersion],
     ) -> Result<WholeKey, Rejection> {
         let mut sealed = sealed.iter();
-        for (number, secret) in key.secrets_mut() {
+        for (number, secret) in key.material_mut() {
             let new = sealed.next().filter(|new| new.version == number);
             *secret = new.ok_or(Rejection::InvalidRecord)?.sealed.clone();
             self.check_sealed(secret)?;

@@ -1,8 +1,8 @@
 //! The rules for KV secrets. A secret has the records of a key, under a name that no key can have
-//! ([`keswick_base::secret_path`]). Secrets require feature level 6.
+//! ([`StoredName`]). Secrets require feature level 6.
 
 use keswick_base::limits::{CLUSTER_SECRET_BYTES_MAX, MANY_SECRET_VERSIONS};
-use keswick_base::secret_path::is_secret_name;
+use keswick_base::stored_name::StoredName;
 use rpds::RedBlackTreeSetSync;
 
 use crate::apply::Batch;
@@ -43,7 +43,8 @@ impl State {
         let version = self
             .removed_versions
             .get(&removed_version_id(name, key, number));
-        is_secret_name(name) && version.is_some_and(|version| version.0.request_id == id)
+        StoredName::decode(name).is_secret()
+            && version.is_some_and(|version| version.0.request_id == id)
     }
 }
 
@@ -80,7 +81,11 @@ pub(crate) fn update_usage<T: Record>(
 /// Checks that `op` neither turns a key into a secret or the reverse, nor gives a secret what only
 /// keys have.
 pub(crate) fn check_separation(op: &Op) -> Result<(), Rejection> {
-    let fits = |name, key: &KeyRecord| is_secret_name(name) == (key.kind == KeyKind::Secret);
+    let fits = |name, key: &KeyRecord| match StoredName::decode(name) {
+        StoredName::Key(_) => key.kind != KeyKind::Secret,
+        StoredName::Secret(_) => key.kind == KeyKind::Secret,
+    };
+    let is_key = |name| StoredName::decode(name).is_key();
 
     let is_valid = match op {
         Op::CreateKey { name, record } | Op::LoadKey { name, record, .. } => fits(name, record),
@@ -90,10 +95,10 @@ pub(crate) fn check_separation(op: &Op) -> Result<(), Rejection> {
                 &key.record,
                 MergedRecord::Removed(removed) if removed.stage.added_to().is_some()
             );
-            fits(name, key.key()) && !(is_part && is_secret_name(name))
+            fits(name, key.key()) && (is_key(name) || !is_part)
         }),
         Op::RestoreKeyAs { name, to, .. } | Op::RestoreKeyGroupAs { name, to, .. } => {
-            !is_secret_name(name) && !is_secret_name(to)
+            is_key(name) && is_key(to)
         }
         Op::AddRemovedKey { name, .. }
         | Op::RestoreKeyDisabled { name, .. }
@@ -103,7 +108,7 @@ pub(crate) fn check_separation(op: &Op) -> Result<(), Rejection> {
         | Op::ChangeAlias {
             to: Some((name, _)),
             ..
-        } => !is_secret_name(name),
+        } => is_key(name),
         _ => true,
     };
     is_valid.then_some(()).ok_or(Rejection::InvalidName)
@@ -131,7 +136,7 @@ impl Batch<'_> {
     /// Checks that the secrets can grow by `bytes`, if `name` belongs to a secret.
     pub(crate) fn check_secret_capacity(&self, name: &str, bytes: usize) -> Result<(), Rejection> {
         let total = self.state.secret_usage.bytes + bytes;
-        match is_secret_name(name) && total > CLUSTER_SECRET_BYTES_MAX {
+        match StoredName::decode(name).is_secret() && total > CLUSTER_SECRET_BYTES_MAX {
             true => Err(Rejection::TooMany),
             false => Ok(()),
         }

@@ -3,7 +3,7 @@
 
 use std::ops::Bound;
 
-use keswick_base::secret_path::is_secret_name;
+use keswick_base::stored_name::StoredName;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +66,7 @@ impl State {
         let sees_all_uses = self.key_location() == KeyLocation::InCluster && !self.awaits_merge();
         self.level() >= USE_RECORDING_LEVEL
             && sees_all_uses
-            && !is_secret_name(name)
+            && StoredName::decode(name).is_key()
             && self.key(name).is_some()
             && self.last_use(name, RECORDING_START).is_none()
     }

@@ -15,7 +15,7 @@ use std::ops::Bound;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_VERSIONS_MAX;
-use keswick_base::secret_path::is_secret_name;
+use keswick_base::stored_name::StoredName;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use serde::{Deserialize, Serialize};
 
@@ -265,10 +265,12 @@ impl Batch<'_> {
         let stage = self.state.stage(name, number).ok_or(Rejection::NotFound)?;
         let stage = match (change, stage) {
             (VersionChange::Restore, VersionStage::Erased) => return Err(Rejection::NotFound),
-            _ if is_secret_name(name) => match change.stage_of_secret(self.state, stage) {
-                Some(stage) => stage,
-                None => return Ok(Outcome::Done),
-            },
+            _ if StoredName::decode(name).is_secret() => {
+                match change.stage_of_secret(self.state, stage) {
+                    Some(stage) => stage,
+                    None => return Ok(Outcome::Done),
+                }
+            }
             (_, VersionStage::Erased) => return Err(Rejection::NotFound),
             (VersionChange::Disable, VersionStage::Added | VersionStage::Used) => {
                 if number == self.state.encrypting_version(name) {

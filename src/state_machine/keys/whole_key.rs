@@ -71,9 +71,9 @@ impl WholeKey {
         Some(&self.versions.get(found.ok()?)?.1)
     }
 
-    /// Iterates over the encrypted secrets and their version numbers, in ascending order. Skips
+    /// Iterates over the version numbers and their encrypted material, in ascending order. Skips
     /// erased versions other than the first.
-    pub fn secrets_mut(&mut self) -> impl Iterator<Item = (u32, &mut Sealed)> {
+    pub fn material_mut(&mut self) -> impl Iterator<Item = (u32, &mut Sealed)> {
         let Self {
             record,
             versions,

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-use keswick_base::secret_path::{is_secret_name, secret_path_of};
+use keswick_base::stored_name::StoredName;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_state_machine::{State, VersionStage, WholeKey};
 use keswick_wire::diagnosis::FormerSnapshot;
@@ -82,12 +82,14 @@ fn compare_file(
                 .deleted
                 .iter()
                 // `describe_key` names the deleted versions of a current secret.
-                .filter(|name| !is_secret_name(name) || cluster.key(name).is_none())
+                .filter(|name| StoredName::decode(name).is_key() || cluster.key(name).is_none())
                 .map(|name| subject(name) + ": in use in the old data, removed in the cluster"),
         );
 
         let differing = report.deleted.union(&report.conflicts);
-        found.differing_secrets = differing.filter(|name| is_secret_name(name)).count();
+        found.differing_secrets = differing
+            .filter(|name| StoredName::decode(name).is_secret())
+            .count();
 
         for name in cluster.key_names() {
             describe_key(name, old, cluster, lines);
@@ -103,7 +105,10 @@ fn compare_file(
 
 /// Returns the words for the key or the secret with the stored `name`.
 fn subject(name: &str) -> String {
-    secret_path_of(name).map_or_else(|| format!("key {name}"), |path| format!("KV secret {path}"))
+    match StoredName::decode(name) {
+        StoredName::Key(name) => format!("key {name}"),
+        StoredName::Secret(path) => format!("KV secret {path}"),
+    }
 }
 
 /// Descriptions of values, by their subjects.
@@ -201,7 +206,7 @@ fn key_properties(name: &str, key: &WholeKey, versions: &BTreeSet<u32>) -> Prope
 
     let versions = versions.iter().map(|number| {
         let stage = match key.version(*number).map(|version| version.stage) {
-            stage if is_secret_name(name) => {
+            stage if StoredName::decode(name).is_secret() => {
                 status_of(stage.unwrap_or(VersionStage::Used)).as_str()
             }
             None | Some(VersionStage::Added | VersionStage::Used) => "enabled",

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
 use keswick_base::limits::BATCH_BYTES_MAX;
-use keswick_base::secret_path::secret_path_of;
+use keswick_base::stored_name::StoredName;
 use keswick_raft::{ClusterError, ProposeError, request_id};
 use keswick_state_machine::{Outcome, Proposal, Rejection, RestoreId, State};
 use keswick_wire::kv::IMPORT_SECRET_PATH;
@@ -264,10 +264,13 @@ impl RestoreCoordinator {
 
 /// Describes a merge into the keys named `key`, for the audit log.
 fn merge_of(key: &str) -> OwnChange<'_> {
-    let secret = secret_path_of(key);
+    let name = StoredName::decode(key);
     OwnChange {
-        route: secret.map_or("/v1/key/import/", |_| IMPORT_SECRET_PATH),
-        key: secret.unwrap_or(key),
+        route: match name {
+            StoredName::Key(_) => "/v1/key/import/",
+            StoredName::Secret(_) => IMPORT_SECRET_PATH,
+        },
+        key: name.for_clients(),
         version: None,
         cause: "merge",
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_REMOVED_MAX;
 use keswick_base::secret::SecretBytes;
-use keswick_base::secret_path::is_secret_name;
+use keswick_base::stored_name::StoredName;
 use keswick_crypto::any_key::AnyVersion;
 use keswick_crypto::secret_value::SecretValue;
 use keswick_crypto::version_mark::FIRST_VERSION;
@@ -197,7 +197,7 @@ pub(crate) fn plan(
 
     // The remedies for two keys with one name don't work for secrets.
     for conflict in [MergeConflict::OtherKey, MergeConflict::NotAdded] {
-        if is_secret_name(name) && plan.conflicts.remove(&conflict) {
+        if StoredName::decode(name).is_secret() && plan.conflicts.remove(&conflict) {
             plan.conflicts.insert(MergeConflict::OtherSecret);
         }
     }
@@ -230,7 +230,7 @@ impl Planner<'_> {
         let own = match (self.find(id), current.filter(|_| entry.is_current())) {
             (Some(copy), Some(current))
                 if copy.owner().is_none()
-                    && !is_secret_name(self.name)
+                    && StoredName::decode(self.name).is_key()
                     && self.has_same_first_version(&entry.key, &current.key)? =>
             {
                 Some(current)
@@ -326,7 +326,7 @@ impl Planner<'_> {
     ) -> Result<Option<(Entry, Entry)>, SealError> {
         // Clients read the versions of a secret by number, and could not reach those of another
         // key.
-        if is_secret_name(self.name)
+        if StoredName::decode(self.name).is_secret()
             || entry.key.versions.is_empty()
             || !self.has_same_first_version(&entry.key, &own.key)?
         {
@@ -400,7 +400,7 @@ impl Planner<'_> {
                 },
             ] if *settings == KeySettings::default()
                 && !record.is_imported()
-                && !is_secret_name(self.name)
+                && StoredName::decode(self.name).is_key()
                 && !self.cluster.awaits_merge()
                 && !self.cluster.has_rejected(record.request_id)
                 && versions.iter().all(|(number, _)| *number > FIRST_VERSION) =>
@@ -447,7 +447,7 @@ impl Planner<'_> {
         let active = entry.key.active_version();
         let is_needed = |number: u32| number == FIRST_VERSION || number == active;
         key.versions.retain(|(number, _)| is_needed(*number));
-        for (number, secret) in key.secrets_mut() {
+        for (number, secret) in key.material_mut() {
             *secret = self.reseal(number, secret)?;
         }
 
@@ -511,7 +511,7 @@ impl Planner<'_> {
             return Ok(false);
         }
 
-        let is_secret = is_secret_name(self.name);
+        let is_secret = StoredName::decode(self.name).is_secret();
         plan.is_deleted |= is_secret && entry.is_current() && hides_version(&own.key, &entry.key);
 
         self.merge_attributes(entry, Some(own), is_current, plan);
@@ -642,7 +642,10 @@ impl Planner<'_> {
     /// they share.
     fn is_same_key(&self, key: &WholeKey, own: &WholeKey) -> Result<bool, SealError> {
         // Another import of a secret may never have had a version that the snapshot's import has.
-        if is_secret_name(self.name) && key.id() != own.id() && hides_version(own, key) {
+        if StoredName::decode(self.name).is_secret()
+            && key.id() != own.id()
+            && hides_version(own, key)
+        {
             return Ok(false);
         }
 
@@ -674,7 +677,9 @@ impl Planner<'_> {
         for (number, version) in later_versions(key) {
             let is_same = match own.version(number) {
                 None => true,
-                Some(_) if version.sealed.is_empty() && !is_secret_name(self.name) => true,
+                Some(_) if version.sealed.is_empty() && StoredName::decode(self.name).is_key() => {
+                    true
+                }
                 Some(known) if known.sealed.is_empty() || version.sealed.is_empty() => {
                     known.request_id == version.request_id
                 }

@@ -168,7 +168,7 @@ impl TestCluster {
     /// Returns the decrypted versions of the current key.
     fn material(&self, name: &str) -> Vec<(u32, Vec<u8>)> {
         let mut key = self.state.whole_key(name);
-        let secrets = key.iter_mut().flat_map(WholeKey::secrets_mut);
+        let secrets = key.iter_mut().flat_map(WholeKey::material_mut);
         let opened = secrets.map(|(number, sealed)| {
             let value = open_version(&seals(), &self.state, name, number, sealed);
             (number, value.expect("a value").expose().to_vec())
@@ -181,7 +181,7 @@ impl TestCluster {
     fn comparable(&self, name: &str) -> Vec<(WholeKey, Option<RemovedStage>)> {
         let entries = Entry::all(self.state.named_keys(name)).into_iter();
         let entries = entries.map(|Entry { mut key, removal }| {
-            for (number, sealed) in key.secrets_mut() {
+            for (number, sealed) in key.material_mut() {
                 let value = open_version(&seals(), &self.state, name, number, sealed);
                 *sealed = Sealed::from(value.expect("a value").expose().to_vec());
             }

@@ -33,7 +33,7 @@ fn lacks_material(cluster: &TestCluster, snapshot: &TestCluster, name: &str) -> 
     let contents = |key: &WholeKey| {
         let mut copy = key.clone();
         let readable = copy
-            .secrets_mut()
+            .material_mut()
             .filter(|(number, _)| !is_erased(key, *number));
         Vec::from_iter(readable.map(|(number, value)| (number, content(value))))
     };
