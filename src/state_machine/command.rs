@@ -39,20 +39,9 @@ pub struct Command {
 impl Command {
     /// Returns whether the command may change policies, their assignments or admins.
     pub fn changes_policies(&self) -> bool {
-        self.proposals.iter().any(|proposal| {
-            matches!(
-                proposal.op,
-                Op::PutPolicy { .. }
-                    | Op::DeletePolicy { .. }
-                    | Op::AssignIdentity { .. }
-                    | Op::DeleteIdentity { .. }
-                    | Op::AddAdmin { .. }
-                    | Op::RemoveAdmin { .. }
-                    | Op::BeginRestore { .. }
-                    | Op::LoadPolicy { .. }
-                    | Op::LoadIdentity { .. }
-            )
-        })
+        self.proposals
+            .iter()
+            .any(|proposal| proposal.op.changes_policies())
     }
 }
 

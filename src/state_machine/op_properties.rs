@@ -52,7 +52,147 @@ impl Op {
         match self {
             Self::CreateKey { name, .. } => Some(name),
             Self::MergeKeys { name, keys } if keys.iter().any(is_import) => Some(name),
-            _ => None,
+            Self::Bootstrap { .. }
+            | Self::DeleteKey { .. }
+            | Self::PutPolicy { .. }
+            | Self::DeletePolicy { .. }
+            | Self::AssignIdentity { .. }
+            | Self::DeleteIdentity { .. }
+            | Self::BeginRootRotation { .. }
+            | Self::Reseal { .. }
+            | Self::EndRootRotation { .. }
+            | Self::AcquireClaim { .. }
+            | Self::ReleaseClaim { .. }
+            | Self::BeginRestore { .. }
+            | Self::LoadKey { .. }
+            | Self::LoadPolicy { .. }
+            | Self::LoadIdentity { .. }
+            | Self::EndRestore { .. }
+            | Self::TakeOverClaim { .. }
+            | Self::ResealClaim { .. }
+            | Self::BeginMigration { .. }
+            | Self::CompleteMigration { .. }
+            | Self::EndMigration { .. }
+            | Self::CreateCopy { .. }
+            | Self::DeleteCopy { .. }
+            | Self::RaiseLevel { .. }
+            | Self::Exclude { .. }
+            | Self::AddVersion { .. }
+            | Self::UseVersion { .. }
+            | Self::LoadVersion { .. }
+            | Self::LoadSettings { .. }
+            | Self::LoadRemovedKey { .. }
+            | Self::LoadRemovedVersion { .. }
+            | Self::LoadHours { .. }
+            | Self::RemoveKey { .. }
+            | Self::RestoreKey { .. }
+            | Self::RestoreKeyAs { .. }
+            | Self::AddRemovedKey { .. }
+            | Self::PurgeKey { .. }
+            | Self::ResealRemoved { .. }
+            | Self::ChangeSetting { .. }
+            | Self::ChangeVersion { .. }
+            | Self::PurgeVersion { .. }
+            | Self::NoteUses { .. }
+            | Self::PassHour { .. }
+            | Self::MergeKeys { .. }
+            | Self::MergeVersion { .. }
+            | Self::RemoveKeyRestorably { .. }
+            | Self::RestoreKeyGroupAs { .. }
+            | Self::RestoreAddedVersion { .. }
+            | Self::PurgeAddedVersion { .. }
+            | Self::CutOver { .. }
+            | Self::RemoveCopy { .. }
+            | Self::EditKey { .. }
+            | Self::ChangeAlias { .. }
+            | Self::LoadAttributes { .. }
+            | Self::MergeAttributes { .. }
+            | Self::RestoreKeyDisabled { .. }
+            | Self::PutMember { .. }
+            | Self::ConfirmMemberStopped { .. }
+            | Self::CompleteDeletion { .. }
+            | Self::ExpireMember { .. }
+            | Self::ChangeEssentialKey { .. }
+            | Self::ChangeSites { .. }
+            | Self::AddAdmin { .. }
+            | Self::RemoveAdmin { .. }
+            | Self::EraseDeletedKeys => None,
+            #[cfg(debug_assertions)]
+            Self::Note { .. } => None,
+        }
+    }
+
+    /// Returns whether this operation may change policies, their assignments or admins.
+    pub(crate) fn changes_policies(&self) -> bool {
+        match self {
+            Self::PutPolicy { .. }
+            | Self::DeletePolicy { .. }
+            | Self::AssignIdentity { .. }
+            | Self::DeleteIdentity { .. }
+            | Self::AddAdmin { .. }
+            | Self::RemoveAdmin { .. }
+            | Self::BeginRestore { .. }
+            | Self::LoadPolicy { .. }
+            | Self::LoadIdentity { .. } => true,
+            Self::Bootstrap { .. }
+            | Self::CreateKey { .. }
+            | Self::DeleteKey { .. }
+            | Self::BeginRootRotation { .. }
+            | Self::Reseal { .. }
+            | Self::EndRootRotation { .. }
+            | Self::AcquireClaim { .. }
+            | Self::ReleaseClaim { .. }
+            | Self::LoadKey { .. }
+            | Self::EndRestore { .. }
+            | Self::TakeOverClaim { .. }
+            | Self::ResealClaim { .. }
+            | Self::BeginMigration { .. }
+            | Self::CompleteMigration { .. }
+            | Self::EndMigration { .. }
+            | Self::CreateCopy { .. }
+            | Self::DeleteCopy { .. }
+            | Self::RaiseLevel { .. }
+            | Self::Exclude { .. }
+            | Self::AddVersion { .. }
+            | Self::UseVersion { .. }
+            | Self::LoadVersion { .. }
+            | Self::LoadSettings { .. }
+            | Self::LoadRemovedKey { .. }
+            | Self::LoadRemovedVersion { .. }
+            | Self::LoadHours { .. }
+            | Self::RemoveKey { .. }
+            | Self::RestoreKey { .. }
+            | Self::RestoreKeyAs { .. }
+            | Self::AddRemovedKey { .. }
+            | Self::PurgeKey { .. }
+            | Self::ResealRemoved { .. }
+            | Self::ChangeSetting { .. }
+            | Self::ChangeVersion { .. }
+            | Self::PurgeVersion { .. }
+            | Self::NoteUses { .. }
+            | Self::PassHour { .. }
+            | Self::MergeKeys { .. }
+            | Self::MergeVersion { .. }
+            | Self::RemoveKeyRestorably { .. }
+            | Self::RestoreKeyGroupAs { .. }
+            | Self::RestoreAddedVersion { .. }
+            | Self::PurgeAddedVersion { .. }
+            | Self::CutOver { .. }
+            | Self::RemoveCopy { .. }
+            | Self::EditKey { .. }
+            | Self::ChangeAlias { .. }
+            | Self::LoadAttributes { .. }
+            | Self::MergeAttributes { .. }
+            | Self::RestoreKeyDisabled { .. }
+            | Self::PutMember { .. }
+            | Self::ConfirmMemberStopped { .. }
+            | Self::CompleteDeletion { .. }
+            | Self::ExpireMember { .. }
+            | Self::ChangeEssentialKey { .. }
+            | Self::ChangeSites { .. }
+            | Self::EraseDeletedKeys => false,
+            #[cfg(debug_assertions)]
+            Self::Note { .. } => false,
         }
     }
 

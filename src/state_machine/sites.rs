@@ -65,7 +65,11 @@ impl SiteChange {
     pub fn level(&self) -> Level {
         match self {
             Self::AnnouncePromotion(_) => REPLACEMENTS_LEVEL,
-            _ => SITES_LEVEL,
+            Self::SetLabels(_)
+            | Self::AnnounceDemotion(_)
+            | Self::AnnounceRemoval(_)
+            | Self::BeginTakeover { .. }
+            | Self::EndTakeover => SITES_LEVEL,
         }
     }
 }
@@ -170,7 +174,63 @@ impl Batch<'_> {
             Op::AddVersion { .. } | Op::BeginRootRotation { .. } | Op::BeginMigration { .. } => {
                 true
             }
-            op => op.key_created_by(id).is_some_and(is_unknown),
+            Op::CreateKey { .. } | Op::MergeKeys { .. } => {
+                op.key_created_by(id).is_some_and(is_unknown)
+            }
+            Op::Bootstrap { .. }
+            | Op::PutPolicy { .. }
+            | Op::DeletePolicy { .. }
+            | Op::AssignIdentity { .. }
+            | Op::DeleteIdentity { .. }
+            | Op::Reseal { .. }
+            | Op::EndRootRotation { .. }
+            | Op::AcquireClaim { .. }
+            | Op::ReleaseClaim { .. }
+            | Op::BeginRestore { .. }
+            | Op::LoadKey { .. }
+            | Op::LoadPolicy { .. }
+            | Op::LoadIdentity { .. }
+            | Op::EndRestore { .. }
+            | Op::TakeOverClaim { .. }
+            | Op::ResealClaim { .. }
+            | Op::CompleteMigration { .. }
+            | Op::EndMigration { .. }
+            | Op::CreateCopy { .. }
+            | Op::DeleteCopy { .. }
+            | Op::RaiseLevel { .. }
+            | Op::Exclude { .. }
+            | Op::UseVersion { .. }
+            | Op::LoadVersion { .. }
+            | Op::LoadSettings { .. }
+            | Op::LoadRemovedKey { .. }
+            | Op::LoadRemovedVersion { .. }
+            | Op::LoadHours { .. }
+            | Op::AddRemovedKey { .. }
+            | Op::PurgeKey { .. }
+            | Op::ResealRemoved { .. }
+            | Op::ChangeSetting { .. }
+            | Op::NoteUses { .. }
+            | Op::PassHour { .. }
+            | Op::MergeVersion { .. }
+            | Op::RestoreAddedVersion { .. }
+            | Op::PurgeAddedVersion { .. }
+            | Op::CutOver { .. }
+            | Op::RemoveCopy { .. }
+            | Op::EditKey { .. }
+            | Op::ChangeAlias { .. }
+            | Op::LoadAttributes { .. }
+            | Op::MergeAttributes { .. }
+            | Op::PutMember { .. }
+            | Op::ConfirmMemberStopped { .. }
+            | Op::CompleteDeletion { .. }
+            | Op::ExpireMember { .. }
+            | Op::ChangeEssentialKey { .. }
+            | Op::ChangeSites { .. }
+            | Op::AddAdmin { .. }
+            | Op::RemoveAdmin { .. }
+            | Op::EraseDeletedKeys => false,
+            #[cfg(debug_assertions)]
+            Op::Note { .. } => false,
         };
 
         match must_wait {

@@ -203,36 +203,79 @@ fn must_remember_outcome(op: &Op) -> bool {
 /// same request may still be on its way to the leader, and must be rejected too, even if the state
 /// would allow it by then.
 fn must_remember_rejection(proposal: &Proposal, rejection: Rejection) -> bool {
-    let is_creation = proposal.op.key_created_by(proposal.request_id).is_some();
-    let is_secret_write =
-        matches!(&proposal.op, Op::AddVersion { name, .. } if StoredName::decode(name).is_secret());
-    let is_change = matches!(
-        proposal.op,
+    let is_final = match &proposal.op {
+        Op::CreateKey { .. } | Op::MergeKeys { .. } => {
+            proposal.op.key_created_by(proposal.request_id).is_some()
+        }
+        Op::AddVersion { name, .. } => StoredName::decode(name).is_secret(),
         Op::DeleteKey { .. }
-            | Op::RemoveKey { .. }
-            | Op::RestoreKey { .. }
-            | Op::RestoreKeyDisabled { .. }
-            | Op::EditKey { .. }
-            | Op::ChangeAlias { .. }
-            | Op::RestoreKeyAs { .. }
-            | Op::AddRemovedKey { .. }
-            | Op::PurgeKey { .. }
-            | Op::PurgeVersion { .. }
-            | Op::ChangeSetting { .. }
-            | Op::ChangeVersion { .. }
-            | Op::RemoveKeyRestorably { .. }
-            | Op::RestoreKeyGroupAs { .. }
-            | Op::RestoreAddedVersion { .. }
-            | Op::PurgeAddedVersion { .. }
-            | Op::PutPolicy { .. }
-            | Op::DeletePolicy { .. }
-            | Op::AssignIdentity { .. }
-            | Op::DeleteIdentity { .. }
-            | Op::AddAdmin { .. }
-            | Op::RemoveAdmin { .. }
-    );
+        | Op::RemoveKey { .. }
+        | Op::RestoreKey { .. }
+        | Op::RestoreKeyDisabled { .. }
+        | Op::EditKey { .. }
+        | Op::ChangeAlias { .. }
+        | Op::RestoreKeyAs { .. }
+        | Op::AddRemovedKey { .. }
+        | Op::PurgeKey { .. }
+        | Op::PurgeVersion { .. }
+        | Op::ChangeSetting { .. }
+        | Op::ChangeVersion { .. }
+        | Op::RemoveKeyRestorably { .. }
+        | Op::RestoreKeyGroupAs { .. }
+        | Op::RestoreAddedVersion { .. }
+        | Op::PurgeAddedVersion { .. }
+        | Op::PutPolicy { .. }
+        | Op::DeletePolicy { .. }
+        | Op::AssignIdentity { .. }
+        | Op::DeleteIdentity { .. }
+        | Op::AddAdmin { .. }
+        | Op::RemoveAdmin { .. } => true,
+        Op::Bootstrap { .. }
+        | Op::BeginRootRotation { .. }
+        | Op::Reseal { .. }
+        | Op::EndRootRotation { .. }
+        | Op::AcquireClaim { .. }
+        | Op::ReleaseClaim { .. }
+        | Op::BeginRestore { .. }
+        | Op::LoadKey { .. }
+        | Op::LoadPolicy { .. }
+        | Op::LoadIdentity { .. }
+        | Op::EndRestore { .. }
+        | Op::TakeOverClaim { .. }
+        | Op::ResealClaim { .. }
+        | Op::BeginMigration { .. }
+        | Op::CompleteMigration { .. }
+        | Op::EndMigration { .. }
+        | Op::CreateCopy { .. }
+        | Op::DeleteCopy { .. }
+        | Op::RaiseLevel { .. }
+        | Op::Exclude { .. }
+        | Op::UseVersion { .. }
+        | Op::LoadVersion { .. }
+        | Op::LoadSettings { .. }
+        | Op::LoadRemovedKey { .. }
+        | Op::LoadRemovedVersion { .. }
+        | Op::LoadHours { .. }
+        | Op::ResealRemoved { .. }
+        | Op::NoteUses { .. }
+        | Op::PassHour { .. }
+        | Op::MergeVersion { .. }
+        | Op::CutOver { .. }
+        | Op::RemoveCopy { .. }
+        | Op::LoadAttributes { .. }
+        | Op::MergeAttributes { .. }
+        | Op::PutMember { .. }
+        | Op::ConfirmMemberStopped { .. }
+        | Op::CompleteDeletion { .. }
+        | Op::ExpireMember { .. }
+        | Op::ChangeEssentialKey { .. }
+        | Op::ChangeSites { .. }
+        | Op::EraseDeletedKeys => false,
+        #[cfg(debug_assertions)]
+        Op::Note { .. } => false,
+    };
 
     // After `WrongEpoch`, the node encrypts the key again and proposes it under the same request
     // ID.
-    (is_creation || is_secret_write || is_change) && rejection != Rejection::WrongEpoch
+    is_final && rejection != Rejection::WrongEpoch
 }

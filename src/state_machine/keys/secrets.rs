@@ -109,7 +109,63 @@ pub(crate) fn check_separation(op: &Op) -> Result<(), Rejection> {
             to: Some((name, _)),
             ..
         } => is_key(name),
-        _ => true,
+        Op::Bootstrap { .. }
+        | Op::DeleteKey { .. }
+        | Op::PutPolicy { .. }
+        | Op::DeletePolicy { .. }
+        | Op::AssignIdentity { .. }
+        | Op::DeleteIdentity { .. }
+        | Op::BeginRootRotation { .. }
+        | Op::Reseal { .. }
+        | Op::EndRootRotation { .. }
+        | Op::AcquireClaim { .. }
+        | Op::ReleaseClaim { .. }
+        | Op::BeginRestore { .. }
+        | Op::LoadPolicy { .. }
+        | Op::LoadIdentity { .. }
+        | Op::EndRestore { .. }
+        | Op::TakeOverClaim { .. }
+        | Op::ResealClaim { .. }
+        | Op::BeginMigration { .. }
+        | Op::CompleteMigration { .. }
+        | Op::EndMigration { .. }
+        | Op::CreateCopy { .. }
+        | Op::DeleteCopy { .. }
+        | Op::RaiseLevel { .. }
+        | Op::Exclude { .. }
+        | Op::AddVersion { .. }
+        | Op::UseVersion { .. }
+        | Op::LoadVersion { .. }
+        | Op::LoadSettings { .. }
+        | Op::LoadRemovedVersion { .. }
+        | Op::LoadHours { .. }
+        | Op::RemoveKey { .. }
+        | Op::RestoreKey { .. }
+        | Op::PurgeKey { .. }
+        | Op::ResealRemoved { .. }
+        | Op::ChangeSetting { .. }
+        | Op::ChangeVersion { .. }
+        | Op::PurgeVersion { .. }
+        | Op::NoteUses { .. }
+        | Op::PassHour { .. }
+        | Op::MergeVersion { .. }
+        | Op::RemoveKeyRestorably { .. }
+        | Op::RestoreAddedVersion { .. }
+        | Op::PurgeAddedVersion { .. }
+        | Op::CutOver { .. }
+        | Op::RemoveCopy { .. }
+        | Op::ChangeAlias { to: None, .. }
+        | Op::PutMember { .. }
+        | Op::ConfirmMemberStopped { .. }
+        | Op::CompleteDeletion { .. }
+        | Op::ExpireMember { .. }
+        | Op::ChangeEssentialKey { .. }
+        | Op::ChangeSites { .. }
+        | Op::AddAdmin { .. }
+        | Op::RemoveAdmin { .. }
+        | Op::EraseDeletedKeys => true,
+        #[cfg(debug_assertions)]
+        Op::Note { .. } => true,
     };
     is_valid.then_some(()).ok_or(Rejection::InvalidName)
 }

@@ -126,7 +126,70 @@ impl Batch<'_> {
             Op::MergeKeys { name, .. }
             | Op::MergeVersion { name, .. }
             | Op::AddRemovedKey { name, .. } => self.remove_recording_start(name),
-            _ => {}
+            Op::Bootstrap { .. }
+            | Op::CreateKey { .. }
+            | Op::DeleteKey { .. }
+            | Op::PutPolicy { .. }
+            | Op::DeletePolicy { .. }
+            | Op::AssignIdentity { .. }
+            | Op::DeleteIdentity { .. }
+            | Op::BeginRootRotation { .. }
+            | Op::Reseal { .. }
+            | Op::EndRootRotation { .. }
+            | Op::AcquireClaim { .. }
+            | Op::ReleaseClaim { .. }
+            | Op::BeginRestore { .. }
+            | Op::LoadKey { .. }
+            | Op::LoadPolicy { .. }
+            | Op::LoadIdentity { .. }
+            | Op::EndRestore { .. }
+            | Op::TakeOverClaim { .. }
+            | Op::ResealClaim { .. }
+            | Op::BeginMigration { .. }
+            | Op::CompleteMigration { .. }
+            | Op::EndMigration { .. }
+            | Op::CreateCopy { .. }
+            | Op::DeleteCopy { .. }
+            | Op::RaiseLevel { .. }
+            | Op::AddVersion { .. }
+            | Op::UseVersion { .. }
+            | Op::LoadVersion { .. }
+            | Op::LoadSettings { .. }
+            | Op::LoadRemovedKey { .. }
+            | Op::LoadRemovedVersion { .. }
+            | Op::LoadHours { .. }
+            | Op::RemoveKey { .. }
+            | Op::RestoreKey { .. }
+            | Op::RestoreKeyAs { .. }
+            | Op::PurgeKey { .. }
+            | Op::ResealRemoved { .. }
+            | Op::ChangeSetting { .. }
+            | Op::ChangeVersion { .. }
+            | Op::PurgeVersion { .. }
+            | Op::NoteUses { .. }
+            | Op::PassHour { .. }
+            | Op::RemoveKeyRestorably { .. }
+            | Op::RestoreKeyGroupAs { .. }
+            | Op::RestoreAddedVersion { .. }
+            | Op::PurgeAddedVersion { .. }
+            | Op::CutOver { .. }
+            | Op::RemoveCopy { .. }
+            | Op::EditKey { .. }
+            | Op::ChangeAlias { .. }
+            | Op::LoadAttributes { .. }
+            | Op::MergeAttributes { .. }
+            | Op::RestoreKeyDisabled { .. }
+            | Op::PutMember { .. }
+            | Op::ConfirmMemberStopped { .. }
+            | Op::CompleteDeletion { .. }
+            | Op::ExpireMember { .. }
+            | Op::ChangeEssentialKey { .. }
+            | Op::ChangeSites { .. }
+            | Op::AddAdmin { .. }
+            | Op::RemoveAdmin { .. }
+            | Op::EraseDeletedKeys => {}
+            #[cfg(debug_assertions)]
+            Op::Note { .. } => {}
         }
     }
 
