@@ -39,7 +39,7 @@ pub(crate) fn loss_since(
     let names = old.key_names().into_iter();
     for name in names.filter(|name| old.named_keys(name) != new.named_keys(name)) {
         let plan = plan(old, &new, seals, name)?;
-        if plan.has_unknown_secret {
+        if plan.has_unknown_material {
             return Ok(Some(match new.remembers_deletions_since(old) {
                 true => Loss::Keys,
                 false => Loss::Undecided,
@@ -51,7 +51,7 @@ pub(crate) fn loss_since(
                 .removed_keys_of(name)
                 .any(|(_, key)| is_restorable(key))
         });
-        has_unknown_removed_key |= is_needed && plan.has_unknown_removed_secret;
+        has_unknown_removed_key |= is_needed && plan.has_unknown_removed_material;
         has_lost_settings |= plan.has_unknown_settings;
     }
 
@@ -65,7 +65,7 @@ pub(crate) fn loss_since(
 /// external keystore, policies count instead.
 pub(crate) fn lacks_keys_of(other: &State, current: &State, seals: &RecordSealer) -> bool {
     let is_known =
-        |name| plan(other, current, seals, name).is_ok_and(|plan| !plan.has_unknown_secret);
+        |name| plan(other, current, seals, name).is_ok_and(|plan| !plan.has_unknown_material);
     match current.keys_elsewhere() {
         true => current.counts().policies == 0 && other.counts().policies > 0,
         false => !other.key_names().into_iter().all(is_known),

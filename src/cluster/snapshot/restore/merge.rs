@@ -14,7 +14,7 @@ use keswick_state_machine::{Outcome, Proposal, Rejection, RestoreId, State};
 use keswick_wire::kv::IMPORT_SECRET_PATH;
 
 use super::loss::loss_since;
-use super::merge_plan::{MergeConflict, Plan, Step, plan};
+use super::merge_plan::{MergeConflict, Plan, Step, Usage, plan};
 use super::{RestoreCoordinator, RestoreError};
 use crate::keys::keystore::SEAL_ATTEMPTS_MAX;
 use crate::limits::RESEAL_BATCH;
@@ -69,9 +69,9 @@ impl MergeReport {
     /// Adds `name` to the report's missing or removed keys, depending on which kind of key the step
     /// changes.
     fn add_change(&mut self, name: &str, step: &Step) {
-        match step.is_current {
-            true => self.missing.insert(name.to_owned()),
-            false => self.removed.insert(name.to_owned()),
+        match step.usage {
+            Usage::InUse => self.missing.insert(name.to_owned()),
+            Usage::Removed => self.removed.insert(name.to_owned()),
         };
     }
 }
@@ -293,7 +293,7 @@ pub(super) fn compare(
         let differs =
             plan.is_deleted || !plan.conflicts.is_empty() || merged.missing.contains(name);
         merged.same += usize::from(snapshot.key(name).is_some() && !differs);
-        merged.has_lost_keys |= plan.has_unknown_secret;
+        merged.has_lost_keys |= plan.has_unknown_material;
     }
 
     merged.has_lost_keys &= cluster.remembers_deletions_since(snapshot);

@@ -1,17 +1,26 @@
 //! Tests of merge plans. They apply the plans directly to states, without a running cluster.
 
+mod equivalence;
+mod former;
 mod histories;
 mod properties;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEY_REMOVED_MAX;
+use keswick_base::secret::SecretBytes;
 use keswick_crypto::aws_secret_record::{Salts, name_of};
 use keswick_crypto::key_version::KeyVersion;
-use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
+use keswick_crypto::secret_value::SecretValue;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_state_machine::level::{KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL};
 use keswick_state_machine::{
-    Command, KeyKind, KeyRecord, Level, Outcome, Proposal, Rejection, SealedVersion, SettingChange,
-    VersionChange,
+    Command, KeyKind, KeyRecord, Level, MergedRecord, Outcome, Proposal, Rejection, RemovedStage,
+    Sealed, SealedVersion, SettingChange, VersionChange, VersionRecord, VersionStage, WholeKey,
 };
 
+use super::sides::Entry;
 use super::*;
+use crate::keys::versions::{erased_first_version, open_version, seal_version};
 use crate::snapshot::restore::merge::{MergeReport, compare};
 use crate::test_samples;
 

@@ -1,0 +1,147 @@
+//! Names the situation of each key or secret of the snapshot. Nothing here changes a plan.
+
+use keswick_base::limits::KEY_REMOVED_MAX;
+use keswick_state_machine::{ADDED_KEYS_MAX, RequestId};
+
+use super::key_comparison::{diverged_versions, is_same_key};
+use super::sides::{Entry, Sides, Usage};
+use crate::root_key::seals::SealError;
+
+/// The result of the search for a source's counterpart.
+pub(super) enum Counterpart<'a> {
+    /// The cluster has the same key or secret. Either side may have further versions.
+    Same(&'a Entry),
+    /// The counterpart has other material.
+    Different,
+    Absent,
+}
+
+/// The situation of a source that is no added key. An [`Entry`] is its counterpart.
+#[derive(Clone, Copy)]
+pub(super) enum Case<'a> {
+    /// The cluster uses the source, whether or not the snapshot does.
+    InUse(&'a Entry),
+    /// Both sides have removed the source.
+    RemovedOnBothSides(&'a Entry),
+    /// The source is current, but the cluster has removed it. Its name is free.
+    RemovedInCluster(&'a Entry),
+    /// The source is current, but the cluster has removed it, and has used its name again.
+    Replaced(&'a Entry),
+    /// The cluster has other material in the place of the source.
+    Conflicting,
+    /// The cluster has deleted the source for good, and has used its name again.
+    PurgedAndReplaced,
+    /// The cluster has deleted the source for good.
+    Purged,
+    /// The cluster knows nothing of the source.
+    Missing,
+    /// The source is removed and missing, but its name has as many removed keys as are allowed.
+    NoCapacity,
+}
+
+/// The situation of a source that is an added key. An [`Entry`] is its counterpart.
+#[derive(Clone, Copy)]
+pub(super) enum AddedCase<'a> {
+    /// The cluster has the source as part of the same owner.
+    Attached(&'a Entry),
+    /// The cluster has the source, but not as part of that owner.
+    Detached(&'a Entry),
+    /// The cluster has a key with the source's ID, but with other material in a version.
+    Conflicting { is_attached: bool },
+    /// The cluster has deleted the source for good.
+    Purged,
+    /// The cluster knows nothing of the source.
+    Missing,
+    /// The source is missing, but its owner has as many added keys as are allowed.
+    NoCapacity,
+}
+
+/// Returns each source that is no added key with its case. `find` looks for a counterpart.
+pub(super) fn cases<'a>(
+    sides: &'a Sides<'a>,
+    find: fn(&'a Sides<'a>, &Entry) -> Result<Counterpart<'a>, SealError>,
+) -> Result<Vec<(&'a Entry, Case<'a>)>, SealError> {
+    let cluster = &sides.cluster;
+    let removed = cluster.without_owner().filter(|entry| !entry.is_current());
+    let mut removed_count = removed.count();
+
+    let mut cases = Vec::new();
+    for source in sides.snapshot.without_owner() {
+        let is_purged = cluster.state.has_deleted(source.id());
+        let case = match find(sides, source)? {
+            Counterpart::Same(same) if cluster.usage(same) == Usage::InUse => Case::InUse(same),
+            Counterpart::Same(same) if !source.is_current() => Case::RemovedOnBothSides(same),
+            Counterpart::Same(same) if cluster.current().is_some() => Case::Replaced(same),
+            Counterpart::Same(same) => Case::RemovedInCluster(same),
+            Counterpart::Different if is_purged => Case::PurgedAndReplaced,
+            Counterpart::Different => Case::Conflicting,
+            Counterpart::Absent if is_purged => Case::Purged,
+            Counterpart::Absent if source.is_current() => Case::Missing,
+            Counterpart::Absent if removed_count >= KEY_REMOVED_MAX => Case::NoCapacity,
+            Counterpart::Absent => {
+                removed_count += 1;
+                Case::Missing
+            }
+        };
+        cases.push((source, case));
+    }
+    Ok(cases)
+}
+
+/// Looks for the counterpart of a key: the key with its ID, or the current key if the source is
+/// current too.
+pub(super) fn counterpart_of_key<'a>(
+    sides: &'a Sides<'a>,
+    source: &Entry,
+) -> Result<Counterpart<'a>, SealError> {
+    let by_id = sides.cluster.find(source.id());
+    let by_name = sides.cluster.current().filter(|_| source.is_current());
+
+    // Prefer the current key to a removed one. A key that was migrated out of the cluster and back
+    // has a new ID, and its former ID may belong to a removed copy.
+    let added = by_id.filter(|entry| entry.owner().is_some());
+    for candidate in [added.or(by_name), by_id].into_iter().flatten() {
+        if is_same_key(sides, source, candidate)? {
+            return Ok(Counterpart::Same(candidate));
+        }
+    }
+
+    Ok(match by_id.or(by_name) {
+        Some(_) => Counterpart::Different,
+        None => Counterpart::Absent,
+    })
+}
+
+/// Returns each of the added keys `sources` with its case. They belong to the cluster's key `owner`.
+pub(super) fn added_cases<'a>(
+    sides: &'a Sides<'a>,
+    sources: impl Iterator<Item = &'a Entry>,
+    owner: RequestId,
+) -> Result<Vec<(&'a Entry, AddedCase<'a>)>, SealError> {
+    let cluster = &sides.cluster;
+    let mut added_count = cluster.added_to(owner).count();
+
+    let mut cases = Vec::new();
+    for source in sources {
+        let case = match cluster.find(source.id()) {
+            Some(counterpart) => {
+                let is_attached = counterpart.owner_or_id() == owner;
+                let is_same = is_same_key(sides, source, counterpart)?
+                    && diverged_versions(sides, source, counterpart)?.is_empty();
+                match (is_same, is_attached) {
+                    (true, true) => AddedCase::Attached(counterpart),
+                    (true, false) => AddedCase::Detached(counterpart),
+                    (false, _) => AddedCase::Conflicting { is_attached },
+                }
+            }
+            None if cluster.state.has_deleted(source.id()) => AddedCase::Purged,
+            None if added_count >= ADDED_KEYS_MAX => AddedCase::NoCapacity,
+            None => {
+                added_count += 1;
+                AddedCase::Missing
+            }
+        };
+        cases.push((source, case));
+    }
+    Ok(cases)
+}

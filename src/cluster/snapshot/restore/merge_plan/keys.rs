@@ -1,0 +1,311 @@
+//! The action for each case of a key.
+
+use std::collections::BTreeSet;
+
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_state_machine::level::REMOVED_KEY_RULES_LEVEL;
+use keswick_state_machine::{
+    KeyAttributes, KeyRecord, KeySettings, MergedKey, MergedRecord, Op, RequestId, State,
+    VersionRecord, VersionStage,
+};
+
+use super::cases::{AddedCase, Case, added_cases, cases, counterpart_of_key};
+use super::key_comparison::diverged_versions;
+use super::sides::{Entry, Sides, Usage};
+use super::{MergeConflict, Plan};
+use crate::root_key::seals::SealError;
+
+/// Plans the merge of all keys of one name.
+pub(super) fn plan(sides: &Sides<'_>) -> Result<Plan, SealError> {
+    let mut planner = Planner {
+        sides,
+        plan: Plan::default(),
+    };
+    for (source, case) in cases(sides, counterpart_of_key)? {
+        planner.merge(source, case)?;
+    }
+    Ok(planner.plan)
+}
+
+struct Planner<'a> {
+    sides: &'a Sides<'a>,
+    plan: Plan,
+}
+
+impl Planner<'_> {
+    fn merge(&mut self, source: &Entry, case: Case<'_>) -> Result<(), SealError> {
+        let usage = self.sides.snapshot.usage(source);
+        match case {
+            Case::InUse(counterpart) | Case::RemovedOnBothSides(counterpart) => {
+                self.complete(source, counterpart)?;
+            }
+            Case::RemovedInCluster(counterpart) => {
+                self.complete(source, counterpart)?;
+                self.plan.is_deleted = true;
+            }
+            Case::Replaced(counterpart) => {
+                self.complete(source, counterpart)?;
+                self.plan.report(MergeConflict::NotAdded);
+            }
+            Case::Conflicting => self.plan.leave_out_material(MergeConflict::OtherKey, usage),
+            Case::PurgedAndReplaced => self.plan.report(MergeConflict::OtherKey),
+            Case::Purged => self.plan.is_deleted |= usage == Usage::InUse,
+            Case::Missing => self.create(source, usage)?,
+            Case::NoCapacity => self.plan.leave_out_material(MergeConflict::TooMany, usage),
+        }
+
+        Ok(())
+    }
+
+    /// Creates `source` together with its added keys.
+    fn create(&mut self, source: &Entry, usage: Usage) -> Result<(), SealError> {
+        let sides = self.sides;
+        self.check_attributes(source, source.id(), usage);
+
+        let added = Vec::from_iter(sides.snapshot.added_to(source.id()));
+        let mut keys = vec![sides.copy(source)?];
+        keys.extend(self.merge_added(&added, source.id(), usage)?);
+
+        self.store(keys, usage);
+        Ok(())
+    }
+
+    /// Gives `counterpart` the attributes, versions and added keys that only `source` has.
+    ///
+    /// If both have different versions under one number, the counterpart keeps its own. Those of
+    /// the source become one more added key, so that they decrypt too.
+    fn complete(&mut self, source: &Entry, counterpart: &Entry) -> Result<(), SealError> {
+        let sides = self.sides;
+        let usage = sides.cluster.usage(counterpart);
+
+        let diverged = diverged_versions(sides, source, counterpart)?;
+        let is_signing_key = source.key.record.signing_type().is_some();
+        if !diverged.is_empty() && is_signing_key && usage == Usage::InUse {
+            self.plan.report(MergeConflict::OtherSigningVersion);
+        }
+
+        let mut rest = source.clone();
+        rest.key
+            .versions
+            .retain(|(number, _)| !diverged.contains(number));
+        self.merge_attributes_and_versions(&rest, counterpart, usage)?;
+
+        let diverged = sides.versions_as_added_key(source, &diverged)?;
+        let added = Vec::from_iter(sides.snapshot.added_to(source.id()).chain(&diverged));
+        let missing = self.merge_added(&added, counterpart.owner_or_id(), usage)?;
+        self.store(missing, usage);
+        Ok(())
+    }
+
+    /// Merges the added keys `sources` into the cluster's key `owner`, which has `usage`. Returns
+    /// copies of the missing ones, which the caller must store.
+    fn merge_added(
+        &mut self,
+        sources: &[&Entry],
+        owner: RequestId,
+        usage: Usage,
+    ) -> Result<Vec<MergedKey>, SealError> {
+        let mut missing = Vec::new();
+        for (source, case) in added_cases(self.sides, sources.iter().copied(), owner)? {
+            match case {
+                AddedCase::Attached(counterpart) => {
+                    self.merge_attributes_and_versions(source, counterpart, usage)?;
+                }
+                AddedCase::Detached(counterpart) => {
+                    self.merge_attributes_and_versions(source, counterpart, Usage::Removed)?;
+                    self.report_detached(usage);
+                }
+                AddedCase::Conflicting { is_attached } => {
+                    self.plan.report(MergeConflict::OtherKey);
+                    if !is_attached {
+                        self.report_detached(usage);
+                    }
+                }
+                AddedCase::Purged => self.plan.is_deleted |= usage == Usage::InUse,
+                AddedCase::Missing => {
+                    self.check_attributes(source, source.id(), usage);
+                    missing.push(self.sides.copy_as_added(source, owner)?);
+                }
+                AddedCase::NoCapacity => {
+                    self.plan.leave_out_material(MergeConflict::TooMany, usage)
+                }
+            }
+        }
+
+        Ok(missing)
+    }
+
+    /// Asks the operator to add a key to its owner, if the owner is in use.
+    fn report_detached(&mut self, owner_usage: Usage) {
+        if owner_usage == Usage::InUse {
+            self.plan.has_unknown_settings = true;
+            self.plan.report(MergeConflict::NotAdded);
+        }
+    }
+
+    /// Stores the new `keys` in one step.
+    fn store(&mut self, keys: Vec<MergedKey>, usage: Usage) {
+        let name = self.sides.name.to_owned();
+        if let [key] = &keys[..]
+            && let Some(record) = self.record_for_create_key(key)
+        {
+            let id = record.request_id;
+            self.plan
+                .add_material(Op::CreateKey { name, record }, Some(id), usage);
+        } else if !keys.is_empty() {
+            self.plan
+                .add_material(Op::MergeKeys { name, keys }, None, usage);
+        }
+    }
+
+    /// Returns the record of `key` if `CreateKey`, which every feature level supports, can store
+    /// it. The next plan then adds all later versions.
+    fn record_for_create_key(&self, key: &MergedKey) -> Option<KeyRecord> {
+        let MergedRecord::Current(record, settings) = &key.record else {
+            return None;
+        };
+
+        // The first version must be able to encrypt, which one from Vault is not.
+        let is_first_enabled = key
+            .versions
+            .iter()
+            .all(|(number, _)| *number > FIRST_VERSION);
+        let is_plain =
+            *settings == KeySettings::default() && is_first_enabled && !record.is_imported();
+
+        // A takeover blocks `CreateKey`, and so does a remembered rejection of the key's ID.
+        let cluster = self.sides.cluster.state;
+        let is_blocked = cluster.awaits_merge() || cluster.has_rejected(record.request_id);
+        (is_plain && !is_blocked).then(|| record.clone())
+    }
+
+    /// Copies the attributes if `counterpart` never had any, and the versions that it lacks.
+    fn merge_attributes_and_versions(
+        &mut self,
+        source: &Entry,
+        counterpart: &Entry,
+        usage: Usage,
+    ) -> Result<(), SealError> {
+        let name = self.sides.name;
+        let key = counterpart.id();
+        if counterpart.key.attributes.is_none()
+            && let Some(attributes) = self.check_attributes(source, key, usage)
+        {
+            let name = name.to_owned();
+            let op = Op::MergeAttributes {
+                name,
+                key,
+                attributes,
+            };
+            self.plan.change_settings(op, usage);
+        }
+
+        for (number, version) in source.later_versions() {
+            let Some(known) = counterpart.key.version(number) else {
+                self.add_version(counterpart, number, version, usage)?;
+                continue;
+            };
+
+            let awaits_activation =
+                version.stage == VersionStage::Used && known.stage == VersionStage::Added;
+            if awaits_activation && counterpart.is_current() {
+                let name = name.to_owned();
+                self.plan
+                    .change_settings(Op::UseVersion { name, key, number }, Usage::InUse);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_version(
+        &mut self,
+        counterpart: &Entry,
+        number: u32,
+        version: &VersionRecord,
+        usage: Usage,
+    ) -> Result<(), SealError> {
+        // All members must have a version before it encrypts, so a later plan activates it.
+        let mut record = self.sides.copy_version(number, version)?;
+        let would_encrypt = counterpart.is_current()
+            && record.stage == VersionStage::Used
+            && number > counterpart.key.encrypting_version();
+        if would_encrypt {
+            record.stage = VersionStage::Added;
+        }
+
+        let name = self.sides.name.to_owned();
+        let key = counterpart.id();
+        if self.accepts_add_version(counterpart, number) {
+            let op = Op::AddVersion {
+                name,
+                key,
+                number,
+                record,
+            };
+            self.plan.add_material(op, Some(version.request_id), usage);
+        } else {
+            let op = Op::MergeVersion {
+                name,
+                key,
+                number,
+                record,
+            };
+            self.plan.add_material(op, None, usage);
+        }
+        Ok(())
+    }
+
+    /// Returns whether `AddVersion`, which needs a lower feature level than `MergeVersion`, can add
+    /// the version `number`. It only appends to the current key, and a takeover blocks it.
+    fn accepts_add_version(&self, counterpart: &Entry, number: u32) -> bool {
+        let cluster = self.sides.cluster.state;
+        let highest = counterpart.key.versions.last();
+        let next = match cluster.level() >= REMOVED_KEY_RULES_LEVEL {
+            true => cluster.next_version(self.sides.name).unwrap_or_default(),
+            false => highest.map_or(0, |(highest, _)| highest + 1),
+        };
+        counterpart.is_current() && number >= next && !cluster.awaits_merge()
+    }
+
+    /// Reports the attributes of `source` that the cluster's `key` can't get. Returns the others,
+    /// or `None` if the source has none or the cluster has no space for them.
+    fn check_attributes(
+        &mut self,
+        source: &Entry,
+        key: RequestId,
+        usage: Usage,
+    ) -> Option<KeyAttributes> {
+        let mut attributes = source.key.attributes.clone()?;
+        self.plan.has_unknown_settings |= usage == Usage::InUse;
+
+        let wanted = attributes.aliases.len();
+        attributes
+            .aliases
+            .retain(|alias| !self.is_alias_taken(alias));
+        if attributes.aliases.len() < wanted {
+            self.plan.report(MergeConflict::AliasTaken);
+        }
+
+        let cluster = self.sides.cluster.state;
+        if cluster
+            .check_attribute_limits(self.sides.name, key, &attributes)
+            .is_err()
+        {
+            self.plan.report(MergeConflict::TooManyAttributes);
+            return None;
+        }
+        Some(attributes)
+    }
+
+    /// Returns whether `alias` has another meaning in the cluster. A key of that name doesn't count
+    /// if it is in the snapshot too: it was then created after the alias, which keeps its meaning.
+    fn is_alias_taken(&self, alias: &str) -> bool {
+        let ids = |state: &State| {
+            BTreeSet::from_iter(Entry::all(state.named_keys(alias)).iter().map(Entry::id))
+        };
+
+        let cluster = self.sides.cluster.state;
+        cluster.alias_target(alias).is_some()
+            || !ids(cluster).is_subset(&ids(self.sides.snapshot.state))
+    }
+}

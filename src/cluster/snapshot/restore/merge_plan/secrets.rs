@@ -1,0 +1,139 @@
+//! Plans the merge of a KV secret.
+//!
+//! A secret has no attributes and no added keys. Clients read its versions by their numbers, so two
+//! values under one number are a conflict, and nothing of that secret is merged.
+
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::secret_value::SecretValue;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_state_machine::{Op, VersionRecord, VersionStage};
+
+use super::cases::{Case, Counterpart, cases};
+use super::sides::{Entry, Sides};
+use super::{MergeConflict, Plan};
+use crate::root_key::seals::SealError;
+
+/// Plans the merge of the current and the removed secrets of one path.
+pub(super) fn plan(sides: &Sides<'_>) -> Result<Plan, SealError> {
+    let mut plan = Plan::default();
+    for (source, case) in cases(sides, counterpart_of_secret)? {
+        let usage = sides.snapshot.usage(source);
+        match case {
+            Case::InUse(counterpart) | Case::RemovedOnBothSides(counterpart) => {
+                complete(sides, source, counterpart, &mut plan)?;
+            }
+            Case::RemovedInCluster(counterpart) => {
+                complete(sides, source, counterpart, &mut plan)?;
+                plan.is_deleted = true;
+            }
+            Case::Replaced(counterpart) => {
+                complete(sides, source, counterpart, &mut plan)?;
+                plan.report(MergeConflict::OtherSecret);
+            }
+            Case::Conflicting => plan.leave_out_material(MergeConflict::OtherSecret, usage),
+            Case::PurgedAndReplaced => plan.report(MergeConflict::OtherSecret),
+            Case::Purged => plan.is_deleted |= source.is_current(),
+            Case::Missing => {
+                let name = sides.name.to_owned();
+                let keys = vec![sides.copy(source)?];
+                plan.add_material(Op::MergeKeys { name, keys }, None, usage);
+            }
+            Case::NoCapacity => plan.leave_out_material(MergeConflict::TooMany, usage),
+        }
+    }
+
+    Ok(plan)
+}
+
+/// Gives `counterpart` the versions that only `source` has. Its deleted versions stay deleted.
+fn complete(
+    sides: &Sides<'_>,
+    source: &Entry,
+    counterpart: &Entry,
+    plan: &mut Plan,
+) -> Result<(), SealError> {
+    plan.is_deleted |= source.is_current() && hides_version(counterpart, source);
+
+    // Add the highest version first, so that no client takes another one for the latest.
+    for (number, version) in source.later_versions().rev() {
+        if counterpart.key.version(number).is_none() {
+            let op = Op::MergeVersion {
+                name: sides.name.to_owned(),
+                key: counterpart.id(),
+                number,
+                record: sides.copy_version(number, version)?,
+            };
+            plan.add_material(op, None, sides.cluster.usage(counterpart));
+        }
+    }
+    Ok(())
+}
+
+/// Looks for the secret with the ID of `source`, or else for the current secret if the source is
+/// current too.
+pub(super) fn counterpart_of_secret<'a>(
+    sides: &'a Sides<'a>,
+    source: &Entry,
+) -> Result<Counterpart<'a>, SealError> {
+    let by_path = sides.cluster.current().filter(|_| source.is_current());
+    Ok(match sides.cluster.find(source.id()).or(by_path) {
+        Some(found) if is_same_secret(sides, source, found)? => Counterpart::Same(found),
+        Some(_) => Counterpart::Different,
+        None => Counterpart::Absent,
+    })
+}
+
+/// Returns whether two secrets agree in all versions that both have.
+fn is_same_secret(
+    sides: &Sides<'_>,
+    source: &Entry,
+    counterpart: &Entry,
+) -> Result<bool, SealError> {
+    // Another import of a secret may never have had a version that the snapshot's import has.
+    let has_same_id = source.id() == counterpart.id();
+    if !has_same_id && hides_version(counterpart, source) {
+        return Ok(false);
+    }
+
+    // An erased first version keeps only its origin.
+    let firsts = sides.open_first_versions(source, counterpart)?;
+    let has_same_origin = decode(&firsts).is_some_and(|(one, other)| one.origin == other.origin);
+    let is_erased = source.is_first_version_erased() || counterpart.is_first_version_erased();
+    let is_first_same = firsts[0] == firsts[1] || (is_erased && (has_same_id || has_same_origin));
+    if !is_first_same {
+        return Ok(false);
+    }
+
+    for (number, version) in source.later_versions() {
+        let is_same = match counterpart.key.version(number) {
+            None => true,
+            Some(other) if other.sealed.is_empty() || version.sealed.is_empty() => {
+                other.request_id == version.request_id
+            }
+            Some(other) => {
+                let values = sides.open_both(number, &version.sealed, &other.sealed)?;
+                decode(&values).is_some_and(|(one, other)| one.json == other.json)
+            }
+        };
+        if !is_same {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn decode([one, other]: &[SecretBytes; 2]) -> Option<(SecretValue<'_>, SecretValue<'_>)> {
+    SecretValue::decode(one.expose()).zip(SecretValue::decode(other.expose()))
+}
+
+/// Returns whether `counterpart` has deleted or destroyed a version that is readable in `source`.
+fn hides_version(counterpart: &Entry, source: &Entry) -> bool {
+    let is_readable =
+        |version: &VersionRecord| matches!(version.stage, VersionStage::Added | VersionStage::Used);
+
+    counterpart.key.versions.iter().any(|(number, version)| {
+        // The first version has no record while it is readable.
+        let in_source = source.key.version(*number);
+        !is_readable(version) && in_source.map_or(*number == FIRST_VERSION, is_readable)
+    })
+}
