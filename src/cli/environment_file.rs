@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use keswick_base::name::is_valid_key_name;
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
+use keswick_base::text::quoting::shell_word;
 
 use super::connect::{CERT_FILE, KEY_FILE};
 use super::failure::Failure;
-use super::files;
-use super::terminal::output::shell_word;
 
 /// Name of the file with the certificates that clients trust.
 pub(crate) const SERVER_CERTIFICATES: &str = "servers.crt";

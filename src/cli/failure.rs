@@ -3,11 +3,11 @@
 use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
+use keswick_base::os::files::FileError;
 use keswick_client::ClientError;
 
 use super::args::usage;
 use super::connect::ConnectError;
-use super::files::FileError;
 use super::identity::IdentityError;
 use super::migrate::MigrateError;
 use super::terminal::hints::hint_for;

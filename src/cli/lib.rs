@@ -19,7 +19,6 @@ mod directory;
 mod environment_file;
 mod failure;
 mod file;
-mod files;
 mod glob;
 mod identity;
 mod init;

@@ -6,16 +6,17 @@ use std::sync::Once;
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::quote;
 use keswick_base::text::user_input::trim_input;
 use keswick_client::ClientError;
 use keswick_http_client::{RemoteError, Roots, TlsOptions};
 use keswick_providers::vault::SourceEngine;
 
 use crate::failure::Failure;
-use crate::files;
-use crate::terminal::output::{Output, print_note, quote};
+use crate::terminal::output::{Output, print_note};
 
 /// Number of keys or secrets that are copied at the same time.
 const CONCURRENT_COPIES: usize = 8;

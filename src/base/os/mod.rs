@@ -5,6 +5,7 @@
 
 pub mod atomic_file;
 pub mod device;
+pub mod files;
 pub mod free_space;
 pub mod host_name;
 pub mod input_file;

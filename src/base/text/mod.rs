@@ -5,5 +5,6 @@ pub mod decoding;
 pub mod duration;
 pub mod misplaced_secret;
 pub mod printable;
+pub mod quoting;
 pub mod redaction;
 pub mod user_input;

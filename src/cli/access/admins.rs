@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::{quote, shell_word};
 use keswick_client::{Client, ClientError};
 use serde::Serialize;
 use serde_json::json;
@@ -13,12 +15,12 @@ use super::credentials::Credentials;
 use super::list;
 use super::preset::Preset;
 use super::trust::Servers;
+use crate::connect;
 use crate::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE};
 use crate::environment_file::with_optional_key;
 use crate::failure::{Failure, OrFailure};
 use crate::identity::assignments;
-use crate::terminal::output::{Output, print_note, quote, shell_word};
-use crate::{connect, files};
+use crate::terminal::output::{Output, print_note};
 
 /// Returns the identity of the admin `name`, or `None` if there is no such admin.
 pub(super) async fn identity_of(

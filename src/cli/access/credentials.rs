@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::files::{self, replace_or_create};
 use keswick_base::secret::SecretString;
 use keswick_base::text::user_input;
 use keswick_crypto::api_key::ApiKey;
@@ -15,7 +16,6 @@ use crate::environment_file::{
     default_key_line,
 };
 use crate::failure::Failure;
-use crate::files::{self, replace_or_create};
 use crate::identity::{IdentityError, api_key_line, key_pair, read_api_key};
 use crate::server::args::SIDECAR_CONFIG;
 use crate::terminal::output::print_labeled_error;

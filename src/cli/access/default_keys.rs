@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use keswick_access::authz::policy::Policy;
+use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::KeyEditRequest;
@@ -19,7 +20,7 @@ use tokio::time::timeout;
 use super::preset::{Preset, default_key, default_key_rule, keys_of, recorded_default_key};
 use crate::failure::{Failure, OrFailure as _};
 use crate::identity::assignments::CONCURRENT_REQUESTS;
-use crate::terminal::output::{print_labeled_error, print_note, quote};
+use crate::terminal::output::{print_labeled_error, print_note};
 
 /// Time after which a command continues with the policies that it has read so far.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);

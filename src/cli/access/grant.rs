@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use keswick_access::authz::policy::Policy;
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::{quote, shell_word};
 use keswick_client::{Client, ClientError};
 use keswick_crypto::signing::SigningKeyType;
 use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
@@ -23,7 +24,7 @@ use crate::connect;
 use crate::directory::members::connect_to_all;
 use crate::environment_file::{DEFAULT_KEY, WrittenEnvironment};
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, print_labeled_error, quote, shell_word};
+use crate::terminal::output::{Output, print_labeled_error};
 
 /// Runs `kes access grant`.
 pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {

@@ -16,6 +16,7 @@ pub(crate) mod sidecar;
 mod trust;
 
 use keswick_base::name::is_valid_name;
+use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::POLICY_NOT_FOUND;
 use serde_json::json;
@@ -24,7 +25,7 @@ use self::args::{AccessCommand, RevokeArgs};
 use super::args::positional::Arguments;
 use super::connect;
 use super::failure::{Failure, OrFailure};
-use super::terminal::output::{Output, print_labeled_error, quote};
+use super::terminal::output::{Output, print_labeled_error};
 
 /// Runs `kes access`.
 pub(crate) async fn run(command: &AccessCommand) -> Result<(), Failure> {

@@ -3,11 +3,11 @@
 use std::str::FromStr;
 
 use keswick_base::name::is_valid_key_name;
+use keswick_base::text::quoting::quote;
 use keswick_base::text::user_input;
 use keswick_wire::policy::{Patterns, PolicyResponse};
 
 use super::secrets;
-use crate::terminal::output::quote;
 
 /// The route with which a sidecar checks the nodes. The preset `encrypt` may include it.
 pub(super) const SIDECAR_RULE: &str = "/v1/status";

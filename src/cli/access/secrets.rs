@@ -1,11 +1,12 @@
 //! The rules for KV secrets that `kes access grant --kv` writes.
 
 use keswick_base::secret_path::SecretPath;
+use keswick_base::text::quoting::quote;
 use keswick_base::text::user_input;
 use keswick_wire::kv::SecretRight;
 use keswick_wire::policy::PolicyResponse;
 
-use crate::terminal::output::{print_labeled_error, quote};
+use crate::terminal::output::print_labeled_error;
 
 /// Splits the values of `--kv` into patterns, or returns the message of a usage error.
 pub(super) fn patterns(lists: &[String]) -> Result<Vec<&str>, String> {

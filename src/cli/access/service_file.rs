@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use keswick_base::secret::SecretString;
+use keswick_base::text::quoting::shell_word;
 use keswick_crypto::api_key::ApiKey;
 
 use super::sidecar;
@@ -12,7 +13,6 @@ use crate::environment_file::{
     DEFAULT_KEY, EnvironmentFile, KES_VARIABLES, MINIO_VARIABLES, VAULT_VARIABLES,
     WrittenEnvironment,
 };
-use crate::terminal::output::shell_word;
 
 pub(super) const SERVICE_FILE: &str = "service.env";
 pub(super) const TENANT_FILE: &str = "tenant.env";

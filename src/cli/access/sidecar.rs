@@ -6,7 +6,9 @@ use std::path::Path;
 
 use keswick_access::authz::policy::Policy;
 use keswick_base::identity::Identity;
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
+use keswick_base::text::quoting::shell_word;
 use keswick_client::{Client, ClientConfig, Credentials, TrustedServerCertificates};
 use keswick_config::edit;
 use keswick_crypto::api_key::ApiKey;
@@ -19,10 +21,8 @@ use super::preset::SIDECAR_RULE;
 use crate::connect::{ConnectError, Connection};
 use crate::environment_file::EnvironmentFile;
 use crate::failure::Failure;
-use crate::files;
 use crate::identity::{IdentityError, key_pair};
 use crate::server::args::SIDECAR_CONFIG;
-use crate::terminal::output::shell_word;
 
 pub(super) const CERTIFICATE_FILE: &str = "sidecar.crt";
 const KEY_FILE: &str = "sidecar.key";

@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 
 use super::args::GrantArgs;
@@ -17,7 +18,7 @@ use crate::directory::certificates::{
 use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY};
 use crate::environment_file::{SERVER_CERTIFICATES, absolute_directory};
 use crate::failure::Failure;
-use crate::terminal::output::{print_note, quote};
+use crate::terminal::output::print_note;
 
 /// How an application reaches and verifies the servers.
 pub(super) struct Servers {

@@ -1,8 +1,7 @@
 //! Parses and formats command-line durations, with the syntax and the error messages of Go.
 
 use keswick_base::text::duration::GoDuration;
-
-use crate::terminal::output::quote;
+use keswick_base::text::quoting::quote;
 
 /// Parses the value of a duration flag.
 ///

@@ -7,11 +7,11 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches};
+use keswick_base::text::quoting::quote;
 
 use super::{Cli, guesses, headings};
 use crate::args;
 use crate::failure::Failure;
-use crate::terminal::output::quote;
 
 /// Commands whose error messages have no `--help` hint.
 const WITHOUT_HINT: [&str; 2] = ["kes ls", "kes identity"];

@@ -7,6 +7,7 @@ use keswick_access::audit::search::{activity_of, names_client, time_order};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::quote;
 use keswick_wire::audit_search::{Activity, AuditQuery, RecordPeriod};
 
 use super::args::AuditSearchArgs;
@@ -15,7 +16,7 @@ use super::filters::is_without_key;
 use super::searched_log::{SearchedLog, at_servers, in_files};
 use crate::connect;
 use crate::failure::Failure;
-use crate::terminal::output::{Output, print_note, print_stderr, quote, table};
+use crate::terminal::output::{Output, print_note, print_stderr, table};
 
 /// Maximum number of rows in the summary.
 const ROWS_MAX: usize = 20_000;

@@ -1,13 +1,13 @@
 //! `kes cluster join-secret`, which creates the secret that cluster nodes use to authenticate each
 //! other.
 
+use keswick_base::os::files;
 use keswick_crypto::at_rest::JoinSecret;
 use zeroize::Zeroizing;
 
 use super::args::JoinSecretNewArgs;
 use crate::args::positional::Arguments;
 use crate::failure::Failure;
-use crate::files;
 use crate::identity::IdentityError;
 use crate::terminal::output::Output;
 

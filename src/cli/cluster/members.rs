@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_diagnosis::risk_of_voter_sites;
 use keswick_wire::cluster::{ClusterStatus, MemberStatus};
@@ -12,7 +13,7 @@ use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
 use crate::directory::{self, ADMIN_ENVIRONMENT, members};
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{self, print_labeled_error, print_note, quote, report_change};
+use crate::terminal::output::{self, print_labeled_error, print_note, report_change};
 use crate::terminal::progress::with_progress;
 
 /// The next step for a cluster that grows from one node to three.

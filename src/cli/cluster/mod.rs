@@ -21,6 +21,7 @@ mod status;
 
 use std::path::Path;
 
+use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_wire::cluster::JoinRequest;
 use serde_json::json;
@@ -32,7 +33,7 @@ use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::init::args::{AddArgs, SaveIdArgs};
 use super::init::{add_node, save_id};
-use super::terminal::output::{Output, print_note, quote, report_change};
+use super::terminal::output::{Output, print_note, report_change};
 use super::terminal::progress::with_progress;
 use super::terminal::watch::watch;
 use super::{block_on, deploy, diagnose};

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_client::Client;
 use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
@@ -17,7 +18,7 @@ use crate::failure::{Failure, OrFailure};
 use crate::identity::IdentityError;
 use crate::terminal::output::{Output, Style, print_labeled_error, print_note};
 use crate::terminal::progress::with_progress;
-use crate::{block_on, directory, files};
+use crate::{block_on, directory};
 
 /// Runs `kes cluster root-key new`.
 pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {

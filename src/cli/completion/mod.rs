@@ -9,10 +9,11 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum as _;
+use keswick_base::text::quoting::quote;
 
 use super::args::{CompletionArgs, Shell};
 use super::failure::Failure;
-use super::terminal::output::{EnvLookup, Output, quote};
+use super::terminal::output::{EnvLookup, Output};
 
 /// Runs `kes completion`, which prints a completion script.
 pub(crate) fn run(args: &CompletionArgs) -> Result<(), Failure> {

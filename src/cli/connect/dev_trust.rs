@@ -12,12 +12,11 @@ use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::files;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::pem;
 use rustls_pki_types::CertificateDer;
-
-use crate::files;
 
 /// Stores the certificate of the development server on `port` and returns the path of the file.
 ///

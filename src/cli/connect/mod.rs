@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use keswick_base::identity::Identity;
+use keswick_base::os::files::{self, FileError};
 use keswick_base::text::user_input;
 use keswick_client::{Client, ClientConfig, ClientError, Credentials, TrustedServerCertificates};
 use keswick_crypto::api_key::{ApiKey, ApiKeyError};
@@ -22,7 +23,6 @@ use rustls_pki_types::CertificateDer;
 
 use super::args::ConnectionFlags;
 use super::failure::Failure;
-use super::files::{self, FileError};
 use super::terminal::output::{print_labeled_error, print_stderr};
 use super::terminal::password;
 use super::terminal::progress::ERASE_LINE;

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use keswick_base::os::files;
 use keswick_base::secret::SecretBytes;
 use keswick_config::edit;
 use keswick_crypto::tls::pem;
@@ -16,7 +17,6 @@ use crate::directory::deployed::DeployedNode;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::{CONFIG_FILE, SERVICE_HOME, check_not_encrypted, refused};
 use crate::failure::Failure;
-use crate::files;
 
 /// The setting with the path of the root key file.
 pub(super) const ROOT_KEY_FILE: &str = "cluster.root_key.file";

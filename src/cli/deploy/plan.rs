@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::files;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_state_machine::MinimumRelease;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus};
@@ -21,7 +22,6 @@ use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
 use crate::directory::{CONFIG_FILE, check_not_encrypted, refused};
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::Failure;
-use crate::files;
 
 /// Maximum size of a [`Request`].
 const REQUEST_BYTES_MAX: u64 = 256 << 20;

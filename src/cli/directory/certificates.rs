@@ -8,7 +8,9 @@ use std::time::Duration;
 use std::{io, thread};
 
 use keswick_base::clock::Timestamp;
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
+use keswick_base::text::quoting::quote;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
 use keswick_crypto::tls::certificate::{self, CertificateRequest};
@@ -20,9 +22,8 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::Failure;
-use crate::files;
 use crate::identity::{IdentityError, key_pair};
-use crate::terminal::output::{print_labeled_error, quote};
+use crate::terminal::output::print_labeled_error;
 
 /// Name of the file with the key and the certificate of the authority. It never leaves the admin's
 /// directory.

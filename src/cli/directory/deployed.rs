@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use keswick_base::os::files;
 use keswick_wire::cluster::MemberStatus;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
-use crate::files;
 use crate::terminal::output::json;
 
 const RECORD_FILE: &str = "deployed.json";

@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
+use keswick_base::text::quoting::quote;
 use keswick_config::edit::{self, EditError};
 
 use super::node_config::NodeConfig;
 use crate::failure::Failure;
-use crate::files;
-use crate::terminal::output::{print_labeled_error, quote};
+use crate::terminal::output::print_labeled_error;
 
 pub(crate) const INVENTORY_FILE: &str = "inventory.yml";
 

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use keswick_base::clock::Timestamp;
+use keswick_base::os::files;
+use keswick_base::text::quoting::quote;
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
 use keswick_crypto::tls::certificate::not_after;
 
@@ -15,9 +17,7 @@ use super::node_config::NodeConfig;
 use super::refused;
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::Failure;
-use crate::files;
 use crate::identity::IdentityError;
-use crate::terminal::output::quote;
 
 /// Folder for the replaced key pairs. It is outside the nodes' directories, which are installed as
 /// a whole.

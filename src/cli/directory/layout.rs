@@ -3,11 +3,11 @@
 use std::collections::HashSet;
 
 use keswick_base::identity::Identity;
+use keswick_base::text::quoting::quote;
 use keswick_base::text::user_input;
 use rustls_pki_types::ServerName;
 
 use crate::args::InitArgs;
-use crate::terminal::output::quote;
 
 /// Distance between the ports of two nodes on one machine.
 pub(crate) const PORT_STEP: u16 = 10;

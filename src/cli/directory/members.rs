@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_wire::cluster::MemberStatus;
 
@@ -16,7 +17,6 @@ use crate::args::flags::ConnectionFlags;
 use crate::connect::{self, Connection};
 use crate::environment_file::with_server;
 use crate::failure::Failure;
-use crate::files;
 use crate::terminal::output::{print_labeled_error, print_note};
 
 /// Adds `node` to the lists of `directory`.

@@ -17,8 +17,10 @@ pub(crate) mod running_cluster;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::files;
+
+use crate::connect;
 use crate::failure::Failure;
-use crate::{connect, files};
 
 pub(crate) const DEFAULT_DIRECTORY: &str = "kes-cluster";
 pub(crate) const ADMIN_KEY_FILE: &str = "admin.apikey";

@@ -4,7 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use keswick_base::name::is_valid_name;
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
+use keswick_base::text::quoting::quote;
 use keswick_config::{edit, env};
 use keswick_wire::cluster::MemberStatus;
 
@@ -12,8 +14,6 @@ use super::certificates::{CERTIFICATE_FILE, KEY_FILE};
 use super::layout::PlannedNode;
 use super::{CONFIG_FILE, REMOVED_MARKER, check_not_encrypted, node_directories, node_folders};
 use crate::failure::Failure;
-use crate::files;
-use crate::terminal::output::quote;
 
 /// The text of a node's configuration. Settings are named by their path, such as `cluster.name`.
 #[derive(Clone)]

@@ -4,11 +4,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_node::RootKeyFile;
 
 use crate::failure::Failure;
-use crate::files;
 
 const FOLDER: &str = "root-keys";
 

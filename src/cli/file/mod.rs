@@ -11,7 +11,9 @@ use std::path::Path;
 
 use age::{DecryptError, Encryptor};
 use keswick_base::name::is_valid_key_name;
+use keswick_base::os::files::failed;
 use keswick_base::secret::{Key256, SecretBytes};
+use keswick_base::text::quoting::quote;
 use keswick_wire::error::DECRYPT_FAILED;
 
 use self::args::{FileCommand, StreamArgs};
@@ -19,8 +21,6 @@ use self::recipient::{CONTEXT, EncryptedDataKey, FileDataKey};
 use self::transfer::{Input, StreamError};
 use super::connect;
 use super::failure::{Failure, OrFailure};
-use super::files::failed;
-use super::terminal::output::quote;
 
 /// Maximum size of the header of an encrypted file. Ours have less than 1 KiB.
 const HEADER_BYTES_MAX: u64 = 16 << 10;

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use keswick_base::os::files::failed;
 use keswick_base::os::input_file;
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE};
 use keswick_base::os::system;
@@ -19,7 +20,6 @@ use zeroize::Zeroizing;
 
 use super::args::StreamArgs;
 use crate::failure::Failure;
-use crate::files::failed;
 use crate::signals::stop_signal;
 use crate::terminal::progress::with_progress_details;
 use crate::terminal::units::size;

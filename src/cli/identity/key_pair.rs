@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use keswick_base::os::files;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::duration::GoDuration;
 use keswick_base::text::redaction::has_key_prefix;
@@ -14,9 +15,9 @@ use keswick_crypto::tls::pem;
 use super::args::IdentityCertArgs;
 use super::{IdentityError, read_api_key};
 use crate::args::positional::Arguments;
+use crate::connect;
 use crate::failure::Failure;
 use crate::terminal::output::print_confirmation;
-use crate::{connect, files};
 
 /// Lifetime of certificates that nothing renews: ten years.
 pub(crate) const LONG_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);

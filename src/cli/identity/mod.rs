@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keswick_base::identity::Identity;
+use keswick_base::os::files::{self, FileError};
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::redaction::API_KEY_PREFIX;
 use keswick_base::text::{decoding, user_input};
@@ -27,7 +28,6 @@ use rustls_pki_types::CertificateDer;
 use self::key_pair::KeyPairFiles;
 use super::args::{IdentityArgs, IdentityCommand, IdentityNewArgs};
 use super::failure::Failure;
-use super::files::{self, FileError};
 use super::policy::change;
 use super::terminal::output::{Output, Style};
 use super::terminal::password;

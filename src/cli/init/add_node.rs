@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keswick_base::name::is_valid_name;
+use keswick_base::os::files;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::quoting::{quote, shell_word};
 use keswick_client::{Client, ClientError};
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
 use keswick_wire::cluster::{ClusterStatus, JoinRequest};
@@ -17,6 +19,7 @@ use super::args::AddArgs;
 use super::{root_key_report, start_command};
 use crate::args::ConnectionFlags;
 use crate::args::positional::Arguments;
+use crate::connect;
 use crate::directory::certificates::{
     CERTIFICATE_FILE, KEY_FILE, add_trusted, encode_certificates, is_signed_by, names_for,
     names_of, new_key_pair, read_certificates, trusted_authority,
@@ -30,9 +33,8 @@ use crate::directory::running_cluster::{RunningCluster, Verification};
 use crate::directory::{CONFIG_FILE, SERVICE_HOME, key_pairs, members, refused};
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, print_labeled_error, print_stderr, quote, shell_word};
+use crate::terminal::output::{Output, print_labeled_error, print_stderr};
 use crate::wait::{NotYet, check_not_blocked, wait_until};
-use crate::{connect, files};
 
 /// Name of the command in usage errors.
 const COMMAND: &str = "kes cluster add";

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::files;
 use keswick_base::os::input_file;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_crypto::at_rest::SnapshotHeader;
@@ -28,7 +29,6 @@ use crate::directory::{
 };
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::Failure;
-use crate::files;
 use crate::identity::{IdentityError, read_api_key};
 use crate::terminal::output::print_labeled_error;
 

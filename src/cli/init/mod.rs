@@ -12,7 +12,9 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
+use keswick_base::text::quoting::shell_word;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::at_rest::RootKey;
 use keswick_crypto::tls::pem;
@@ -25,9 +27,8 @@ use super::environment_file::{
     EnvironmentFile, SERVER_CERTIFICATES, absolute_directory, with_optional_key,
 };
 use super::failure::Failure;
-use super::files;
 use super::identity::{IdentityError, api_key_line};
-use super::terminal::output::{Output, shell_word};
+use super::terminal::output::Output;
 use crate::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
     new_key_pair,

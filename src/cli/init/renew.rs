@@ -10,6 +10,8 @@ use std::fs;
 use std::path::Path;
 use std::slice;
 
+use keswick_base::os::files;
+use keswick_base::text::quoting::{quote, shell_word};
 use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
 use keswick_crypto::tls::certificate::is_ca;
 
@@ -29,8 +31,7 @@ use crate::directory::running_cluster::{RunningCluster, Verification};
 use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY, members, refused};
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::Failure;
-use crate::files;
-use crate::terminal::output::{Output, print_labeled_error, print_note, quote, shell_word};
+use crate::terminal::output::{Output, print_labeled_error, print_note};
 
 /// Runs `kes cert renew`.
 pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {

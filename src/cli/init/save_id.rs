@@ -4,16 +4,17 @@
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::atomic_file::parent_of;
+use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_config::edit::{self, EditError};
 
 use super::args::{SaveIdArgs, parse_cluster_id};
+use crate::connect;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::RunningCluster;
 use crate::directory::{self, CONFIG_FILE, DEFAULT_DIRECTORY, inventory, node_directories};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::Output;
-use crate::{connect, files};
 
 /// Runs `kes cluster save-id`. No file is changed unless all of them pass the checks.
 pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {

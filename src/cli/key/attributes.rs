@@ -1,6 +1,7 @@
 //! `kes key edit`, and the lines of `kes key info` that show the attributes of a key.
 
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::quote;
 use keswick_wire::key::{KeyDescription, KeyEditRequest};
 use serde_json::json;
 
@@ -8,7 +9,7 @@ use crate::args::KeyEditArgs;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{quote, report_change};
+use crate::terminal::output::report_change;
 
 /// Runs `kes key edit`.
 pub(crate) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {

@@ -1,6 +1,7 @@
 //! `kes key create`.
 
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_crypto::signing::SigningKeyType;
 use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
@@ -11,7 +12,7 @@ use super::lifecycle::removal_text;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{print_labeled_error, quote, report_change};
+use crate::terminal::output::{print_labeled_error, report_change};
 
 pub(super) async fn run(args: &KeyCreateArgs) -> Result<(), Failure> {
     Arguments::new("kes key create", &args.keys.rest).required("key name")?;

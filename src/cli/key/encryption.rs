@@ -2,16 +2,18 @@
 
 use std::io::{self, IsTerminal as _};
 
+use keswick_base::os::files;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::quoting::quote;
 use keswick_base::text::{base64, decoding};
 use keswick_wire::response::parse_ciphertext;
 
 use super::args::{InputFlag, KeyCipherArgs, KeyDecryptArgs, KeyDekArgs, KeyHmacArgs};
 use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
+use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, json_object, print_labeled_error, print_note, quote};
-use crate::{connect, files};
+use crate::terminal::output::{Output, json_object, print_labeled_error, print_note};
 
 /// Size up to which a message and its context fit into a request.
 const MESSAGE_BYTES_MAX: usize = 749_970;

@@ -2,14 +2,16 @@
 
 use std::path::Path;
 
+use keswick_base::os::files;
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::text::quoting::quote;
 use keswick_base::text::{base64, decoding, user_input};
 
 use super::args::KeyImportArgs;
 use crate::args::positional::Arguments;
+use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, quote};
-use crate::{connect, files};
+use crate::terminal::output::Output;
 
 /// Runs `kes key import`.
 pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {

@@ -2,6 +2,7 @@
 
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_wire::error::KEY_NOT_FOUND;
@@ -19,8 +20,7 @@ use crate::args::{KeyRemoveArgs, KeyRotateArgs, KeyVersionCommand, NamesArgs};
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{
-    Output, is_interactive_session, print_labeled_error, print_note, print_stderr, quote,
-    report_change,
+    Output, is_interactive_session, print_labeled_error, print_note, print_stderr, report_change,
 };
 use crate::terminal::progress::with_progress;
 use crate::terminal::question::prompt_yes_no;

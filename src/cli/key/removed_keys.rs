@@ -1,6 +1,7 @@
 //! The `kes key` subcommands that list, restore and purge removed keys.
 
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_wire::error::KEY_EXISTS;
 use keswick_wire::key::{DeletedKeyDescription, RestoreOrPurgeRequest};
@@ -12,7 +13,7 @@ use crate::args::positional::Arguments;
 use crate::args::{KeyPurgeArgs, KeyRestoreArgs, ListArgs};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{
-    Output, is_interactive_session, print_note, print_stderr, quote, report_change,
+    Output, is_interactive_session, print_note, print_stderr, report_change,
 };
 use crate::terminal::question::prompt_yes_no;
 use crate::terminal::time;

@@ -2,6 +2,7 @@
 
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_crypto::aws_secret_record::Salts;
 use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
@@ -12,7 +13,7 @@ use super::args::KeyListArgs;
 use super::lifecycle::last_use_text;
 use crate::failure::{Failure, OrFailure as _};
 use crate::ls;
-use crate::terminal::output::{Output, print_note, quote, table};
+use crate::terminal::output::{Output, print_note, table};
 use crate::terminal::time;
 
 /// Maximum number of keys with unknown uses that are named.

@@ -7,6 +7,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::{ENCODED_BYTES_MAX, KEY_VERSIONS_MAX};
 use keswick_base::secret::SecretString;
 use keswick_base::secret_path::{InvalidSecretPath, SecretPath, is_valid_folder};
+use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_http_client::RemoteError;
 use keswick_providers::vault::{KvMetadata, KvSettings, KvSource, KvVersionMetadata};
@@ -16,7 +17,7 @@ use super::parse_prefix;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
-use crate::terminal::output::{print_labeled_error, quote};
+use crate::terminal::output::print_labeled_error;
 use crate::vault_source::{CopyError, CopyResult, copy_all};
 
 const COMMAND: &str = "kes kv import-vault";

@@ -4,6 +4,7 @@ pub(crate) mod args;
 mod import_vault;
 
 use keswick_base::secret_path::SecretPath;
+use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_wire::kv::{ListedSecret, ListingKind, SecretList, SecretTargetRequest};
 use serde_json::{Value, json};
@@ -13,9 +14,7 @@ use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
 use crate::key::removed_keys::{confirm_purge, format_hours, report_purge};
-use crate::terminal::output::{
-    Output, print_labeled_error, print_note, quote, report_change, table,
-};
+use crate::terminal::output::{Output, print_labeled_error, print_note, report_change, table};
 use crate::terminal::time::format_in_server_zone;
 
 /// Runs a command under `kes kv`.

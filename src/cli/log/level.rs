@@ -1,12 +1,13 @@
 //! `kes log level`: shows or temporarily changes the levels of a server's error log.
 
+use keswick_base::text::quoting::quote;
 use keswick_config::LogLevel;
 use keswick_wire::log_level::{LogLevels, ModuleLevel, ModuleLevelOverride};
 
 use crate::args::{LogLevelArgs, duration};
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, quote};
+use crate::terminal::output::Output;
 
 const COMMAND: &str = "kes log level";
 

@@ -9,7 +9,9 @@ use std::path::Path;
 use keswick_access::authz::policy::Policy;
 use keswick_api::ineffective_rules;
 use keswick_base::identity::Identity;
+use keswick_base::os::files::{self, FileError};
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::quoting::quote;
 use keswick_base::text::{decoding, user_input};
 use keswick_client::ClientError;
 use keswick_wire::error::POLICY_IN_USE;
@@ -23,8 +25,7 @@ use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::files::{self, FileError};
-use crate::terminal::output::{print_labeled_error, quote, report_change};
+use crate::terminal::output::{print_labeled_error, report_change};
 
 /// JSON fields allowed in a policy file: the rules, plus the metadata that `kes policy show` and
 /// older clients write.

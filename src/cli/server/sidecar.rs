@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use keswick_base::os::files;
+
 use super::args::{SIDECAR_CONFIG, ServerArgs, SidecarArgs};
 use crate::args::positional::Arguments;
 use crate::failure::Failure;
-use crate::files;
 
 /// Changes to the sidecar's directory, because its configuration has relative paths. Returns the
 /// arguments for its server.

@@ -364,37 +364,6 @@ pub(crate) fn json_object(fields: &[(&str, &str)]) -> Result<String, Failure> {
     json(&Fields(fields), false)
 }
 
-/// Quotes `text` for a POSIX shell, if it needs that.
-pub(crate) fn shell_word(text: &str) -> String {
-    match text
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "/._-:,".contains(c))
-    {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
-}
-
-/// Quotes `text` like Go's `%q` does for printable text.
-pub(crate) fn quote(text: &str) -> String {
-    let mut quoted = String::with_capacity(text.len() + 2);
-    quoted.push('"');
-    for c in text.chars() {
-        match c {
-            '"' => quoted.push_str("\\\""),
-            '\\' => quoted.push_str("\\\\"),
-            '\n' => quoted.push_str("\\n"),
-            '\r' => quoted.push_str("\\r"),
-            '\t' => quoted.push_str("\\t"),
-            c if c.is_ascii_control() => quoted.push_str(&format!("\\x{:02x}", u32::from(c))),
-            c if c.is_control() => quoted.push_str(&format!("\\u{:04x}", u32::from(c))),
-            c => quoted.push(c),
-        }
-    }
-    quoted.push('"');
-    quoted
-}
-
 /// Formats `rows` in aligned columns below `header`. An empty cell is shown as `-`.
 pub(crate) fn table<const N: usize>(
     header: [&str; N],
@@ -564,11 +533,6 @@ mod tests {
         let deceptive = json(&["\u{2028}\u{202e}\u{85}"], true).ok();
         let expected = "[\n  \"\\u2028\\u202e\\u0085\"\n]";
         assert_eq!(deceptive.as_deref(), Some(expected));
-    }
-
-    #[test]
-    fn quotes_as_go_does() {
-        assert_eq!(quote("a\"b\\c\n\u{1}"), "\"a\\\"b\\\\c\\n\\x01\"");
     }
 
     #[test]

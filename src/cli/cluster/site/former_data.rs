@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keswick_base::text::quoting::shell_word;
 use keswick_client::Client;
 use keswick_wire::cluster::ClusterStatus;
 use keswick_wire::diagnosis::{FormerSnapshot, MemberFacts};
 
 use super::print_line;
 use crate::failure::Failure;
-use crate::terminal::output::shell_word;
 use crate::wait::{NotYet, wait_until};
 
 /// Time within which the members must catch up, and compare their old data.

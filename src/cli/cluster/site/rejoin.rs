@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keswick_base::os::atomic_file::parent_of;
+use keswick_base::text::quoting::shell_word;
 use keswick_client::Client;
 use keswick_config::ClusterConfig;
 use keswick_node::{RecoveryMode, former_directory, recover};
@@ -20,7 +21,7 @@ use crate::args::positional::Arguments;
 use crate::cluster::{required_config, reset, snapshot};
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, print_labeled_error, shell_word};
+use crate::terminal::output::{Output, print_labeled_error};
 use crate::wait::{NotYet, wait_until};
 
 /// Time within which the operator must start the node.
@@ -160,7 +161,7 @@ async fn set_data_aside(client: &Client, node: &ClusterConfig) -> Result<bool, F
 async fn save_former_data(config: &Path, node: &ClusterConfig) -> Result<(), Failure> {
     // The search below finds nothing in a directory that can't be listed.
     let parent = parent_of(&node.path);
-    std::fs::read_dir(parent).map_err(crate::files::failed("list", parent))?;
+    std::fs::read_dir(parent).map_err(keswick_base::os::files::failed("list", parent))?;
 
     let mut result = Ok(());
     for directory in former_directory::with_data(&node.path) {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use keswick_base::phase::Phase;
+use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 
@@ -14,7 +15,6 @@ use crate::args::positional::Arguments;
 use crate::cluster::warn_about_voters;
 use crate::connect;
 use crate::failure::Failure;
-use crate::terminal::output::quote;
 use crate::wait::{NotYet, wait_until};
 
 /// Time within which each step must succeed. A step is repeated during an election or another

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use keswick_base::text::quoting::shell_word;
 use keswick_client::Client;
 use keswick_config::ClusterConfig;
 use keswick_node::{RecoveryMode, RecoveryPreview, recover};
@@ -17,7 +18,7 @@ use crate::args::positional::Arguments;
 use crate::cluster::required_config;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{print_labeled_error, shell_word};
+use crate::terminal::output::print_labeled_error;
 
 pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster site take-over";

@@ -175,7 +175,7 @@ impl Deployment {
             .files
             .insert(file.to_owned(), content.to_owned());
 
-        let digests = [Some(crate::files::digest(content.as_bytes()))].into();
+        let digests = [Some(keswick_base::os::files::digest(content.as_bytes()))].into();
         let record = |deployed: &mut Deployed| {
             deployed
                 .node(NAMES[index])

@@ -4,6 +4,7 @@
 use std::sync::Once;
 
 use keswick_base::name::is_valid_key_name;
+use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_crypto::signing::SigningKeyType;
 use keswick_crypto::vault::{
@@ -15,7 +16,7 @@ use keswick_wire::error::KEY_EXISTS;
 use keswick_wire::transit::BackupRequest;
 
 use super::args::ImportVaultArgs;
-use crate::terminal::output::{print_note, quote};
+use crate::terminal::output::print_note;
 use crate::vault_source::{CopyError, CopyResult};
 
 /// Plaintext and context of the ciphertexts that prove a copy.

@@ -8,6 +8,7 @@ mod copy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_http_client::RemoteError;
 use keswick_providers::vault::TransitSource;
@@ -17,7 +18,7 @@ use self::copy::Copier;
 use crate::connect;
 use crate::failure::Failure;
 use crate::glob::Glob;
-use crate::terminal::output::{print_note, quote};
+use crate::terminal::output::print_note;
 use crate::vault_source::copy_all;
 
 const COMMAND: &str = "kes key import-vault";

@@ -5,7 +5,9 @@ pub(super) mod args;
 use std::io::{BufReader, Cursor, Read};
 use std::path::Path;
 
+use keswick_base::os::files;
 use keswick_base::os::input_file;
+use keswick_base::text::quoting::quote;
 use keswick_base::text::{base64, decoding};
 use keswick_client::Client;
 use keswick_crypto::hash::HashAlgorithm;
@@ -19,9 +21,9 @@ use serde_json::json;
 use self::args::{KeyPublicArgs, KeySignArgs, KeyVerifyArgs, SignatureArgs};
 use super::encryption::message;
 use crate::args::positional::Arguments;
+use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, print_note, quote};
-use crate::{connect, files};
+use crate::terminal::output::{Output, print_note};
 
 /// Longest message for the key types that need all of it. In base64, it fits into a request
 /// together with a signature.

@@ -5,10 +5,11 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use keswick_base::os::output_file::{self, IfExists, OutputFile, PRIVATE, PUBLIC};
-use keswick_base::secret::{SecretBytes, SecretString};
-use keswick_base::text::misplaced_secret::{HIDDEN_PATH, looks_like_secret};
 use sha2::{Digest as _, Sha256};
+
+use crate::os::output_file::{self, IfExists, OutputFile, PRIVATE, PUBLIC};
+use crate::secret::{SecretBytes, SecretString};
+use crate::text::misplaced_secret::{HIDDEN_PATH, looks_like_secret};
 
 /// Maximum size of an input file, in bytes. The largest ciphertext fits, also in UTF-16.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -16,17 +17,14 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 /// A file could not be opened, read or written.
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} {}: {}", path.display(), io_error_text(source))]
-pub(crate) struct FileError {
+pub struct FileError {
     operation: &'static str,
     path: PathBuf,
     source: io::Error,
 }
 
 /// Returns a function that adds the operation and the path to an error.
-pub(crate) fn failed<'a>(
-    operation: &'static str,
-    path: &'a Path,
-) -> impl Fn(io::Error) -> FileError + 'a {
+pub fn failed<'a>(operation: &'static str, path: &'a Path) -> impl Fn(io::Error) -> FileError + 'a {
     move |source| FileError {
         operation,
         path: path.to_owned(),
@@ -49,8 +47,8 @@ fn io_error_text(error: &io::Error) -> String {
 ///
 /// # Errors
 ///
-/// [`FileError`] if the file cannot be read or is larger than 1 MiB.
-pub(crate) fn read(path: &Path) -> Result<SecretBytes, FileError> {
+/// [`FileError`] if the file cannot be read or is larger than 4 MiB.
+pub fn read(path: &Path) -> Result<SecretBytes, FileError> {
     let is_secret = path.to_str().is_some_and(looks_like_secret) && !path.exists();
     let file = File::open(path).map_err(failed(
         "open",
@@ -67,8 +65,8 @@ pub(crate) fn read(path: &Path) -> Result<SecretBytes, FileError> {
 ///
 /// # Errors
 ///
-/// [`FileError`] if the input cannot be read or is larger than 1 MiB.
-pub(crate) fn read_input(path: &Path) -> Result<SecretBytes, FileError> {
+/// [`FileError`] if the input cannot be read or is larger than 4 MiB.
+pub fn read_input(path: &Path) -> Result<SecretBytes, FileError> {
     match path == Path::new("-") {
         true => {
             read_bounded(io::stdin().lock()).map_err(failed("read", Path::new("standard input")))
@@ -82,7 +80,7 @@ pub(crate) fn read_input(path: &Path) -> Result<SecretBytes, FileError> {
 /// # Errors
 ///
 /// [`FileError`] as for [`read`], and if the file is not UTF-8.
-pub(crate) fn read_text(path: &Path) -> Result<SecretString, FileError> {
+pub fn read_text(path: &Path) -> Result<SecretString, FileError> {
     match std::str::from_utf8(read(path)?.expose()) {
         Ok(text) => Ok(SecretString::new(text.to_owned())),
         Err(_) => Err(failed("read", path)(io::Error::other(
@@ -96,7 +94,7 @@ pub(crate) fn read_text(path: &Path) -> Result<SecretString, FileError> {
 /// # Errors
 ///
 /// [`FileError`] if that can't be determined.
-pub(crate) fn exists(path: &Path) -> Result<bool, FileError> {
+pub fn exists(path: &Path) -> Result<bool, FileError> {
     output_file::exists(path).map_err(failed("open", path))
 }
 
@@ -105,7 +103,7 @@ pub(crate) fn exists(path: &Path) -> Result<bool, FileError> {
 /// # Errors
 ///
 /// [`FileError`] if it can't be listed.
-pub(crate) fn has_entries(directory: &Path) -> Result<bool, FileError> {
+pub fn has_entries(directory: &Path) -> Result<bool, FileError> {
     match fs::read_dir(directory) {
         Ok(mut entries) => Ok(entries.next().is_some()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -132,7 +130,7 @@ fn read_bounded(source: impl Read) -> io::Result<SecretBytes> {
 /// # Errors
 ///
 /// [`FileError`] if the file cannot be written durably, or if it exists and `replace` is false.
-pub(crate) fn write_private(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
+pub fn write_private(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
     write_all_private(&[(path, content)], replace)
 }
 
@@ -142,7 +140,7 @@ pub(crate) fn write_private(path: &Path, content: &[u8], replace: bool) -> Resul
 ///
 /// [`FileError`] as for [`write_private`]. Replaced files are put back, if the file system supports
 /// hard links.
-pub(crate) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), FileError> {
+pub fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), FileError> {
     let if_exists = match replace {
         true => IfExists::Replace,
         false => IfExists::Fail,
@@ -158,7 +156,7 @@ pub(crate) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Resu
 /// # Errors
 ///
 /// [`FileError`] if one of them exists or cannot be written durably.
-pub(crate) fn create_tree(
+pub fn create_tree(
     directories: &[PathBuf],
     contents: &[(PathBuf, SecretString)],
 ) -> Result<(), FileError> {
@@ -173,7 +171,7 @@ pub(crate) fn create_tree(
 /// # Errors
 ///
 /// [`FileError`] as for [`create_tree`].
-pub(crate) fn create_tree_of_bytes(
+pub fn create_tree_of_bytes(
     directories: &[PathBuf],
     contents: &[(&Path, &[u8])],
 ) -> Result<(), FileError> {
@@ -196,7 +194,7 @@ pub(crate) fn create_tree_of_bytes(
 /// # Errors
 ///
 /// [`FileError`] if the file cannot be written durably. It is then unchanged.
-pub(crate) fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
+pub fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
     rewrite_all(&[(path, content)])
 }
 
@@ -206,7 +204,7 @@ pub(crate) fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
 /// # Errors
 ///
 /// [`FileError`] if the file cannot be written durably.
-pub(crate) fn replace_or_create(path: &Path, text: &str) -> Result<(), FileError> {
+pub fn replace_or_create(path: &Path, text: &str) -> Result<(), FileError> {
     rewrite(path, text).or_else(|_| write_private(path, text.as_bytes(), true))
 }
 
@@ -215,7 +213,7 @@ pub(crate) fn replace_or_create(path: &Path, text: &str) -> Result<(), FileError
 /// # Errors
 ///
 /// [`FileError`] if the file cannot be removed.
-pub(crate) fn remove(path: &Path) -> Result<(), FileError> {
+pub fn remove(path: &Path) -> Result<(), FileError> {
     if exists(path)? {
         fs::remove_file(path).map_err(failed("remove", path))?;
         sync_parent(path)?;
@@ -229,7 +227,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), FileError> {
 /// # Errors
 ///
 /// [`FileError`] if the file cannot be written durably.
-pub(crate) fn archive(folder: &Path, stem: &str, content: &[u8]) -> Result<(), FileError> {
+pub fn archive(folder: &Path, stem: &str, content: &[u8]) -> Result<(), FileError> {
     let path = folder.join(format!("{stem}.{:.12}", digest(content)));
     let missing = (!folder.is_dir()).then(|| folder.to_owned());
     match exists(&path)? {
@@ -239,7 +237,7 @@ pub(crate) fn archive(folder: &Path, stem: &str, content: &[u8]) -> Result<(), F
 }
 
 /// Returns the SHA-256 digest of `content` in hex.
-pub(crate) fn digest(content: &[u8]) -> String {
+pub fn digest(content: &[u8]) -> String {
     Sha256::digest(content)
         .iter()
         .map(|byte| format!("{byte:02x}"))
@@ -251,7 +249,7 @@ pub(crate) fn digest(content: &[u8]) -> String {
 /// # Errors
 ///
 /// [`FileError`] if a file cannot be written durably.
-pub(crate) fn rewrite_all(contents: &[(&Path, &str)]) -> Result<(), FileError> {
+pub fn rewrite_all(contents: &[(&Path, &str)]) -> Result<(), FileError> {
     let mut files = Vec::new();
     for (path, content) in contents {
         let old = fs::metadata(path).map_err(failed("open", path))?;
@@ -271,7 +269,7 @@ pub(crate) fn rewrite_all(contents: &[(&Path, &str)]) -> Result<(), FileError> {
 ///
 /// [`FileError`] if the file cannot be written, or exists and `replace` is not set.
 /// No partial file is left behind.
-pub(crate) fn write_public(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
+pub fn write_public(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
     let if_exists = if replace {
         IfExists::Replace
     } else {
@@ -329,12 +327,12 @@ fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileEr
 /// # Errors
 ///
 /// [`FileError`] if the disk reports a failure.
-pub(crate) fn sync_parent(path: &Path) -> Result<(), FileError> {
+pub fn sync_parent(path: &Path) -> Result<(), FileError> {
     output_file::sync_parent(path).map_err(failed("sync", path))
 }
 
 /// Returns whether two paths lead to the same directory entry, which need not exist yet.
-pub(crate) fn is_same_file(one: &Path, other: &Path) -> bool {
+pub fn is_same_file(one: &Path, other: &Path) -> bool {
     let entry = |path: &Path| {
         let path = std::path::absolute(output_file::replaceable_target(path).ok()?).ok()?;
         Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
