@@ -7,8 +7,7 @@ use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::shell_word;
 
-use super::connect::{CERT_FILE, KEY_FILE};
-use super::failure::Failure;
+use crate::directory::error::DeploymentError;
 
 /// Name of the file with the certificates that clients trust.
 pub(crate) const SERVER_CERTIFICATES: &str = "servers.crt";
@@ -31,6 +30,20 @@ pub(crate) const MINIO_VARIABLES: [&str; 3] = [
 
 /// Variables of a Vault client for the server, the trusted certificates and the API key.
 pub(crate) const VAULT_VARIABLES: [&str; 3] = ["VAULT_ADDR", "VAULT_CACERT", "VAULT_TOKEN"];
+
+/// Variables that name the private key of a client certificate.
+pub(crate) const KEY_FILE: [&str; 3] = [
+    "MINIO_KES_KEY_FILE",
+    "KES_CLIENT_KEY",
+    "MINIO_KES_CLIENT_KEY",
+];
+
+/// Variables that name a client certificate.
+pub(crate) const CERT_FILE: [&str; 3] = [
+    "MINIO_KES_CERT_FILE",
+    "KES_CLIENT_CERT",
+    "MINIO_KES_CLIENT_CERT",
+];
 
 /// Content of an environment file. In bash and zsh, it finds the credentials beside itself, so its
 /// directory can move.
@@ -232,13 +245,13 @@ pub(crate) fn with_server(text: &str, url: &str, is_listed: bool) -> Option<Stri
 /// # Errors
 ///
 /// Fails if the path is not printable text.
-pub(crate) fn absolute_directory(directory: &Path) -> Result<(PathBuf, String), Failure> {
+pub(crate) fn absolute_directory(directory: &Path) -> Result<(PathBuf, String), DeploymentError> {
     let path = std::path::absolute(directory).map_err(files::failed("open", directory))?;
     let text = path
         .to_str()
         .filter(|text| !text.contains(char::is_control));
     let text = text.ok_or_else(|| {
-        Failure::Refused("the path of the directory is not printable text".to_owned())
+        DeploymentError::Refused("the path of the directory is not printable text".to_owned())
     })?;
     let text = text.trim_end_matches('/').to_owned();
     Ok((path, text))

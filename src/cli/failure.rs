@@ -12,6 +12,7 @@ use super::identity::IdentityError;
 use super::migrate::MigrateError;
 use super::terminal::hints::hint_for;
 use super::terminal::output::{Output, print_labeled_error, print_stderr};
+use crate::directory::error::DeploymentError;
 
 /// Exit code after printing help because a command is incomplete.
 const EXIT_HELP: u8 = 2;
@@ -57,6 +58,9 @@ pub(crate) enum Failure {
     /// A local file could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
+    /// Work on a directory of `kes init` has failed.
+    #[error(transparent)]
+    Deployment(#[from] DeploymentError),
     /// Keys could not be copied.
     #[error(transparent)]
     Migrate(#[from] MigrateError),
@@ -129,6 +133,11 @@ impl Failure {
         }
         ExitCode::FAILURE
     }
+}
+
+/// Returns the failure of a command that has stopped before its first change.
+pub(crate) fn refused(problem: &str) -> Failure {
+    crate::directory::refused(problem).into()
 }
 
 /// Converts client errors to failures, with a prefix that names the failed operation.

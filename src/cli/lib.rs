@@ -25,6 +25,7 @@ mod init;
 mod key;
 mod kubernetes_kms;
 mod kv;
+mod loaded_directory;
 mod log;
 mod ls;
 mod man;

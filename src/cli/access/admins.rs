@@ -20,6 +20,7 @@ use crate::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE};
 use crate::environment_file::with_optional_key;
 use crate::failure::{Failure, OrFailure};
 use crate::identity::assignments;
+use crate::loaded_directory;
 use crate::terminal::output::{Output, print_note};
 
 /// Returns the identity of the admin `name`, or `None` if there is no such admin.
@@ -37,7 +38,7 @@ pub(super) async fn identity_of(
 
 /// Lets named admins load an `admin.env` that an older release has written.
 fn update_admin_environment() {
-    let Ok(Some(cluster)) = crate::directory::find(None) else {
+    let Ok(Some(cluster)) = loaded_directory::find(None) else {
         return;
     };
     let path = cluster.join(ADMIN_ENVIRONMENT);

@@ -11,12 +11,14 @@ use super::args::GrantArgs;
 use super::service_file::{self, ENDPOINTS_VARIABLE, SERVICE_FILE, ServiceFile, TENANT_FILE};
 use super::sidecar::{self, Sidecar};
 use super::trust::Servers;
+use crate::directory::api_key_file::read_api_key;
+use crate::directory::certificates::LONG_LIFETIME;
 use crate::environment_file::{
     DEFAULT_KEY, EnvironmentFile, SERVER_CERTIFICATES, WrittenEnvironment, absolute_directory,
     default_key_line,
 };
 use crate::failure::Failure;
-use crate::identity::{IdentityError, api_key_line, key_pair, read_api_key};
+use crate::identity::{IdentityError, api_key_line, key_pair};
 use crate::server::args::SIDECAR_CONFIG;
 use crate::terminal::output::print_labeled_error;
 
@@ -160,7 +162,7 @@ impl Credentials {
     /// Creates the directory and the missing files of the identity. Returns whether any was
     /// missing.
     fn create_identity_files(&self) -> Result<bool, Failure> {
-        let (private_key, certificate) = key_pair::for_client(&self.key, key_pair::LONG_LIFETIME)?;
+        let (private_key, certificate) = key_pair::for_client(&self.key, LONG_LIFETIME)?;
         let mut missing = Vec::new();
         // Write the API key first, so that a repeated command can complete the directory after a
         // crash.

@@ -21,9 +21,9 @@ use super::trust::Servers;
 use super::{admins, application, default_keys, login_roles_of, secrets, sidecar};
 use crate::args::positional::Arguments;
 use crate::connect;
-use crate::directory::members::connect_to_all;
 use crate::environment_file::{DEFAULT_KEY, WrittenEnvironment};
 use crate::failure::{Failure, OrFailure};
+use crate::loaded_directory::connect_to_all;
 use crate::terminal::output::{Output, print_labeled_error};
 
 /// Runs `kes access grant`.

@@ -19,6 +19,7 @@ use serde_json::json;
 use super::args::GrantArgs;
 use super::preset::SIDECAR_RULE;
 use crate::connect::{ConnectError, Connection};
+use crate::directory::certificates::LONG_LIFETIME;
 use crate::environment_file::EnvironmentFile;
 use crate::failure::Failure;
 use crate::identity::{IdentityError, key_pair};
@@ -220,7 +221,7 @@ pub(super) fn create_certificate(directory: &Path) -> Result<bool, Failure> {
         common_name: None,
         dns: &[],
         ips: &[Ipv4Addr::LOCALHOST.into()],
-        not_after: key_pair::LONG_LIFETIME,
+        not_after: LONG_LIFETIME,
         server_auth: true,
     };
     let key = ApiKey::generate().map_err(IdentityError::from)?;

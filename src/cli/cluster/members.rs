@@ -9,11 +9,15 @@ use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 use serde_json::json;
 
 use super::site;
+use crate::directory::error::DeploymentError;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
 use crate::directory::{self, ADMIN_ENVIRONMENT, members};
-use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{self, print_labeled_error, print_note, report_change};
+use crate::failure::{Failure, OrFailure, refused};
+use crate::loaded_directory;
+use crate::terminal::output::{
+    self, print_labeled_error, print_note, report_change, with_warnings,
+};
 use crate::terminal::progress::with_progress;
 
 /// The next step for a cluster that grows from one node to three.
@@ -43,7 +47,7 @@ impl OwnDirectory {
         given: Option<&Path>,
         client: &Client,
     ) -> Result<Option<Self>, Failure> {
-        let Some(path) = directory::find(given)? else {
+        let Some(path) = loaded_directory::find(given)? else {
             return Ok(None);
         };
 
@@ -58,7 +62,7 @@ impl OwnDirectory {
 
         match cluster {
             Ok(RunningCluster { status, .. }) => Ok(Some(Self { path, status })),
-            Err(reason) if given.is_some() => Err(directory::refused(&reason.to_string())),
+            Err(reason) if given.is_some() => Err(refused(&reason.to_string())),
             Err(UnknownCluster::Other) => Ok(None),
             Err(reason) => {
                 let warning = format!(
@@ -75,7 +79,9 @@ impl OwnDirectory {
     pub(super) fn record_join(&self, name: &str, address: &str) {
         let node = NodeConfig::find(&self.path, name).ok().flatten();
         if let Some(node) = node.filter(|node| node.cluster_address().as_deref() == Some(address)) {
-            self.report(members::list(&self.path, &node));
+            self.report(with_warnings(|warnings| {
+                members::list(&self.path, &node, warnings)
+            }));
         }
     }
 
@@ -84,13 +90,15 @@ impl OwnDirectory {
 
         let nodes = NodeConfig::read_all(&self.path).unwrap_or_default();
         if let Some(node) = nodes.iter().find(|node| node.name() == name) {
-            self.report(members::unlist(&self.path, node, &self.status.members));
+            self.report(with_warnings(|warnings| {
+                members::unlist(&self.path, node, &self.status.members, warnings)
+            }));
         }
     }
 
     /// Prints the result of an update. A failure is only a warning, because the cluster has
     /// changed.
-    fn report(&self, result: Result<(), Failure>) {
+    fn report(&self, result: Result<(), DeploymentError>) {
         let path = self.path.display();
         match result {
             Ok(()) => print_note(&format!(

@@ -16,7 +16,8 @@ use crate::args::positional::Arguments;
 use crate::directory::comparison::{Comparison, Subject};
 use crate::failure::{Failure, OrFailure};
 use crate::identity::IdentityError;
-use crate::terminal::output::{Output, Style, print_labeled_error, print_note};
+use crate::loaded_directory;
+use crate::terminal::output::{Output, Style, print_labeled_error, print_note, print_warnings};
 use crate::terminal::progress::with_progress;
 use crate::{block_on, directory};
 
@@ -205,7 +206,7 @@ pub(super) async fn rotate(
     output: &Output,
     args: &RootKeyRotateArgs,
 ) -> Result<String, Failure> {
-    let directory = directory::find(args.directory.path.as_deref())?;
+    let directory = loaded_directory::find(args.directory.path.as_deref())?;
     let summary = with_progress(
         "Rotating the root key",
         client,
@@ -217,7 +218,7 @@ pub(super) async fn rotate(
     if let Some(directory) = directory
         && let Some(comparison) = Comparison::with_client(&directory, client).await
     {
-        comparison.warn(&[Subject::Secret]);
+        print_warnings(comparison.warnings(&[Subject::Secret]));
     }
 
     let saved = match &args.save {

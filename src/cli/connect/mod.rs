@@ -26,21 +26,10 @@ use super::failure::Failure;
 use super::terminal::output::{print_labeled_error, print_stderr};
 use super::terminal::password;
 use super::terminal::progress::ERASE_LINE;
+use crate::environment_file::{CERT_FILE, KEY_FILE};
 
 const SERVER: [&str; 3] = ["MINIO_KES_SERVER", "KES_SERVER", "MINIO_KMS_KES_ENDPOINT"];
 const API_KEY: [&str; 3] = ["MINIO_KES_API_KEY", "KES_API_KEY", "MINIO_KMS_KES_API_KEY"];
-/// Variables that name the private key of a client certificate.
-pub(crate) const KEY_FILE: [&str; 3] = [
-    "MINIO_KES_KEY_FILE",
-    "KES_CLIENT_KEY",
-    "MINIO_KES_CLIENT_KEY",
-];
-/// Variables that name a client certificate.
-pub(crate) const CERT_FILE: [&str; 3] = [
-    "MINIO_KES_CERT_FILE",
-    "KES_CLIENT_CERT",
-    "MINIO_KES_CLIENT_CERT",
-];
 
 /// Variable that names the certificates to trust. Unlike `SSL_CERT_FILE`, it affects no other
 /// program.

@@ -8,17 +8,17 @@ use keswick_node::KeptConfig;
 
 use super::host::{Files, Host};
 use crate::directory::certificates::{CERTIFICATE_FILE, read_certificates, verifies};
+use crate::directory::error::DeploymentError;
 use crate::directory::refused;
 use crate::directory::running_cluster::RunningCluster;
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::failure::Failure;
 
 /// Checks that each changed host accepts the join secret of every other one, and the other way
 /// round, both before and after the other one has changed.
 pub(super) fn check_join_secrets(
     hosts: &[Host<'_>],
     cluster: &RunningCluster,
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     let loaded = |host: &Host<'_>| {
         let facts = cluster.reports.get(&host.name)?.cluster.as_ref()?;
         Some(facts.secrets.as_ref()?.join_secrets.loaded.clone())
@@ -54,7 +54,7 @@ pub(super) fn check_join_secrets(
 pub(super) fn check_certificates(
     directory: &Path,
     hosts: &[Host<'_>],
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, DeploymentError> {
     let chain = |files: &Files| pem::certificates(files.get(CERTIFICATE_FILE)?.expose()).ok();
 
     let mut has_new_issuer = false;

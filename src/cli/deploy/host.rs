@@ -14,9 +14,9 @@ use zeroize::Zeroize as _;
 
 use crate::directory::certificates::{CERTIFICATE_FILE, KEY_FILE};
 use crate::directory::deployed::DeployedNode;
+use crate::directory::error::DeploymentError;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::{CONFIG_FILE, SERVICE_HOME, check_not_encrypted, refused};
-use crate::failure::Failure;
 
 /// The setting with the path of the root key file.
 pub(super) const ROOT_KEY_FILE: &str = "cluster.root_key.file";
@@ -60,7 +60,7 @@ impl<'a> Host<'a> {
         config: &'a NodeConfig,
         record: DeployedNode,
         report: &str,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, DeploymentError> {
         let name = config.name();
         let has = |word| report.lines().any(|line| line == word);
         let parse_file = |line: &str| {
@@ -170,7 +170,7 @@ impl<'a> Host<'a> {
     }
 
     /// Fails if the directory lacks a file that the node needs, as a clone without secrets does.
-    pub(super) fn check_complete(&self) -> Result<(), Failure> {
+    pub(super) fn check_complete(&self) -> Result<(), DeploymentError> {
         let root_key = configured_file(self.config, ROOT_KEY_FILE);
         for file in named_files(self.config)? {
             let step = match self.installed.contains_key(&file) {
@@ -249,7 +249,7 @@ pub(super) fn digest(files: &Files, file: &str) -> Option<String> {
 
 /// Reads the configuration of a node, and the files in its folder that it names. Other files, such
 /// as an editor's backup of a plain root key, must not reach a host.
-pub(super) fn read_folder(config: &NodeConfig) -> Result<Files, Failure> {
+pub(super) fn read_folder(config: &NodeConfig) -> Result<Files, DeploymentError> {
     let mut contents = Files::new();
     for file in named_files(config)? {
         let path = config.directory.join(&file);
@@ -263,7 +263,7 @@ pub(super) fn read_folder(config: &NodeConfig) -> Result<Files, Failure> {
 }
 
 /// Returns the names of the files in `/etc/kes` that a node with `config` reads.
-pub(super) fn named_files(config: &NodeConfig) -> Result<BTreeSet<String>, Failure> {
+pub(super) fn named_files(config: &NodeConfig) -> Result<BTreeSet<String>, DeploymentError> {
     let names = config.named_files()?.into_iter().filter_map(|(_, path)| {
         let file = path.strip_prefix(SERVICE_HOME).ok()?.to_str()?;
         (!file.contains(['/', '\n']) && !file.starts_with('.')).then(|| file.to_owned())

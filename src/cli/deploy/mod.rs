@@ -1,7 +1,7 @@
 //! `kes cluster deploy-step`: the judgement behind the playbooks in `scripts/ansible`.
 //!
 //! A playbook reports the files of all hosts, and gets a [`plan`]. It then copies files and starts
-//! services, one host at a time, and [`nodes`] checks each result.
+//! services, one host at a time, and [`steps`] checks each result.
 
 pub(crate) mod args;
 mod connections;
@@ -10,16 +10,26 @@ mod nodes;
 mod plan;
 mod restart;
 mod root_keys;
+mod steps;
 
+use std::io::{self, Read as _};
+use std::path::Path;
 use std::time::Duration;
 
+use keswick_base::os::files;
 use keswick_base::text::user_input;
+use zeroize::Zeroizing;
 
 use self::args::{DeployStepArgs, Step};
 use self::nodes::Nodes;
+use self::steps::Steps;
+use crate::connect::credentials_without_prompt;
 use crate::directory::node_config::NodeConfig;
 use crate::failure::Failure;
 use crate::terminal::output::Output;
+
+/// Maximum size of a playbook's request for a plan.
+const REQUEST_BYTES_MAX: u64 = 256 << 20;
 
 /// Runs `kes cluster deploy-step`.
 pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
@@ -29,10 +39,15 @@ pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
     let nodes = Nodes {
         directory: &args.directory,
         configs: NodeConfig::read_all(&args.directory)?,
-        timeout: Duration::from_secs(args.timeout),
         dead: &dead,
+        user: credentials_without_prompt,
+    };
+    let steps = Steps {
+        nodes: &nodes,
+        timeout: Duration::from_secs(args.timeout),
         may_interrupt: args.serving == "restart",
     };
+
     let node = nodes
         .configs
         .iter()
@@ -46,13 +61,20 @@ pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
 
     let output = Output::detect();
     match args.step {
-        Step::Plan => output.print_json(&plan::run(&nodes).await?, false),
-        Step::Reload => output.print(nodes.reload(node?).await?),
-        Step::CheckOthers => nodes.check_others(node?).await,
-        Step::CheckRestart => output.print(nodes.check_restart(node?).await?),
-        Step::AwaitStart => nodes.await_start(node?).await,
-        Step::AwaitRestart => nodes.await_restart(node?).await,
-        Step::Complete => output.print(&nodes.complete().await?),
-        Step::Rotate => output.print(&root_keys::rotate(&nodes).await?),
+        Step::Plan => output.print_json(&plan::run(&nodes, &read_request()?).await?, false),
+        Step::Reload => output.print(steps.reload(node?).await?),
+        Step::CheckOthers => steps.check_others(node?).await,
+        Step::CheckRestart => output.print(steps.check_restart(node?).await?),
+        Step::AwaitStart => steps.await_start(node?).await,
+        Step::AwaitRestart => steps.await_restart(node?).await,
+        Step::Complete => output.print(&steps.complete().await?),
+        Step::Rotate => output.print(&steps.rotate().await?),
     }
+}
+
+fn read_request() -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let mut input = Zeroizing::new(Vec::new());
+    let read = io::stdin().take(REQUEST_BYTES_MAX).read_to_end(&mut input);
+    read.map_err(files::failed("read", Path::new("standard input")))?;
+    Ok(input)
 }

@@ -1,7 +1,6 @@
 //! Decides what a playbook changes on each host, and in which order, or refuses before any change.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::files;
@@ -9,7 +8,6 @@ use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_state_machine::MinimumRelease;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus};
 use serde::{Deserialize, Serialize};
-use zeroize::Zeroizing;
 
 use super::connections;
 use super::host::{Host, SecretText, named_files};
@@ -17,14 +15,11 @@ use super::nodes::Nodes;
 use super::restart::unhealthy_members;
 use super::root_keys::{self, RotationStage};
 use crate::directory::deployed::Deployed;
+use crate::directory::error::DeploymentError;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
 use crate::directory::{CONFIG_FILE, check_not_encrypted, refused};
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::failure::Failure;
-
-/// Maximum size of a [`Request`].
-const REQUEST_BYTES_MAX: u64 = 256 << 20;
 
 /// Folder for the files that `kes_keep` has replaced.
 const REPLACED_FOLDER: &str = "replaced";
@@ -76,9 +71,12 @@ struct HostPlan {
     undo: SecretText,
 }
 
-/// Reads the request, queries the cluster, and returns the plan.
-pub(super) async fn run(nodes: &Nodes<'_>) -> Result<Plan, Failure> {
-    let request = read_request()?;
+/// Queries the cluster, and returns the plan for a playbook's `request`, which is JSON.
+pub(super) async fn run(nodes: &Nodes<'_>, request: &[u8]) -> Result<Plan, DeploymentError> {
+    // Don't report the parser's error, which may quote a secret.
+    let request = serde_json::from_slice(request)
+        .map_err(|_| refused("the input is not from a playbook of this release"))?;
+
     let trusted = nodes.directory.join(SERVER_CERTIFICATES);
     check_not_encrypted(&trusted, files::read(&trusted)?.expose())?;
 
@@ -102,7 +100,7 @@ fn decide(
     request: &Request,
     mut hosts: Vec<Host<'_>>,
     cluster: Result<RunningCluster, UnknownCluster>,
-) -> Result<Plan, Failure> {
+) -> Result<Plan, DeploymentError> {
     let directory = nodes.directory;
     let former_keys = cluster
         .as_ref()
@@ -188,17 +186,10 @@ fn decide(
     })
 }
 
-fn read_request() -> Result<Request, Failure> {
-    let mut input = Zeroizing::new(Vec::new());
-    let read = io::stdin().take(REQUEST_BYTES_MAX).read_to_end(&mut input);
-    read.map_err(files::failed("read", Path::new("standard input")))?;
-
-    // Don't print the error, which may quote a secret.
-    serde_json::from_slice(&input)
-        .map_err(|_| refused("the input is not from a playbook of this release"))
-}
-
-fn read_hosts<'a>(nodes: &'a Nodes<'_>, request: &Request) -> Result<Vec<Host<'a>>, Failure> {
+fn read_hosts<'a>(
+    nodes: &'a Nodes<'_>,
+    request: &Request,
+) -> Result<Vec<Host<'a>>, DeploymentError> {
     let names = BTreeSet::from_iter(nodes.configs.iter().map(NodeConfig::name));
     if !request.hosts.keys().eq(&names) {
         return Err(refused(&format!(
@@ -228,7 +219,7 @@ fn read_hosts<'a>(nodes: &'a Nodes<'_>, request: &Request) -> Result<Vec<Host<'a
 fn resolve_conflicts(
     hosts: &mut [Host<'_>],
     keep: &str,
-) -> Result<BTreeMap<String, SecretBytes>, Failure> {
+) -> Result<BTreeMap<String, SecretBytes>, DeploymentError> {
     let mut replaced = BTreeMap::new();
     let mut conflicts = Vec::new();
     for host in hosts {
@@ -288,7 +279,7 @@ fn describe_conflict(host: &Host<'_>, file: &str) -> String {
 }
 
 /// Makes the host's configuration, and the files that it names, the wanted ones.
-fn take_installed_files(host: &mut Host<'_>) -> Result<(), Failure> {
+fn take_installed_files(host: &mut Host<'_>) -> Result<(), DeploymentError> {
     let text = String::from_utf8_lossy(host.installed[CONFIG_FILE].expose());
     let config = NodeConfig {
         directory: host.config.directory.clone(),
@@ -311,7 +302,11 @@ fn take_installed_files(host: &mut Host<'_>) -> Result<(), Failure> {
 }
 
 /// Checks that `job` can do without the hosts that the operator has named as dead.
-fn check_dead_hosts(nodes: &Nodes<'_>, hosts: &[Host<'_>], job: Job) -> Result<(), Failure> {
+fn check_dead_hosts(
+    nodes: &Nodes<'_>,
+    hosts: &[Host<'_>],
+    job: Job,
+) -> Result<(), DeploymentError> {
     let is_unknown = |name: &&String| nodes.configs.iter().all(|node| node.name() != **name);
     if let Some(name) = nodes.dead.iter().find(is_unknown) {
         return Err(refused(&format!(
@@ -343,7 +338,7 @@ fn check_members(
     nodes: &Nodes<'_>,
     hosts: &mut [Host<'_>],
     cluster: &Result<ClusterStatus, UnknownCluster>,
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     let removed = NodeConfig::read_removed(nodes.directory);
     for member in cluster.iter().flat_map(|status| &status.members) {
         let name = &member.name;
@@ -397,7 +392,7 @@ fn check_members(
     Ok(())
 }
 
-fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), Failure> {
+fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), DeploymentError> {
     let package = &request.package;
     if request.job == Job::Upgrade
         && hosts
@@ -427,7 +422,7 @@ fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), Failure> {
 fn check_all_healthy<'a>(
     hosts: &[Host<'_>],
     cluster: &'a Result<ClusterStatus, UnknownCluster>,
-) -> Result<&'a ClusterStatus, Failure> {
+) -> Result<&'a ClusterStatus, DeploymentError> {
     let status = cluster
         .as_ref()
         .map_err(|reason| refused(&reason.to_string()))?;
@@ -458,7 +453,7 @@ fn write_directory(
     directory: &Path,
     hosts: &mut [Host<'_>],
     replaced: &BTreeMap<String, SecretBytes>,
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     root_keys::archive(directory, hosts)?;
     for (file, content) in replaced {
         files::archive(&directory.join(REPLACED_FOLDER), file, content.expose())?;

@@ -9,11 +9,9 @@ use keswick_wire::cluster::ClusterStatus;
 use serde::Deserialize;
 
 use super::host::{Files, Host, ROOT_KEY_FILE, configured_file};
-use super::nodes::Nodes;
+use crate::directory::error::DeploymentError;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::{refused, root_key_archive};
-use crate::failure::{Failure, OrFailure};
-use crate::wait::{NotYet, wait_until};
 
 /// The three states of the root key file in a rotation. All hosts reach one before the next begins.
 #[derive(Clone, Copy, PartialEq, PartialOrd, Deserialize)]
@@ -28,7 +26,7 @@ pub(super) enum RotationStage {
 }
 
 /// Parses the root key file of `host` among `files`. Returns `None` if there is none.
-fn parse(host: &Host<'_>, files: &Files) -> Result<Option<RootKeyFile>, Failure> {
+fn parse(host: &Host<'_>, files: &Files) -> Result<Option<RootKeyFile>, DeploymentError> {
     let content = host.root_key_file().and_then(|file| files.get(&file));
     let parsed = content.map(|content| RootKeyFile::parse(&host.name, content.expose()));
     parsed
@@ -71,7 +69,7 @@ pub(super) fn count_split_keys(node: &NodeConfig) -> Option<usize> {
 pub(super) fn check_changes(
     hosts: &[Host<'_>],
     status: Option<&ClusterStatus>,
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     let mut installed = Vec::from_iter(hosts.iter().map(installed_keys));
     installed.retain(|keys| !keys.is_empty());
     let is_protected = installed.iter().any(|keys| !keys.iter().any(is_plain));
@@ -116,7 +114,7 @@ pub(super) fn check_changes(
 }
 
 /// Stores every root key that one of the `hosts` has or gets in the archive of `directory`.
-pub(super) fn archive(directory: &Path, hosts: &[Host<'_>]) -> Result<(), Failure> {
+pub(super) fn archive(directory: &Path, hosts: &[Host<'_>]) -> Result<(), DeploymentError> {
     for host in hosts {
         for file in installed_files(host)
             .into_iter()
@@ -201,7 +199,7 @@ pub(super) fn advance(
     new_file: &Path,
     status: &ClusterStatus,
     former: &[String],
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     let new_file = match new_file.as_os_str().is_empty() {
         true => Err(
             "create a key with 'kes cluster root-key new --out new.key', and add '-e \
@@ -281,7 +279,7 @@ fn check_rotation(
     keys: &[KeyProtection],
     new: &KeyProtection,
     status: &ClusterStatus,
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     if keys.iter().chain([new]).any(|key| key.shares().is_some()) {
         return Err(refused(
             "the root key has key shares, which their holders must enter; follow 'Change the \
@@ -301,37 +299,6 @@ fn check_rotation(
              the folder 'root-keys'"
         ))),
     }
-}
-
-/// Encrypts all records with the first root key, unless that is done, and waits until no member
-/// needs the former key. Returns the change in words, or an empty string.
-pub(super) async fn rotate(nodes: &Nodes<'_>) -> Result<String, Failure> {
-    let cluster = nodes.await_quorum().await?;
-    let root = &cluster.status.root_key;
-    let mut secrets = cluster
-        .reports
-        .values()
-        .filter_map(|report| report.cluster.as_ref()?.secrets.as_ref());
-    let is_done = !root.rotating
-        && secrets.any(|secrets| secrets.root_keys.loaded.first() == Some(&root.key_id));
-
-    let mut text = String::new();
-    if !is_done {
-        let rotated = cluster.client.rotate_root_key(false).await;
-        text = format!(
-            "rotated to root key {}\n",
-            rotated
-                .or_failure("failed to rotate the root key: ")?
-                .key_id
-        );
-    }
-
-    let is_clean = async || {
-        let status = cluster.client.cluster_status().await?;
-        unfinished_erasure(&status).map_or(Ok(()), |problem| Err(NotYet::Pending(problem)))
-    };
-    wait_until("Erasing older records", nodes.timeout, is_clean).await?;
-    Ok(text)
 }
 
 /// Describes which members still need the former root key, or returns `None` if none does.

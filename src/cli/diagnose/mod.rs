@@ -24,6 +24,7 @@ use super::directory::comparison::Comparison;
 use super::failure::Failure;
 use super::terminal::output::{Output, Style, json, print_note};
 use super::{access, connect, directory};
+use crate::loaded_directory;
 
 /// Time after which the note about default keys is left out, so that it doesn't delay the rest.
 const DEFAULT_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +45,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         None => connect::connect(&args.connection)?,
     };
 
-    let directory = directory::find(args.directory.path.as_deref())?;
+    let directory = loaded_directory::find(args.directory.path.as_deref())?;
 
     let results = connection.client.survey_all(args.bundle.is_some()).await;
     let results = results

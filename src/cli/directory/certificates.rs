@@ -20,10 +20,8 @@ use keswick_http_client::tls::presented_chain;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use crate::directory::error::DeploymentError;
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::failure::Failure;
-use crate::identity::{IdentityError, key_pair};
-use crate::terminal::output::print_labeled_error;
 
 /// Name of the file with the key and the certificate of the authority. It never leaves the admin's
 /// directory.
@@ -41,22 +39,26 @@ pub(crate) const CERTIFICATE_FILE: &str = "server.crt";
 /// Timeout for connecting to a node, and for its handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Lifetime of certificates that nothing renews: ten years.
+pub(crate) const LONG_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
+
+/// A certificate in DER.
 pub(crate) type Certificate = CertificateDer<'static>;
 
 /// Creates an authority for 30 years.
-pub(crate) fn new_authority() -> Result<Authority, IdentityError> {
+pub(crate) fn new_authority() -> Result<Authority, DeploymentError> {
     Ok(Authority::generate(Duration::from_secs(30 * 31_557_600))?)
 }
 
 /// Reads the authority in the file `path`. Returns `None` if there is no such file.
-pub(crate) fn read_authority(path: &Path) -> Result<Option<Authority>, Failure> {
+pub(crate) fn read_authority(path: &Path) -> Result<Option<Authority>, DeploymentError> {
     if !files::exists(path)? {
         return Ok(None);
     }
 
     let authority = Authority::from_pem(files::read(path)?.expose());
     authority.map(Some).ok_or_else(|| {
-        Failure::Refused(format!(
+        DeploymentError::Refused(format!(
             "'{}' is damaged, or not from 'kes init'; restore the file, or move it away",
             path.display()
         ))
@@ -65,7 +67,7 @@ pub(crate) fn read_authority(path: &Path) -> Result<Option<Authority>, Failure> 
 
 /// Returns the authority of `directory`, or `None` if its key is missing or the clients don't trust
 /// it.
-pub(crate) fn trusted_authority(directory: &Path) -> Result<Option<Authority>, Failure> {
+pub(crate) fn trusted_authority(directory: &Path) -> Result<Option<Authority>, DeploymentError> {
     let Some(authority) = read_authority(&directory.join(AUTHORITY_FILE))? else {
         return Ok(None);
     };
@@ -76,8 +78,8 @@ pub(crate) fn trusted_authority(directory: &Path) -> Result<Option<Authority>, F
 }
 
 /// Reads the certificates in the file `path`, of which there is at least one.
-pub(crate) fn read_certificates(path: &Path) -> Result<Vec<Certificate>, IdentityError> {
-    pem::certificates(files::read(path)?.expose()).map_err(|source| IdentityError::Certificate {
+pub(crate) fn read_certificates(path: &Path) -> Result<Vec<Certificate>, DeploymentError> {
+    pem::certificates(files::read(path)?.expose()).map_err(|source| DeploymentError::Certificate {
         path: path.to_owned(),
         source,
     })
@@ -91,7 +93,10 @@ pub(crate) fn encode_certificates(certificates: &[Certificate]) -> String {
 }
 
 /// Appends `certificate` to the file for clients in `directory`, unless the file has it.
-pub(crate) fn add_trusted(directory: &Path, certificate: &Certificate) -> Result<(), Failure> {
+pub(crate) fn add_trusted(
+    directory: &Path,
+    certificate: &Certificate,
+) -> Result<(), DeploymentError> {
     let path = directory.join(SERVER_CERTIFICATES);
     if !read_certificates(&path)?.contains(certificate) {
         let old = files::read_text(&path)?;
@@ -204,57 +209,55 @@ pub(crate) fn names_for(host: &str) -> ServerNames {
 pub(crate) fn new_key_pair(
     authority: Option<&Authority>,
     names: &ServerNames,
-) -> Result<(SecretString, Vec<Certificate>), Failure> {
+    warnings: &mut Vec<String>,
+) -> Result<(SecretString, Vec<Certificate>), DeploymentError> {
     let request = CertificateRequest {
         common_name: None,
         dns: &names.dns,
         ips: &names.ips,
-        not_after: key_pair::LONG_LIFETIME,
+        not_after: LONG_LIFETIME,
         server_auth: true,
     };
 
-    let key = ApiKey::generate().map_err(IdentityError::from)?;
+    let key = ApiKey::generate()?;
     let chain = match authority {
         None => certificate::self_signed(&key, &request).map(|own| vec![own]),
         Some(authority) => {
-            check_lifetime(authority)?;
+            check_lifetime(authority, warnings)?;
             authority
                 .sign(&key, &request)
                 .map(|own| vec![own, authority.certificate().clone()])
         }
     };
 
-    Ok((
-        pem::encode_private_key(key.to_pkcs8_der().expose()),
-        chain.map_err(IdentityError::from)?,
-    ))
+    Ok((pem::encode_private_key(key.to_pkcs8_der().expose()), chain?))
 }
 
 /// Returns when `certificate` expires.
-pub(crate) fn expiry(certificate: &Certificate) -> Result<Timestamp, IdentityError> {
+pub(crate) fn expiry(certificate: &Certificate) -> Result<Timestamp, DeploymentError> {
     Ok(Timestamp::from_seconds(certificate::not_after(
         certificate,
     )?))
 }
 
 /// Fails if `authority` has expired, and warns if it shortens the lifetime of a new certificate.
-fn check_lifetime(authority: &Authority) -> Result<(), Failure> {
+fn check_lifetime(
+    authority: &Authority,
+    warnings: &mut Vec<String>,
+) -> Result<(), DeploymentError> {
     let end = expiry(authority.certificate())?;
     let advice = "replace it with 'kes cert renew --new-authority'";
     let seconds_left = end.seconds - Timestamp::now().seconds;
     if seconds_left <= 0 {
-        return Err(Failure::Refused(format!(
+        return Err(DeploymentError::Refused(format!(
             "the certificate authority expired at {end}; {advice}"
         )));
     }
 
-    if seconds_left.unsigned_abs() < key_pair::LONG_LIFETIME.as_secs() {
-        print_labeled_error(
-            "WARNING:",
-            &format!(
-                "the new certificate is cut short, because its authority expires at {end}; {advice}"
-            ),
-        );
+    if seconds_left.unsigned_abs() < LONG_LIFETIME.as_secs() {
+        warnings.push(format!(
+            "the new certificate is cut short, because its authority expires at {end}; {advice}"
+        ));
     }
     Ok(())
 }

@@ -18,10 +18,9 @@ use super::key_pairs::is_from_dropped_authority;
 use super::node_config::NodeConfig;
 use super::running_cluster::{RunningCluster, UnknownCluster};
 use super::{ADMIN_KEY_FILE, refused};
+use crate::directory::api_key_file::read_api_key;
+use crate::directory::error::DeploymentError;
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::failure::Failure;
-use crate::identity::read_api_key;
-use crate::terminal::output::print_labeled_error;
 
 /// What differs between a directory and its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -181,24 +180,25 @@ impl Comparison {
     }
 
     /// Fails if there are differences that `is_spread` selects by their subject and node.
-    pub(crate) fn refuse(&self, is_spread: impl Fn(Subject, &str) -> bool) -> Result<(), Failure> {
+    pub(crate) fn refuse(
+        &self,
+        is_spread: impl Fn(Subject, &str) -> bool,
+    ) -> Result<(), DeploymentError> {
         match &self.describe(is_spread)[..] {
             [] => Ok(()),
             lines => Err(refused(&lines.join("\n"))),
         }
     }
 
-    /// Prints a warning for each difference that has one of the `subjects`.
-    pub(crate) fn warn(&self, subjects: &[Subject]) {
-        for line in self.describe(|subject, _| subjects.contains(&subject)) {
-            print_labeled_error("WARNING:", &line);
-        }
+    /// Describes each difference that has one of the `subjects`.
+    pub(crate) fn warnings(&self, subjects: &[Subject]) -> Vec<String> {
+        self.describe(|subject, _| subjects.contains(&subject))
     }
 
-    /// Prints a warning if the members or their settings are unknown.
-    pub(crate) fn warn_if_incomplete(&self) {
+    /// Returns a warning if the members or their settings are unknown.
+    pub(crate) fn warning_if_incomplete(&self) -> Option<String> {
         let reason = match &self.cluster {
-            Ok(cluster) if !cluster.reports.is_empty() => return,
+            Ok(cluster) if !cluster.reports.is_empty() => return None,
             Ok(_) => "the members do not report their settings".to_owned(),
             Err(reason) => reason.to_string(),
         };
@@ -206,7 +206,7 @@ impl Comparison {
             "'{}' may be outdated, and could not be checked: {reason}",
             self.directory.display()
         );
-        print_labeled_error("WARNING:", &warning);
+        Some(warning)
     }
 
     fn describe(&self, is_selected: impl Fn(Subject, &str) -> bool) -> Vec<String> {

@@ -8,8 +8,7 @@ use keswick_base::os::files;
 use keswick_wire::cluster::MemberStatus;
 use serde::{Deserialize, Serialize};
 
-use crate::failure::Failure;
-use crate::terminal::output::json;
+use crate::directory::error::DeploymentError;
 
 const RECORD_FILE: &str = "deployed.json";
 
@@ -49,14 +48,14 @@ impl DeployedNode {
 }
 
 impl Deployed {
-    pub(crate) fn read(directory: &Path) -> Result<Self, Failure> {
+    pub(crate) fn read(directory: &Path) -> Result<Self, DeploymentError> {
         let path = directory.join(RECORD_FILE);
         if !files::exists(&path)? {
             return Ok(Self::default());
         }
 
         serde_json::from_slice(files::read(&path)?.expose()).map_err(|error| {
-            Failure::Refused(format!(
+            DeploymentError::Refused(format!(
                 "'{}' is damaged ({error}); delete it, and the playbooks will compare all files \
                  again",
                 path.display()
@@ -65,13 +64,19 @@ impl Deployed {
     }
 
     /// Applies `change` to the record of `directory`. Writes nothing if the record stays the same.
-    pub(crate) fn edit(directory: &Path, change: impl FnOnce(&mut Self)) -> Result<(), Failure> {
+    pub(crate) fn edit(
+        directory: &Path,
+        change: impl FnOnce(&mut Self),
+    ) -> Result<(), DeploymentError> {
         let old = Self::read(directory)?;
         let mut new = old.clone();
         change(&mut new);
 
         if new != old {
-            files::replace_or_create(&directory.join(RECORD_FILE), &(json(&new, true)? + "\n"))?;
+            files::replace_or_create(
+                &directory.join(RECORD_FILE),
+                &(serde_json::to_string_pretty(&new)? + "\n"),
+            )?;
         }
         Ok(())
     }

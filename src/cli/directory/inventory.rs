@@ -8,8 +8,7 @@ use keswick_base::text::quoting::quote;
 use keswick_config::edit::{self, EditError};
 
 use super::node_config::NodeConfig;
-use crate::failure::Failure;
-use crate::terminal::output::print_labeled_error;
+use crate::directory::error::DeploymentError;
 
 pub(crate) const INVENTORY_FILE: &str = "inventory.yml";
 
@@ -29,24 +28,26 @@ pub(crate) fn deploy_command(directory: &str) -> String {
 
 /// Gives each node of `directory` an entry, except the `removed` one. Creates a missing inventory.
 /// The host of a former member stays out, because only the operator decides where secrets go.
-pub(crate) fn update(directory: &Path, removed: Option<&str>) {
-    write_or_warn(directory, removed, None);
+///
+/// Returns a warning if that fails.
+#[must_use]
+pub(crate) fn update(directory: &Path, removed: Option<&str>) -> Option<String> {
+    write_or_warn(directory, removed, None)
 }
 
-/// Updates the inventory, and gives the node `name` an entry even if it was removed before.
-pub(crate) fn add(directory: &Path, name: &str) {
-    write_or_warn(directory, None, Some(name));
+/// Works like [`update`], and gives the node `name` an entry even if it was removed before.
+pub(crate) fn add(directory: &Path, name: &str) -> Option<String> {
+    write_or_warn(directory, None, Some(name))
 }
 
 /// A failure is only a warning, because the playbooks reject an outdated inventory.
-fn write_or_warn(directory: &Path, removed: Option<&str>, added: Option<&str>) {
+fn write_or_warn(directory: &Path, removed: Option<&str>, added: Option<&str>) -> Option<String> {
     let path = directory.join(INVENTORY_FILE);
-    if let Err(error) = write(directory, &path, removed, added) {
-        print_labeled_error(
-            "WARNING:",
-            &format!("update the hosts in {} yourself: {error}", path.display()),
-        );
-    }
+    let error = write(directory, &path, removed, added).err()?;
+    Some(format!(
+        "update the hosts in {} yourself: {error}",
+        path.display()
+    ))
 }
 
 fn write(
@@ -54,7 +55,7 @@ fn write(
     path: &Path,
     removed: Option<&str>,
     added: Option<&str>,
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     let mut hosts = Vec::new();
     for config in NodeConfig::read_all(directory)? {
         match config.node() {
@@ -80,7 +81,7 @@ fn write(
             _ if added != Some(name) && text.expose().contains(&marker(name)) => Ok(text),
             _ => with_host(text, name, host),
         });
-    let text = text.map_err(|error| Failure::Refused(error.to_string()))?;
+    let text = text.map_err(|error| DeploymentError::Refused(error.to_string()))?;
 
     if old.is_none_or(|old| old.expose() != text.expose()) {
         files::replace_or_create(path, text.expose())?;

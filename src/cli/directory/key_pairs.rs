@@ -15,16 +15,15 @@ use super::certificates::{
 };
 use super::node_config::NodeConfig;
 use super::refused;
+use crate::directory::error::DeploymentError;
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::failure::Failure;
-use crate::identity::IdentityError;
 
 /// Folder for the replaced key pairs. It is outside the nodes' directories, which are installed as
 /// a whole.
 pub(crate) const FORMER_PAIRS: &str = "former-certificates";
 
 /// Returns the number and the certificate file of each replaced key pair of the node `name`.
-pub(crate) fn former(directory: &Path, name: &str) -> Result<Vec<(u32, PathBuf)>, Failure> {
+pub(crate) fn former(directory: &Path, name: &str) -> Result<Vec<(u32, PathBuf)>, DeploymentError> {
     let folder = directory.join(FORMER_PAIRS);
     if !files::exists(&folder)? {
         return Ok(Vec::new());
@@ -49,15 +48,16 @@ pub(crate) fn renew(
     node: &NodeConfig,
     authority: &Authority,
     added_names: &[String],
-) -> Result<String, Failure> {
+    warnings: &mut Vec<String>,
+) -> Result<String, DeploymentError> {
     let key_file = node.directory.join(KEY_FILE);
     let certificate_file = node.directory.join(CERTIFICATE_FILE);
     let old = read_certificates(&certificate_file)?;
-    let names = ServerNames::of(&old[0]).map_err(IdentityError::from)?;
+    let names = ServerNames::of(&old[0])?;
     let names = added_names
         .iter()
         .fold(names, |names, name| names.with(name));
-    let (key, chain) = new_key_pair(Some(authority), &names)?;
+    let (key, chain) = new_key_pair(Some(authority), &names, warnings)?;
 
     let name = node.node()?.name;
     let last = former(directory, &name)?.into_iter().max();
@@ -113,7 +113,8 @@ pub(crate) fn renew_if_rejected(
     directory: &Path,
     node: &NodeConfig,
     names: &[String],
-) -> Result<Option<String>, Failure> {
+    warnings: &mut Vec<String>,
+) -> Result<Option<String>, DeploymentError> {
     if node.node()?.home.is_some() && !node.reads_own_key_pair() {
         return Ok(None);
     }
@@ -142,5 +143,5 @@ pub(crate) fn renew_if_rejected(
             file.display()
         ))
     })?;
-    renew(directory, node, &authority, names).map(Some)
+    renew(directory, node, &authority, names, warnings).map(Some)
 }

@@ -7,8 +7,6 @@ use keswick_base::text::quoting::quote;
 use keswick_base::text::user_input;
 use rustls_pki_types::ServerName;
 
-use crate::args::InitArgs;
-
 /// Distance between the ports of two nodes on one machine.
 pub(crate) const PORT_STEP: u16 = 10;
 
@@ -30,50 +28,65 @@ pub(crate) struct PlannedNode {
     pub(crate) home: Option<String>,
 }
 
-/// Returns the nodes that `args` asks for, or the message of a usage error. `directory` is
-/// absolute.
-pub(crate) fn plan(args: &InitArgs, directory: &str) -> Result<Vec<PlannedNode>, String> {
-    plan_with_port(args, directory, args.port.unwrap_or(DEFAULT_PORT))
+/// What the operator has specified about the nodes of a new cluster.
+pub(crate) struct Layout<'a> {
+    /// Number of nodes on this machine.
+    pub(crate) nodes: Option<u16>,
+    /// Comma-separated lists of hosts, each of which gets one node.
+    pub(crate) hosts: &'a [String],
+    /// Port for clients at the first node.
+    pub(crate) port: Option<u16>,
 }
 
-/// Returns the nodes like [`plan`], but takes from the `former` nodes what `args` leaves open.
+/// Returns the nodes of `layout`, or the message of a usage error. `directory` is absolute.
+pub(crate) fn plan(layout: &Layout<'_>, directory: &str) -> Result<Vec<PlannedNode>, String> {
+    plan_with_port(layout, directory, layout.port.unwrap_or(DEFAULT_PORT))
+}
+
+/// Returns the nodes like [`plan`], but takes from the `former` nodes what `layout` leaves open.
 pub(crate) fn plan_like(
-    args: &InitArgs,
+    layout: &Layout<'_>,
     directory: &str,
     former: &[PlannedNode],
 ) -> Result<Vec<PlannedNode>, String> {
-    if args.nodes.is_some() || !args.hosts.is_empty() {
-        return plan_with_port(
-            args,
-            directory,
-            args.port.unwrap_or(former[0].port.min(PORT_MAX)),
-        );
+    let has_other_nodes = layout.nodes.is_some() || !layout.hosts.is_empty();
+    if has_other_nodes {
+        let former_port = former[0].port.min(PORT_MAX);
+        return plan_with_port(layout, directory, layout.port.unwrap_or(former_port));
     }
 
-    Ok(Vec::from_iter((0..).zip(former).map(|(index, old)| {
-        PlannedNode {
-            name: old.name.clone(),
-            host: old.host.clone(),
-            port: args.port.map_or(old.port, |port| {
-                port + old.home.as_ref().map_or(0, |_| PORT_STEP * index)
-            }),
-            home: old
-                .home
-                .as_ref()
-                .map(|_| format!("{directory}/{}", old.name)),
-        }
-    })))
+    let mut nodes = Vec::new();
+    for (index, node) in (0..).zip(former) {
+        let is_local = node.home.is_some();
+        let port = match layout.port {
+            None => node.port,
+            Some(first) if is_local => first + PORT_STEP * index,
+            Some(port) => port,
+        };
+
+        nodes.push(PlannedNode {
+            name: node.name.clone(),
+            host: node.host.clone(),
+            port,
+            home: is_local.then(|| format!("{directory}/{}", node.name)),
+        });
+    }
+    Ok(nodes)
 }
 
-fn plan_with_port(args: &InitArgs, directory: &str, port: u16) -> Result<Vec<PlannedNode>, String> {
-    let nodes = match args.hosts.is_empty() {
-        true => Vec::from_iter((1..=args.nodes.unwrap_or(1)).map(|number| PlannedNode {
+fn plan_with_port(
+    layout: &Layout<'_>,
+    directory: &str,
+    port: u16,
+) -> Result<Vec<PlannedNode>, String> {
+    let nodes = match layout.hosts.is_empty() {
+        true => Vec::from_iter((1..=layout.nodes.unwrap_or(1)).map(|number| PlannedNode {
             name: format!("node{number}"),
             host: "127.0.0.1".to_owned(),
             port: port + PORT_STEP * (number - 1),
             home: Some(format!("{directory}/node{number}")),
         })),
-        false => services(args, port)?,
+        false => services(layout, port)?,
     };
 
     match nodes.len() {
@@ -83,9 +96,9 @@ fn plan_with_port(args: &InitArgs, directory: &str, port: u16) -> Result<Vec<Pla
     }
 }
 
-fn services(args: &InitArgs, port: u16) -> Result<Vec<PlannedNode>, String> {
+fn services(layout: &Layout<'_>, port: u16) -> Result<Vec<PlannedNode>, String> {
     let mut seen = HashSet::new();
-    let hosts = args
+    let hosts = layout
         .hosts
         .iter()
         .flat_map(|list| user_input::split_list(list));

@@ -11,67 +11,55 @@ use super::certificates::{CERTIFICATE_FILE, read_certificates};
 use super::deployed::Deployed;
 use super::key_pairs::is_from_dropped_authority;
 use super::node_config::NodeConfig;
-use super::running_cluster::{RunningCluster, Verification};
+use super::running_cluster::{RunningCluster, UserCredentials, Verification};
 use super::{ADMIN_ENVIRONMENT, REMOVED_MARKER, inventory};
-use crate::args::flags::ConnectionFlags;
-use crate::connect::{self, Connection};
+use crate::directory::error::DeploymentError;
 use crate::environment_file::with_server;
-use crate::failure::Failure;
-use crate::terminal::output::{print_labeled_error, print_note};
 
 /// Adds `node` to the lists of `directory`.
-pub(crate) fn list(directory: &Path, node: &NodeConfig) -> Result<(), Failure> {
-    list_without_host(directory, node)?;
-    inventory::add(directory, &node.name());
+pub(crate) fn list(
+    directory: &Path,
+    node: &NodeConfig,
+    warnings: &mut Vec<String>,
+) -> Result<(), DeploymentError> {
+    list_without_host(directory, node, warnings)?;
+    warnings.extend(inventory::add(directory, &node.name()));
     Ok(())
 }
 
 /// Adds `node` to all lists of `directory` but the inventory.
-fn list_without_host(directory: &Path, node: &NodeConfig) -> Result<(), Failure> {
+pub(crate) fn list_without_host(
+    directory: &Path,
+    node: &NodeConfig,
+    warnings: &mut Vec<String>,
+) -> Result<(), DeploymentError> {
     let address = node.cluster_address().unwrap_or_default();
     let setting = format!("cluster.members.{}", node.name());
     edit_others(directory, node, |other| other.set(&setting, &address))?;
 
     files::remove(&node.directory.join(REMOVED_MARKER))?;
-    edit_servers(directory, node, true)?;
+    edit_servers(directory, node, true, warnings)?;
 
     let chain = read_certificates(&node.directory.join(CERTIFICATE_FILE));
     if chain.is_ok_and(|chain| is_from_dropped_authority(directory, node, &chain)) {
         let name = node.name();
         let warning =
             format!("clients reject the certificate of {name}; run 'kes cert renew {name}'");
-        print_labeled_error("WARNING:", &warning);
+        warnings.push(warning);
     }
     Ok(())
 }
 
-/// Lists the nodes again that `directory` marks as removed, but that have joined without it, and
-/// returns them. Changes nothing unless the leader confirms that, and never the inventory.
-pub(crate) async fn list_returned(directory: &Path) -> Vec<NodeConfig> {
-    let returned = Box::pin(find_returned(directory)).await.unwrap_or_default();
-    for node in &returned {
-        let name = node.name();
-        let path = directory.display();
-        match list_without_host(directory, node) {
-            Ok(()) => print_note(&format!(
-                "{name} is a member again: updated '{path}'; load its {ADMIN_ENVIRONMENT} again"
-            )),
-            Err(error) => print_labeled_error(
-                "WARNING:",
-                &format!("failed to list the member {name} in '{path}': {error}"),
-            ),
-        }
-    }
-    returned
-}
-
 /// Returns the members that `directory` marks as removed, or `None` if no such member is known.
-async fn find_returned(directory: &Path) -> Option<Vec<NodeConfig>> {
+pub(crate) async fn find_returned(
+    directory: &Path,
+    user: UserCredentials,
+) -> Option<Vec<NodeConfig>> {
     let mut marked = NodeConfig::read_removed(directory);
     marked.first()?;
 
     let mut nodes = NodeConfig::read_all(directory).ok()?;
-    let cluster = RunningCluster::of_directory(directory, &nodes, Verification::Required)
+    let cluster = RunningCluster::of_directory(directory, &nodes, user, Verification::Required)
         .await
         .ok()?;
     marked.retain(|node| cluster.status.has_quorum() && cluster.has_member(node));
@@ -81,44 +69,11 @@ async fn find_returned(directory: &Path) -> Option<Vec<NodeConfig>> {
     // out, so it needs no verification, which the certificate of a returned member could fail.
     nodes.extend(marked.clone());
     nodes.retain(|node| node.name() == cluster.status.leader);
-    let leader = RunningCluster::of_directory(directory, &nodes, Verification::Skipped)
+    let leader = RunningCluster::of_directory(directory, &nodes, user, Verification::Skipped)
         .await
         .ok()?;
     marked.retain(|node| leader.has_member(node));
     Some(marked)
-}
-
-/// Connects as `flags` say. If the servers are those of the usual directory, adds the members that
-/// [`list_returned`] finds.
-pub(crate) async fn connect_to_all(flags: &ConnectionFlags) -> Result<Connection, Failure> {
-    let mut connection = connect::connect(flags)?;
-    let Some(directory) = super::find(None)?.filter(|_| flags.server.is_none()) else {
-        return Ok(connection);
-    };
-
-    let urls_of = |nodes: Vec<NodeConfig>| {
-        Vec::from_iter(
-            nodes
-                .iter()
-                .flat_map(NodeConfig::node)
-                .map(|node| node.url()),
-        )
-    };
-    let given = connection.client.endpoints();
-    let listed = urls_of(NodeConfig::read_all(&directory).unwrap_or_default());
-    if !listed.iter().all(|url| given.contains(url)) {
-        return Ok(connection);
-    }
-
-    let mut returned = urls_of(list_returned(&directory).await);
-    returned.retain(|url| !given.contains(url));
-    if !returned.is_empty() {
-        connection = connect::connect(&ConnectionFlags {
-            server: Some([given, &returned].concat().join(",")),
-            insecure: flags.insecure,
-        })?;
-    }
-    Ok(connection)
 }
 
 /// Removes `node` from the lists of `directory`. `remaining` are the members of the cluster.
@@ -126,15 +81,16 @@ pub(crate) fn unlist(
     directory: &Path,
     node: &NodeConfig,
     remaining: &[MemberStatus],
-) -> Result<(), Failure> {
+    warnings: &mut Vec<String>,
+) -> Result<(), DeploymentError> {
     let name = node.name();
     edit_others(directory, node, |other| {
         other.add_missing_members(remaining)?;
         other.retain_members(|member| member != name)
     })?;
 
-    edit_servers(directory, node, false)?;
-    inventory::update(directory, Some(&name));
+    edit_servers(directory, node, false, warnings)?;
+    warnings.extend(inventory::update(directory, Some(&name)));
     Deployed::edit(directory, |deployed| deployed.record_removal(&name))?;
 
     let note = "This member was removed. 'kes cluster add' or 'join' uses its files again.\n";
@@ -148,15 +104,20 @@ pub(crate) fn unlist(
 fn edit_others(
     directory: &Path,
     node: &NodeConfig,
-    change: impl FnMut(&mut NodeConfig) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    change: impl FnMut(&mut NodeConfig) -> Result<(), DeploymentError>,
+) -> Result<(), DeploymentError> {
     let mut others = NodeConfig::read_all(directory)?;
     others.retain(|other| other.directory != node.directory);
     others.iter_mut().try_for_each(change)?;
     others.iter().try_for_each(NodeConfig::save)
 }
 
-fn edit_servers(directory: &Path, node: &NodeConfig, is_listed: bool) -> Result<(), Failure> {
+fn edit_servers(
+    directory: &Path,
+    node: &NodeConfig,
+    is_listed: bool,
+    warnings: &mut Vec<String>,
+) -> Result<(), DeploymentError> {
     let url = node.node()?.url();
     let path = directory.join(ADMIN_ENVIRONMENT);
     let old = files::read_text(&path)?;
@@ -169,10 +130,7 @@ fn edit_servers(directory: &Path, node: &NodeConfig, is_listed: bool) -> Result<
                 true => format!("add {url} to"),
                 false => format!("remove {url} from"),
             };
-            print_labeled_error(
-                "WARNING:",
-                &format!("{step} KES_SERVER in {}", path.display()),
-            );
+            warnings.push(format!("{step} KES_SERVER in {}", path.display()));
         }
     }
     Ok(())

@@ -13,7 +13,7 @@ use keswick_wire::cluster::MemberStatus;
 use super::certificates::{CERTIFICATE_FILE, KEY_FILE};
 use super::layout::PlannedNode;
 use super::{CONFIG_FILE, REMOVED_MARKER, check_not_encrypted, node_directories, node_folders};
-use crate::failure::Failure;
+use crate::directory::error::DeploymentError;
 
 /// The text of a node's configuration. Settings are named by their path, such as `cluster.name`.
 #[derive(Clone)]
@@ -32,7 +32,7 @@ fn split(setting: &str) -> (Vec<&str>, &str) {
 
 impl NodeConfig {
     /// Reads the configurations of all nodes in `directory`, of which there is at least one.
-    pub(crate) fn read_all(directory: &Path) -> Result<Vec<Self>, Failure> {
+    pub(crate) fn read_all(directory: &Path) -> Result<Vec<Self>, DeploymentError> {
         node_directories(directory)?
             .into_iter()
             .map(Self::read)
@@ -52,14 +52,14 @@ impl NodeConfig {
 
     /// Reads the configuration of the node `name` in `directory`, even of a removed member. Returns
     /// `None` if there is none.
-    pub(crate) fn find(directory: &Path, name: &str) -> Result<Option<Self>, Failure> {
+    pub(crate) fn find(directory: &Path, name: &str) -> Result<Option<Self>, DeploymentError> {
         let folder = directory.join(name);
         let exists = is_valid_name(name) && folder.join(CONFIG_FILE).is_file();
         exists.then(|| Self::read(folder)).transpose()
     }
 
     /// Reads the configuration in the `directory` of one node.
-    pub(crate) fn read(directory: PathBuf) -> Result<Self, Failure> {
+    pub(crate) fn read(directory: PathBuf) -> Result<Self, DeploymentError> {
         let path = directory.join(CONFIG_FILE);
         let text = files::read_text(&path)?;
         check_not_encrypted(&path, text.expose().as_bytes())?;
@@ -70,7 +70,7 @@ impl NodeConfig {
     }
 
     /// Writes the configuration back, unless it is unchanged.
-    pub(crate) fn save(&self) -> Result<(), Failure> {
+    pub(crate) fn save(&self) -> Result<(), DeploymentError> {
         let path = self.directory.join(CONFIG_FILE);
         if files::read_text(&path)?.expose() != self.text.expose() {
             files::rewrite(&path, self.text.expose())?;
@@ -112,7 +112,7 @@ impl NodeConfig {
 
     /// Returns each absolute path in the configuration after its setting, apart from the audit log
     /// and the rules of policies.
-    pub(crate) fn named_files(&self) -> Result<Vec<(String, PathBuf)>, Failure> {
+    pub(crate) fn named_files(&self) -> Result<Vec<(String, PathBuf)>, DeploymentError> {
         let mut paths =
             edit::absolute_paths(self.text.expose()).map_err(|error| self.refused(&error))?;
         paths
@@ -134,7 +134,7 @@ impl NodeConfig {
     pub(crate) fn retain_members(
         &mut self,
         is_member: impl Fn(&str) -> bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), DeploymentError> {
         let listed = edit::keys(self.text.expose(), &["cluster", "members"]);
         for name in listed.map_err(|error| self.refused(&error))? {
             if !is_member(&name) {
@@ -146,7 +146,10 @@ impl NodeConfig {
 
     /// Adds the `members` that `cluster.members` lacks. Without them, the node could form a second
     /// cluster after the loss of its disk.
-    pub(crate) fn add_missing_members(&mut self, members: &[MemberStatus]) -> Result<(), Failure> {
+    pub(crate) fn add_missing_members(
+        &mut self,
+        members: &[MemberStatus],
+    ) -> Result<(), DeploymentError> {
         let listed = edit::keys(self.text.expose(), &["cluster", "members"]);
         let listed = listed.map_err(|error| self.refused(&error))?;
         for member in members {
@@ -176,7 +179,7 @@ impl NodeConfig {
             .is_ok_and(|keys| keys.iter().any(|other| other == key))
     }
 
-    pub(crate) fn set(&mut self, setting: &str, value: &str) -> Result<(), Failure> {
+    pub(crate) fn set(&mut self, setting: &str, value: &str) -> Result<(), DeploymentError> {
         let (section, key) = split(setting);
         self.text = edit::set(self.text.expose(), &section, key, value)
             .map_err(|error| self.refused(&error))?;
@@ -184,7 +187,11 @@ impl NodeConfig {
     }
 
     /// Turns `setting` into comments that start with `marker`.
-    pub(crate) fn comment_out(&mut self, setting: &str, marker: &str) -> Result<(), Failure> {
+    pub(crate) fn comment_out(
+        &mut self,
+        setting: &str,
+        marker: &str,
+    ) -> Result<(), DeploymentError> {
         let (section, key) = split(setting);
         self.text = edit::comment_out(self.text.expose(), &section, key, marker)
             .map_err(|error| self.refused(&error))?;
@@ -192,7 +199,7 @@ impl NodeConfig {
     }
 
     /// Sets the name and the addresses of `node`.
-    pub(crate) fn set_addresses(&mut self, node: &PlannedNode) -> Result<(), Failure> {
+    pub(crate) fn set_addresses(&mut self, node: &PlannedNode) -> Result<(), DeploymentError> {
         let interface = node.home.as_ref().map_or("", |_| &node.host);
         self.set("address", &format!("{interface}:{}", node.port))?;
         self.set("cluster.name", &node.name)?;
@@ -204,7 +211,7 @@ impl NodeConfig {
 
     /// Returns where the node runs. Its `home` is spelled as in the configuration, even if the
     /// directory has moved since.
-    pub(crate) fn node(&self) -> Result<PlannedNode, Failure> {
+    pub(crate) fn node(&self) -> Result<PlannedNode, DeploymentError> {
         let host_and_port = |setting, address: Option<String>| {
             let address = address.unwrap_or_default();
             let parts = address.rsplit_once(':').and_then(|(host, port)| {
@@ -230,8 +237,8 @@ impl NodeConfig {
     }
 
     /// Returns an error that names the file.
-    pub(crate) fn refused(&self, problem: &dyn std::fmt::Display) -> Failure {
-        Failure::Refused(format!(
+    pub(crate) fn refused(&self, problem: &dyn std::fmt::Display) -> DeploymentError {
+        DeploymentError::Refused(format!(
             "{}: {problem}",
             self.directory.join(CONFIG_FILE).display()
         ))

@@ -8,12 +8,12 @@ use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_node::RootKeyFile;
 
-use crate::failure::Failure;
+use crate::directory::error::DeploymentError;
 
 const FOLDER: &str = "root-keys";
 
 /// Stores each key of `file` durably in `directory`.
-pub(crate) fn add(directory: &Path, file: &RootKeyFile) -> Result<(), Failure> {
+pub(crate) fn add(directory: &Path, file: &RootKeyFile) -> Result<(), DeploymentError> {
     for (key, line) in file.keys() {
         let kind = key.wrapped().map_or("plain", |_| "protected");
         let text = SecretString::new([line, "\n"].concat());

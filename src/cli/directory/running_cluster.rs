@@ -12,9 +12,8 @@ use tokio::time::timeout;
 
 use super::ADMIN_KEY_FILE;
 use super::node_config::NodeConfig;
-use crate::connect;
+use crate::directory::api_key_file::read_api_key;
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::identity::read_api_key;
 
 /// Timeout for each request.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,6 +38,9 @@ pub(crate) enum UnknownCluster {
     Unreachable(String),
 }
 
+/// Returns the credentials that the user has loaded, or `None` if there are none.
+pub(crate) type UserCredentials = fn() -> Option<Credentials>;
+
 /// Whether a client checks the certificates of the nodes.
 #[derive(Clone, Copy)]
 pub(crate) enum Verification {
@@ -54,12 +56,11 @@ pub(crate) enum Verification {
 pub(crate) fn clients(
     directory: &Path,
     nodes: &[NodeConfig],
+    user: UserCredentials,
     verification: Verification,
 ) -> Vec<Client> {
     let admin = read_api_key(&directory.join(ADMIN_KEY_FILE)).map(Credentials::ApiKey);
-    let credentials = connect::credentials_without_prompt()
-        .into_iter()
-        .chain(admin);
+    let credentials = user().into_iter().chain(admin);
 
     let configs = credentials.map(|credentials| ClientConfig {
         credentials,
@@ -83,12 +84,13 @@ impl RunningCluster {
     pub(crate) async fn of_directory(
         directory: &Path,
         nodes: &[NodeConfig],
+        user: UserCredentials,
         verification: Verification,
     ) -> Result<Self, UnknownCluster> {
         let mut result = Err(UnknownCluster::Unreachable(
             "no credentials of an admin are loaded".to_owned(),
         ));
-        for client in clients(directory, nodes, verification) {
+        for client in clients(directory, nodes, user, verification) {
             result = Self::query(&client, nodes).await;
             if !matches!(result, Err(UnknownCluster::Denied(_))) {
                 break;

@@ -12,15 +12,13 @@ use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::certificate::{self, CertificateRequest};
 use keswick_crypto::tls::pem;
 
+use super::IdentityError;
 use super::args::IdentityCertArgs;
-use super::{IdentityError, read_api_key};
 use crate::args::positional::Arguments;
 use crate::connect;
+use crate::directory::api_key_file::read_api_key;
 use crate::failure::Failure;
 use crate::terminal::output::print_confirmation;
-
-/// Lifetime of certificates that nothing renews: ten years.
-pub(crate) const LONG_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 
 /// Runs `kes identity cert`.
 pub(super) fn run(args: &IdentityCertArgs) -> Result<(), Failure> {

@@ -31,6 +31,7 @@ use super::failure::Failure;
 use super::policy::change;
 use super::terminal::output::{Output, Style};
 use super::terminal::password;
+use crate::directory::api_key_file::parse_api_key_file;
 
 /// Default validity of a certificate: 30 days.
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(720 * 60 * 60);
@@ -53,9 +54,6 @@ pub(crate) enum IdentityError {
     /// The file contains neither a certificate nor a private key.
     #[error("'{}' contains no valid PEM certificate or private key", .0.display())]
     NoKeyOrCertificate(PathBuf),
-    /// The file contains no API key.
-    #[error("'{}' contains no API key (kes:v1:...)", .0.display())]
-    NoApiKey(PathBuf),
     /// The private key is not an Ed25519 key in PKCS#8 format.
     #[error(
         "'{}' contains unsupported private key. Only ed25519 private keys are supported",
@@ -260,23 +258,6 @@ fn emphasize(output: &Output, text: &str, part: &str) -> String {
 /// Returns the content of an API key file.
 pub(crate) fn api_key_line(key: &ApiKey) -> SecretString {
     SecretString::new([key.to_text().expose(), "\n"].concat())
-}
-
-/// Reads the API key in the file at `path`, or on standard input if `path` is `-`.
-pub(crate) fn read_api_key(path: &Path) -> Result<ApiKey, IdentityError> {
-    let key = parse_api_key_file(&files::read_input(path)?)?;
-    key.ok_or_else(|| IdentityError::NoApiKey(path.to_owned()))
-}
-
-/// Parses the contents of an API key file. Returns `None` if they don't start with the API key
-/// prefix.
-fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyError> {
-    let content = decoding::utf8(content.expose());
-    let text = user_input::trim_input(std::str::from_utf8(&content).unwrap_or_default());
-    match text.starts_with(API_KEY_PREFIX) {
-        true => ApiKey::parse(text).map(Some),
-        false => Ok(None),
-    }
 }
 
 /// Computes the identity for `kes identity of`. The argument is a prefixed API key, or the path to

@@ -20,6 +20,7 @@ use super::{root_key_report, start_command};
 use crate::args::ConnectionFlags;
 use crate::args::positional::Arguments;
 use crate::connect;
+use crate::connect::credentials_without_prompt;
 use crate::directory::certificates::{
     CERTIFICATE_FILE, KEY_FILE, add_trusted, encode_certificates, is_signed_by, names_for,
     names_of, new_key_pair, read_certificates, trusted_authority,
@@ -30,10 +31,13 @@ use crate::directory::inventory::deploy_command;
 use crate::directory::layout::{PORT_STEP, PlannedNode, check_host};
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, Verification};
-use crate::directory::{CONFIG_FILE, SERVICE_HOME, key_pairs, members, refused};
+use crate::directory::{CONFIG_FILE, SERVICE_HOME, key_pairs, members};
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, print_labeled_error, print_stderr};
+use crate::failure::{Failure, OrFailure, refused};
+use crate::loaded_directory;
+use crate::terminal::output::{
+    Output, print_labeled_error, print_stderr, print_warnings, with_warnings,
+};
 use crate::wait::{NotYet, check_not_blocked, wait_until};
 
 /// Name of the command in usage errors.
@@ -54,7 +58,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         return Err(arguments.usage(format!("{} is not a valid name for a node", quote(name))));
     }
 
-    members::list_returned(&args.directory).await;
+    loaded_directory::list_returned(&args.directory).await;
     let mut nodes = NodeConfig::read_all(&args.directory)?;
     let existing = NodeConfig::find(&args.directory, name)?;
     let node = plan(name, args, existing.as_ref(), &nodes)?;
@@ -96,13 +100,13 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         Subject::Authority => node.home.is_none(),
         _ => false,
     })?;
-    comparison.warn(&[
+    print_warnings(comparison.warnings(&[
         Subject::MissingMember,
         Subject::MarkedMember,
         Subject::Setting,
-    ]);
+    ]));
     if node.home.is_none() {
-        comparison.warn_if_incomplete();
+        print_warnings(comparison.warning_if_incomplete());
     }
 
     if existing.is_none() {
@@ -114,7 +118,9 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     nodes.retain(|other| other.directory != config.directory);
     let names = served_names(&node, &nodes).to_list();
     if existing.is_some()
-        && let Some(renewed) = key_pairs::renew_if_rejected(&args.directory, &config, &names)?
+        && let Some(renewed) = with_warnings(|warnings| {
+            key_pairs::renew_if_rejected(&args.directory, &config, &names, warnings)
+        })?
     {
         print_steps(
             args,
@@ -171,7 +177,15 @@ async fn compare(
     client: Option<&Client>,
 ) -> Result<Comparison, Failure> {
     let cluster = match client {
-        None => RunningCluster::of_directory(directory, nodes, Verification::Required).await,
+        None => {
+            RunningCluster::of_directory(
+                directory,
+                nodes,
+                credentials_without_prompt,
+                Verification::Required,
+            )
+            .await
+        }
         Some(client) => {
             // Unlike the comparison, this request is retried, and explains its failure.
             let status = client.cluster_status().await;
@@ -398,7 +412,9 @@ fn write_node(
     }
 
     if !shares_certificate {
-        let (key, chain) = new_key_pair(authority.as_ref(), &served_names(node, others))?;
+        let (key, chain) = with_warnings(|warnings| {
+            new_key_pair(authority.as_ref(), &served_names(node, others), warnings)
+        })?;
         contents.insert(home.join(KEY_FILE), SecretBytes::new(key.expose().into()));
         contents.insert(
             home.join(CERTIFICATE_FILE),
@@ -449,7 +465,7 @@ fn announce(
     node: &PlannedNode,
     status: Option<&ClusterStatus>,
 ) -> Result<bool, Failure> {
-    members::list(&args.directory, config)?;
+    with_warnings(|warnings| members::list(&args.directory, config, warnings))?;
     if node.home.is_some() {
         return Ok(false);
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, value_parser};
 
 use crate::args::flags::ConnectionFlags;
-use crate::directory::layout::check_host;
+use crate::directory::layout::{Layout, check_host};
 
 /// Write the configuration, certificates and keys of a new cluster
 #[derive(Args)]
@@ -49,6 +49,16 @@ pub(crate) struct InitArgs {
     pub(crate) root_key: Option<PathBuf>,
     #[arg(hide = true, num_args = 0..)]
     pub(crate) rest: Vec<String>,
+}
+
+impl InitArgs {
+    pub(super) fn layout(&self) -> Layout<'_> {
+        Layout {
+            nodes: self.nodes,
+            hosts: &self.hosts,
+            port: self.port,
+        }
+    }
 }
 
 /// Write the files of another node, wait until it runs, and add it to the cluster

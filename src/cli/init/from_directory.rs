@@ -15,6 +15,8 @@ use keswick_node::{KeyProtection, RootKeyFile};
 
 use super::args::InitArgs;
 use super::{ROOT_KEY_FILE, admin_environment, directories};
+use crate::directory::POSTPONED_MARKER;
+use crate::directory::api_key_file::read_api_key;
 use crate::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE,
     encode_certificates, is_signed_by, new_key_pair, read_certificates, trusted_authority,
@@ -25,15 +27,12 @@ use crate::directory::inventory::{self, INVENTORY_FILE};
 use crate::directory::layout::{self, PlannedNode};
 use crate::directory::node_config::NodeConfig;
 use crate::directory::{
-    ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, SERVICE_HOME, refused, root_key_archive,
+    ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, SERVICE_HOME, root_key_archive,
 };
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::failure::Failure;
-use crate::identity::{IdentityError, read_api_key};
-use crate::terminal::output::print_labeled_error;
-
-/// Start of the comments with the settings that create keys. A restore needs an empty cluster.
-pub(crate) const POSTPONED_MARKER: &str = "#after-restore# ";
+use crate::failure::{Failure, refused};
+use crate::identity::IdentityError;
+use crate::terminal::output::{print_labeled_error, print_warnings, with_warnings};
 
 /// The cluster that was prepared.
 pub(super) struct Prepared {
@@ -55,7 +54,7 @@ pub(super) fn prepare(
         .iter()
         .map(NodeConfig::node)
         .collect::<Result<_, _>>()?;
-    let nodes = layout::plan_like(args, directory, &former)
+    let nodes = layout::plan_like(&args.layout(), directory, &former)
         .map_err(|message| Failure::usage("kes init", message))?;
 
     let has_moved = !nodes
@@ -299,10 +298,13 @@ impl NewDirectory<'_> {
             }
             let names = ServerNames::of(&chain[0]).map_err(IdentityError::from)?;
             let hosts = self.lost_hosts.iter().chain([host]);
-            new_key_pair(
-                authority,
-                &hosts.fold(names, |names, host| names.with(host)),
-            )?
+            with_warnings(|warnings| {
+                new_key_pair(
+                    authority,
+                    &hosts.fold(names, |names, host| names.with(host)),
+                    warnings,
+                )
+            })?
         };
 
         if !verifies(&self.trusted, &chain, Some(host)) {
@@ -456,7 +458,7 @@ impl NewDirectory<'_> {
         Deployed::edit(root, |deployed| {
             deployed.awaits_restore = nodes[0].home.is_none();
         })?;
-        inventory::update(root, None);
+        print_warnings(inventory::update(root, None));
 
         for warning in &self.warnings {
             print_labeled_error("WARNING:", warning);

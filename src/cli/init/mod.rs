@@ -20,7 +20,7 @@ use keswick_crypto::at_rest::RootKey;
 use keswick_crypto::tls::pem;
 use keswick_node::RootKeyFile;
 
-use self::from_directory::{POSTPONED_MARKER, Prepared};
+use self::from_directory::Prepared;
 use super::args::InitArgs;
 use super::args::positional::Arguments;
 use super::environment_file::{
@@ -28,7 +28,8 @@ use super::environment_file::{
 };
 use super::failure::Failure;
 use super::identity::{IdentityError, api_key_line};
-use super::terminal::output::Output;
+use super::terminal::output::{Output, print_warnings, with_warnings};
+use crate::directory::POSTPONED_MARKER;
 use crate::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
     new_key_pair,
@@ -58,7 +59,8 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
 
     let (root, directory) = absolute_directory(Path::new(given))?;
     let directory = directory.as_str();
-    let nodes = layout::plan(args, directory).map_err(|message| arguments.usage(message))?;
+    let nodes =
+        layout::plan(&args.layout(), directory).map_err(|message| arguments.usage(message))?;
     if files::has_entries(&root)? {
         return Err(Failure::Refused(format!(
             "'{given}' is not empty, and nothing was changed; for another cluster, run 'kes init \
@@ -98,7 +100,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         &directories(&root, &nodes),
         &generate(&nodes, directory, &root_key, args.audit)?,
     )?;
-    inventory::update(&root, None);
+    print_warnings(inventory::update(&root, None));
 
     root_key_report::print(&NodeConfig::read_all(&root)?);
     if !args.audit {
@@ -143,7 +145,9 @@ fn generate(
 
     for node in nodes {
         let name = &node.name;
-        let (key, chain) = new_key_pair(Some(&authority), &names_for(&node.host))?;
+        let (key, chain) = with_warnings(|warnings| {
+            new_key_pair(Some(&authority), &names_for(&node.host), warnings)
+        })?;
         add(
             &format!("{name}/{CONFIG_FILE}"),
             &node.config(nodes, &admin.identity(), has_audit),

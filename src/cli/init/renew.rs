@@ -16,6 +16,7 @@ use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
 use keswick_crypto::tls::certificate::is_ca;
 
 use super::args::RenewArgs;
+use crate::connect::credentials_without_prompt;
 use crate::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, add_trusted,
     encode_certificates, is_signed_by, names_of, new_authority, read_authority, read_certificates,
@@ -28,17 +29,26 @@ use crate::directory::key_pairs::{self, FORMER_PAIRS};
 use crate::directory::layout::PlannedNode;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, Verification};
-use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY, members, refused};
+use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY, members};
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::failure::Failure;
-use crate::terminal::output::{Output, print_labeled_error, print_note};
+use crate::failure::{Failure, refused};
+use crate::loaded_directory;
+use crate::terminal::output::{
+    Output, print_labeled_error, print_note, print_warnings, with_warnings,
+};
 
 /// Runs `kes cert renew`.
 pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
     let path = &args.directory;
-    members::list_returned(path).await;
+    loaded_directory::list_returned(path).await;
     let all = NodeConfig::read_all(path)?;
-    let cluster = RunningCluster::of_directory(path, &all, Verification::Skipped).await;
+    let cluster = RunningCluster::of_directory(
+        path,
+        &all,
+        credentials_without_prompt,
+        Verification::Skipped,
+    )
+    .await;
     let comparison = Comparison::new(path, &all, cluster);
 
     let configs = select(args, all, &comparison)?;
@@ -158,9 +168,9 @@ fn check_differences(
         _ => false,
     })?;
 
-    comparison.warn(&[Subject::MissingMember, Subject::MarkedMember]);
+    print_warnings(comparison.warnings(&[Subject::MissingMember, Subject::MarkedMember]));
     if args.drop_old {
-        comparison.warn_if_incomplete();
+        print_warnings(comparison.warning_if_incomplete());
     }
     if comparison.cluster.is_err() && args.nodes.is_empty() {
         for name in NodeConfig::read_removed(&args.directory)
@@ -409,7 +419,15 @@ impl Directory<'_> {
                     "{} already has a certificate of the new authority",
                     node.place.name
                 ),
-                false => key_pairs::renew(self.path, &node.config, authority, self.added_names)?,
+                false => with_warnings(|warnings| {
+                    key_pairs::renew(
+                        self.path,
+                        &node.config,
+                        authority,
+                        self.added_names,
+                        warnings,
+                    )
+                })?,
             };
             Output::detect().print(&format!("{result}{}", self.installation(node)))?;
         }

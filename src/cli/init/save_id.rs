@@ -13,13 +13,14 @@ use crate::connect;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::RunningCluster;
 use crate::directory::{self, CONFIG_FILE, DEFAULT_DIRECTORY, inventory, node_directories};
-use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::Output;
+use crate::failure::{Failure, OrFailure, refused};
+use crate::loaded_directory;
+use crate::terminal::output::{Output, print_warnings};
 
 /// Runs `kes cluster save-id`. No file is changed unless all of them pass the checks.
 pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
     let usual = PathBuf::from(DEFAULT_DIRECTORY);
-    let loaded = directory::find(None)?.filter(|_| !usual.exists());
+    let loaded = loaded_directory::find(None)?.filter(|_| !usual.exists());
     let default = [loaded.unwrap_or(usual)];
     let mut paths = Vec::new();
     let given = if args.rest.is_empty() {
@@ -60,7 +61,7 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
             let cluster = RunningCluster::of_client(&client).await;
             (
                 id,
-                Some(cluster.map_err(|reason| directory::refused(&reason.to_string()))?),
+                Some(cluster.map_err(|reason| refused(&reason.to_string()))?),
             )
         }
     };
@@ -87,7 +88,7 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
     }
 
     for directory in given.iter().filter(|path| path.is_dir()) {
-        inventory::update(directory, None);
+        print_warnings(inventory::update(directory, None));
     }
     Ok(())
 }

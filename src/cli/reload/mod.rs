@@ -12,8 +12,8 @@ use serde::Serialize;
 
 use super::args::ReloadArgs;
 use super::args::positional::Arguments;
-use super::directory::members::connect_to_all;
 use super::failure::Failure;
+use super::loaded_directory::connect_to_all;
 use super::terminal::output::Output;
 use super::terminal::progress::with_progress;
 

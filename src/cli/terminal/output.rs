@@ -281,6 +281,21 @@ pub(crate) fn print_labeled_error(label: &str, message: &str) {
     print_stderr(&format!("{label}{}\n", escape_lines_for_display(message)));
 }
 
+/// Prints each of the `warnings` on standard error.
+pub(crate) fn print_warnings(warnings: impl IntoIterator<Item = String>) {
+    for warning in warnings {
+        print_labeled_error("WARNING:", &warning);
+    }
+}
+
+/// Runs `work`, and prints the warnings that it has collected, even if it fails.
+pub(crate) fn with_warnings<T>(work: impl FnOnce(&mut Vec<String>) -> T) -> T {
+    let mut warnings = Vec::new();
+    let result = work(&mut warnings);
+    print_warnings(warnings);
+    result
+}
+
 /// Prints information on standard error, where it doesn't disturb scripts that read the output.
 pub(crate) fn print_note(message: &str) {
     print_stderr(&format!("Note: {}\n", escape_lines_for_display(message)));

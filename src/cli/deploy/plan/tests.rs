@@ -7,7 +7,6 @@ mod members;
 mod root_keys;
 
 use std::fs;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -210,9 +209,8 @@ impl Deployment {
         let nodes = Nodes {
             directory,
             configs: NodeConfig::read_all(directory).unwrap(),
-            timeout: Duration::ZERO,
             dead: &self.dead,
-            may_interrupt: false,
+            user: || None,
         };
 
         let before = contents(directory);

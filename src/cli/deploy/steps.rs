@@ -1,0 +1,241 @@
+//! The steps of a playbook that wait for the nodes: reloads, health checks, joins and rotations.
+
+use std::time::Duration;
+
+use keswick_client::{Client, ClientError};
+use keswick_wire::cluster::{ClusterHealth, ClusterStatus, JoinRequest};
+use keswick_wire::reload::ReloadResult;
+
+use crate::deploy::nodes::Nodes;
+use crate::deploy::restart::{Candidate, Restart, unhealthy_members};
+use crate::deploy::root_keys::unfinished_erasure;
+use crate::directory::deployed::Deployed;
+use crate::directory::node_config::NodeConfig;
+use crate::directory::running_cluster::RunningCluster;
+use crate::failure::{Failure, OrFailure};
+use crate::wait::{NotYet, wait_until};
+
+/// Performs the steps for the nodes of a directory.
+pub(super) struct Steps<'a> {
+    pub(super) nodes: &'a Nodes<'a>,
+    /// Time limit of each wait.
+    pub(super) timeout: Duration,
+    /// Whether the operator allows restarting a node that serves while others don't.
+    pub(super) may_interrupt: bool,
+}
+
+impl Steps<'_> {
+    async fn await_quorum(&self) -> Result<RunningCluster, Failure> {
+        self.await_cluster(|status| (!status.has_quorum()).then(|| "there is no quorum".to_owned()))
+            .await
+    }
+
+    /// Waits until the cluster responds, and `problem` finds nothing in its status.
+    async fn await_cluster(
+        &self,
+        problem: impl Fn(&ClusterStatus) -> Option<String>,
+    ) -> Result<RunningCluster, Failure> {
+        let check = async || {
+            let cluster = self
+                .nodes
+                .cluster()
+                .await
+                .map_err(|reason| NotYet::Pending(reason.to_string()))?;
+            problem(&cluster.status).map_or(Ok(cluster), |problem| Err(NotYet::Pending(problem)))
+        };
+        Box::pin(wait_until("Waiting for the cluster", self.timeout, check)).await
+    }
+
+    /// Repeats `request` at `node` until it succeeds. The node may still be loading a new admin or
+    /// certificate, so no error is final.
+    async fn await_node<T>(
+        &self,
+        node: &NodeConfig,
+        request: impl AsyncFn(&Client) -> Result<T, NotYet>,
+    ) -> Result<T, Failure> {
+        let clients = self.nodes.clients_of(node);
+        let check = async || {
+            let mut problem = "no credentials of an admin are loaded".to_owned();
+            for client in &clients {
+                problem = match request(client).await {
+                    Ok(result) => return Ok(result),
+                    Err(NotYet::Pending(problem)) => problem,
+                    Err(NotYet::Final(error)) => error.to_string(),
+                };
+            }
+            Err(NotYet::Pending(problem))
+        };
+        wait_until(&format!("Waiting for {}", node.name()), self.timeout, check).await
+    }
+
+    /// Reloads `node`. Returns `restart` if a setting needs that, and otherwise an empty string.
+    pub(super) async fn reload(&self, node: &NodeConfig) -> Result<&'static str, Failure> {
+        let reload = async |client: &Client| Ok(client.reload_all().await.remove(0)?);
+        let report = match self.await_node(node, reload).await {
+            Ok(report) => report,
+            Err(_) if self.may_interrupt => return Ok("restart"),
+            Err(error) => {
+                return Err(Failure::Refused(format!(
+                    "{error}. If only its restart helps, add '-e kes_restart_serving=true'"
+                )));
+            }
+        };
+
+        match report.result {
+            ReloadResult::Applied => {
+                self.nodes.confirm(node)?;
+                Ok("")
+            }
+            ReloadResult::Partial if !report.needs_restart.is_empty() => Ok("restart"),
+            // A node whose start is blocked serves nothing, and reads its files at a restart.
+            _ if report.node_id.is_empty() && !report.node.is_empty() => Ok("restart"),
+            _ => Err(Failure::Refused(format!(
+                "{} rejects its files: {}",
+                node.name(),
+                report.message
+            ))),
+        }
+    }
+
+    /// Waits until the cluster can do without `node`.
+    pub(super) async fn check_others(&self, node: &NodeConfig) -> Result<(), Failure> {
+        self.await_cluster(|status| unhealthy_members(status, &[node.name()]))
+            .await
+            .map(drop)
+    }
+
+    /// Waits until `node` may be restarted. Returns `repair` if it need not serve afterwards, and
+    /// otherwise an empty string.
+    pub(super) async fn check_restart(&self, node: &NodeConfig) -> Result<&'static str, Failure> {
+        let check = async || {
+            let status = self.nodes.cluster().await.map(|cluster| cluster.status);
+            let candidate = Candidate {
+                name: node.name(),
+                serves_nothing: self.nodes.serves_nothing(node).await,
+                may_interrupt: self.may_interrupt,
+                dead: self.nodes.dead,
+            };
+            candidate
+                .decide(status.as_ref().map_err(ToString::to_string))
+                .map_err(NotYet::Pending)
+        };
+
+        Ok(
+            match Box::pin(wait_until("Waiting for the cluster", self.timeout, check)).await? {
+                Restart::Rolling => "",
+                Restart::Repair => "repair",
+            },
+        )
+    }
+
+    /// Waits until `node` responds. It may need the other nodes in order to become ready.
+    pub(super) async fn await_start(&self, node: &NodeConfig) -> Result<(), Failure> {
+        let responds = async |client: &Client| match client.live().await {
+            Ok(_) | Err(ClientError::Api { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        };
+        self.await_node(node, responds).await?;
+        Ok(self.nodes.confirm(node)?)
+    }
+
+    /// Waits until `node` serves as a member again.
+    pub(super) async fn await_restart(&self, node: &NodeConfig) -> Result<(), Failure> {
+        if Deployed::read(self.nodes.directory)?
+            .node(&node.name())
+            .is_new
+        {
+            return self.await_start(node).await;
+        }
+
+        let serves = async |client: &Client| {
+            let (_, status) = client.find_member().await?;
+            match unhealthy_members(&status, self.nodes.dead) {
+                None if status.has_quorum() => Ok(()),
+                problem => Err(NotYet::Pending(problem.unwrap_or(status.problem))),
+            }
+        };
+        self.await_node(node, serves).await?;
+        Ok(self.nodes.confirm(node)?)
+    }
+
+    /// Adds the new nodes, waits for all members, and saves the cluster's ID in the directory.
+    /// Returns the changes in words.
+    pub(super) async fn complete(&self) -> Result<String, Failure> {
+        let mut deployed = Deployed::read(self.nodes.directory)?;
+        let RunningCluster { client, status, .. } = self.await_quorum().await?;
+
+        let mut changes = String::new();
+        for node in self.nodes.live_configs() {
+            let record = deployed.node(&node.name());
+            let request = JoinRequest {
+                name: node.name(),
+                address: node.cluster_address().unwrap_or_default(),
+                learner: record.is_learner,
+            };
+            if record.is_new && !record.has_joined(status.member(&request.name)) {
+                let join = async || Ok(client.join_member(&request).await?);
+                let joined = wait_until("Adding the member", self.timeout, join).await;
+                joined.map_err(|error| {
+                    Failure::Refused(format!(
+                        "failed to add {}: {error}. A removed member needs 'kes cluster reset' \
+                         first; see operate/members.md",
+                        request.name
+                    ))
+                })?;
+                changes += &format!("added the member {}\n", request.name);
+            }
+        }
+
+        // A restore replaces the ID of the empty cluster.
+        let is_empty =
+            status.keys + status.policies == 0 || status.health == ClusterHealth::Restoring;
+        let awaits_restore = deployed.awaits_restore && is_empty;
+        if !awaits_restore && self.nodes.save_id(&status.cluster_id)? {
+            changes += &format!("saved the cluster ID {}\n", status.cluster_id);
+        }
+        Deployed::edit(self.nodes.directory, |deployed| {
+            deployed.awaits_restore = awaits_restore;
+        })?;
+
+        let hint = "'kes diagnose' names the next step, such as 'kes cluster unseal'";
+        self.await_cluster(|status| {
+            Some(format!(
+                "{}; {hint}",
+                unhealthy_members(status, self.nodes.dead)?
+            ))
+        })
+        .await?;
+        Ok(changes)
+    }
+
+    /// Encrypts all records with the first root key, unless that is done, and waits until no member
+    /// needs the former key. Returns the change in words, or an empty string.
+    pub(super) async fn rotate(&self) -> Result<String, Failure> {
+        let cluster = self.await_quorum().await?;
+        let root = &cluster.status.root_key;
+        let mut secrets = cluster
+            .reports
+            .values()
+            .filter_map(|report| report.cluster.as_ref()?.secrets.as_ref());
+        let is_done = !root.rotating
+            && secrets.any(|secrets| secrets.root_keys.loaded.first() == Some(&root.key_id));
+
+        let mut text = String::new();
+        if !is_done {
+            let rotated = cluster.client.rotate_root_key(false).await;
+            text = format!(
+                "rotated to root key {}\n",
+                rotated
+                    .or_failure("failed to rotate the root key: ")?
+                    .key_id
+            );
+        }
+
+        let is_clean = async || {
+            let status = cluster.client.cluster_status().await?;
+            unfinished_erasure(&status).map_or(Ok(()), |problem| Err(NotYet::Pending(problem)))
+        };
+        wait_until("Erasing older records", self.timeout, is_clean).await?;
+        Ok(text)
+    }
+}

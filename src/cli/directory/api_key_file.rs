@@ -1,0 +1,28 @@
+//! Reads files with an API key, such as `admin.apikey`.
+
+use std::path::Path;
+
+use keswick_base::os::files;
+use keswick_base::secret::SecretBytes;
+use keswick_base::text::redaction::API_KEY_PREFIX;
+use keswick_base::text::{decoding, user_input};
+use keswick_crypto::api_key::{ApiKey, ApiKeyError};
+
+use crate::directory::error::DeploymentError;
+
+/// Reads the API key in the file at `path`, or on standard input if `path` is `-`.
+pub(crate) fn read_api_key(path: &Path) -> Result<ApiKey, DeploymentError> {
+    let key = parse_api_key_file(&files::read_input(path)?)?;
+    key.ok_or_else(|| DeploymentError::NoApiKey(path.to_owned()))
+}
+
+/// Parses the contents of an API key file. Returns `None` if they don't start with the API key
+/// prefix.
+pub(crate) fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyError> {
+    let content = decoding::utf8(content.expose());
+    let text = user_input::trim_input(std::str::from_utf8(&content).unwrap_or_default());
+    match text.starts_with(API_KEY_PREFIX) {
+        true => ApiKey::parse(text).map(Some),
+        false => Ok(None),
+    }
+}
