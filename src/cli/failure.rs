@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use keswick_base::os::files::FileError;
 use keswick_client::ClientError;
+use keswick_deployment::DeploymentError;
 
 use super::args::usage;
 use super::connect::ConnectError;
@@ -12,7 +13,6 @@ use super::identity::IdentityError;
 use super::migrate::MigrateError;
 use super::terminal::hints::hint_for;
 use super::terminal::output::{Output, print_labeled_error, print_stderr};
-use crate::directory::error::DeploymentError;
 
 /// Exit code after printing help because a command is incomplete.
 const EXIT_HELP: u8 = 2;
@@ -137,7 +137,7 @@ impl Failure {
 
 /// Returns the failure of a command that has stopped before its first change.
 pub(crate) fn refused(problem: &str) -> Failure {
-    crate::directory::refused(problem).into()
+    keswick_deployment::directory::refused(problem).into()
 }
 
 /// Converts client errors to failures, with a prefix that names the failed operation.

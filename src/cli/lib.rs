@@ -15,8 +15,6 @@ mod completion;
 mod connect;
 mod deploy;
 mod diagnose;
-mod directory;
-mod environment_file;
 mod failure;
 mod file;
 mod glob;

@@ -2,11 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_deployment::directory::members::{find_returned, list_without_host};
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY, node_directories};
+
 use crate::args::flags::ConnectionFlags;
 use crate::connect::{self, Connection, credentials_without_prompt};
-use crate::directory::members::{find_returned, list_without_host};
-use crate::directory::node_config::NodeConfig;
-use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY, node_directories};
 use crate::failure::Failure;
 use crate::terminal::output::{print_labeled_error, print_note, with_warnings};
 

@@ -41,7 +41,7 @@ fn module_of<'a>(name: &'a str, folder: &'a str) -> &'a str {
         ("login", _) => "authz",
         ("http_client" | "providers", _) => "keystore",
         // These crates implement commands and log nothing.
-        ("diagnosis" | "kubernetes_kms", _) => "cli",
+        ("deployment" | "diagnosis" | "kubernetes_kms", _) => "cli",
         _ => name,
     }
 }

@@ -7,6 +7,8 @@ use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::{quote, shell_word};
 use keswick_client::{Client, ClientError};
+use keswick_deployment::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE};
+use keswick_deployment::environment_file::with_optional_key;
 use serde::Serialize;
 use serde_json::json;
 
@@ -16,8 +18,6 @@ use super::list;
 use super::preset::Preset;
 use super::trust::Servers;
 use crate::connect;
-use crate::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE};
-use crate::environment_file::with_optional_key;
 use crate::failure::{Failure, OrFailure};
 use crate::identity::assignments;
 use crate::loaded_directory;

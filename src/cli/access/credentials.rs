@@ -6,17 +6,17 @@ use keswick_base::os::files::{self, replace_or_create};
 use keswick_base::secret::SecretString;
 use keswick_base::text::user_input;
 use keswick_crypto::api_key::ApiKey;
+use keswick_deployment::api_key_file::read_api_key;
+use keswick_deployment::directory::certificates::LONG_LIFETIME;
+use keswick_deployment::environment_file::{
+    DEFAULT_KEY, EnvironmentFile, SERVER_CERTIFICATES, WrittenEnvironment, absolute_directory,
+    default_key_line,
+};
 
 use super::args::GrantArgs;
 use super::service_file::{self, ENDPOINTS_VARIABLE, SERVICE_FILE, ServiceFile, TENANT_FILE};
 use super::sidecar::{self, Sidecar};
 use super::trust::Servers;
-use crate::directory::api_key_file::read_api_key;
-use crate::directory::certificates::LONG_LIFETIME;
-use crate::environment_file::{
-    DEFAULT_KEY, EnvironmentFile, SERVER_CERTIFICATES, WrittenEnvironment, absolute_directory,
-    default_key_line,
-};
 use crate::failure::Failure;
 use crate::identity::{IdentityError, api_key_line, key_pair};
 use crate::server::args::SIDECAR_CONFIG;

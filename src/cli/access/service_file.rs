@@ -7,12 +7,12 @@ use std::path::Path;
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::shell_word;
 use keswick_crypto::api_key::ApiKey;
-
-use super::sidecar;
-use crate::environment_file::{
+use keswick_deployment::environment_file::{
     DEFAULT_KEY, EnvironmentFile, KES_VARIABLES, MINIO_VARIABLES, VAULT_VARIABLES,
     WrittenEnvironment,
 };
+
+use super::sidecar;
 
 pub(super) const SERVICE_FILE: &str = "service.env";
 pub(super) const TENANT_FILE: &str = "tenant.env";

@@ -13,14 +13,14 @@ use keswick_client::{Client, ClientConfig, Credentials, TrustedServerCertificate
 use keswick_config::edit;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::certificate::CertificateRequest;
+use keswick_deployment::directory::certificates::LONG_LIFETIME;
+use keswick_deployment::environment_file::EnvironmentFile;
 use keswick_wire::policy_request::WritePolicyRequest;
 use serde_json::json;
 
 use super::args::GrantArgs;
 use super::preset::SIDECAR_RULE;
 use crate::connect::{ConnectError, Connection};
-use crate::directory::certificates::LONG_LIFETIME;
-use crate::environment_file::EnvironmentFile;
 use crate::failure::Failure;
 use crate::identity::{IdentityError, key_pair};
 use crate::server::args::SIDECAR_CONFIG;

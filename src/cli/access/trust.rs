@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
+use keswick_deployment::directory::certificates::{
+    Certificate, encode_certificates, is_own_authority, is_superseded, presented_chains,
+    read_certificates, subject, verifies,
+};
+use keswick_deployment::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY};
+use keswick_deployment::environment_file::{SERVER_CERTIFICATES, absolute_directory};
 
 use super::args::GrantArgs;
 use super::credentials::{read_environment, read_variables};
 use crate::connect;
-use crate::directory::certificates::{
-    Certificate, encode_certificates, is_own_authority, is_superseded, presented_chains,
-    read_certificates, subject, verifies,
-};
-use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY};
-use crate::environment_file::{SERVER_CERTIFICATES, absolute_directory};
 use crate::failure::Failure;
 use crate::terminal::output::print_note;
 

@@ -172,7 +172,7 @@ pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
         _ => Err(format!(
             "strconv.ParseBool: parsing {}: invalid syntax",
-            crate::terminal::output::quote(text)
+            keswick_base::text::quoting::quote(text)
         )),
     }
 }

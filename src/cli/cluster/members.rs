@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
+use keswick_deployment::DeploymentError;
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::directory::running_cluster::{RunningCluster, UnknownCluster};
+use keswick_deployment::directory::{self, ADMIN_ENVIRONMENT, members};
 use keswick_diagnosis::risk_of_voter_sites;
 use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 use serde_json::json;
 
 use super::site;
-use crate::directory::error::DeploymentError;
-use crate::directory::node_config::NodeConfig;
-use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
-use crate::directory::{self, ADMIN_ENVIRONMENT, members};
 use crate::failure::{Failure, OrFailure, refused};
 use crate::loaded_directory;
 use crate::terminal::output::{

@@ -7,19 +7,20 @@ use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_client::Client;
 use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
+use keswick_deployment::directory;
+use keswick_deployment::directory::comparison::{Comparison, Subject};
 use keswick_node::{KeyProtection, NodeError, OpenedRootKey, RootKeyFile, RootKeySettings};
 use zeroize::Zeroizing;
 
 use super::args::{RootKeyNewArgs, RootKeyRotateArgs, RootKeyWrapArgs};
 use super::{json_text, required_config, rows, snapshot};
 use crate::args::positional::Arguments;
-use crate::directory::comparison::{Comparison, Subject};
+use crate::block_on;
 use crate::failure::{Failure, OrFailure};
 use crate::identity::IdentityError;
 use crate::loaded_directory;
 use crate::terminal::output::{Output, Style, print_labeled_error, print_note, print_warnings};
 use crate::terminal::progress::with_progress;
-use crate::{block_on, directory};
 
 /// Runs `kes cluster root-key new`.
 pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {

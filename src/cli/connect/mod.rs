@@ -19,6 +19,7 @@ use keswick_crypto::api_key::{ApiKey, ApiKeyError};
 use keswick_crypto::random::RandomError;
 use keswick_crypto::tls::certificate::{self, CertificateError};
 use keswick_crypto::tls::pem::{self, PemError};
+use keswick_deployment::environment_file::{CERT_FILE, KEY_FILE};
 use rustls_pki_types::CertificateDer;
 
 use super::args::ConnectionFlags;
@@ -26,7 +27,6 @@ use super::failure::Failure;
 use super::terminal::output::{print_labeled_error, print_stderr};
 use super::terminal::password;
 use super::terminal::progress::ERASE_LINE;
-use crate::environment_file::{CERT_FILE, KEY_FILE};
 
 const SERVER: [&str; 3] = ["MINIO_KES_SERVER", "KES_SERVER", "MINIO_KMS_KES_ENDPOINT"];
 const API_KEY: [&str; 3] = ["MINIO_KES_API_KEY", "KES_API_KEY", "MINIO_KMS_KES_API_KEY"];

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use keswick_deployment::directory::DEFAULT_DIRECTORY;
 
 /// Make one decision for the Ansible playbooks
 #[derive(Args)]
@@ -14,7 +15,7 @@ use clap::{Args, ValueEnum};
 )]
 pub(crate) struct DeployStepArgs {
     /// Directory that 'kes init --hosts' has written
-    #[arg(long, value_name = "DIR", default_value = crate::directory::DEFAULT_DIRECTORY)]
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_DIRECTORY)]
     pub(crate) directory: PathBuf,
     /// Node that the step concerns
     #[arg(long, value_name = "NAME")]

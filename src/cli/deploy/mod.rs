@@ -4,12 +4,6 @@
 //! services, one host at a time, and [`steps`] checks each result.
 
 pub(crate) mod args;
-mod connections;
-mod host;
-mod nodes;
-mod plan;
-mod restart;
-mod root_keys;
 mod steps;
 
 use std::io::{self, Read as _};
@@ -18,13 +12,14 @@ use std::time::Duration;
 
 use keswick_base::os::files;
 use keswick_base::text::user_input;
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::playbook::nodes::Nodes;
+use keswick_deployment::playbook::plan;
 use zeroize::Zeroizing;
 
 use self::args::{DeployStepArgs, Step};
-use self::nodes::Nodes;
 use self::steps::Steps;
 use crate::connect::credentials_without_prompt;
-use crate::directory::node_config::NodeConfig;
 use crate::failure::Failure;
 use crate::terminal::output::Output;
 

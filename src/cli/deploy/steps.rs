@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use keswick_client::{Client, ClientError};
+use keswick_deployment::directory::deployed::Deployed;
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::directory::running_cluster::RunningCluster;
+use keswick_deployment::playbook::nodes::Nodes;
+use keswick_deployment::playbook::restart::{Candidate, Restart, unhealthy_members};
+use keswick_deployment::playbook::root_keys::unfinished_erasure;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, JoinRequest};
 use keswick_wire::reload::ReloadResult;
 
-use crate::deploy::nodes::Nodes;
-use crate::deploy::restart::{Candidate, Restart, unhealthy_members};
-use crate::deploy::root_keys::unfinished_erasure;
-use crate::directory::deployed::Deployed;
-use crate::directory::node_config::NodeConfig;
-use crate::directory::running_cluster::RunningCluster;
 use crate::failure::{Failure, OrFailure};
 use crate::wait::{NotYet, wait_until};
 

@@ -12,6 +12,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::ClientError;
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
+use keswick_deployment::directory::comparison::Comparison;
 use keswick_diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
 use keswick_wire::diagnosis::CertificateFacts;
 use serde::Serialize;
@@ -20,10 +21,9 @@ use tokio::time::timeout;
 use super::access::default_keys::DefaultKeys;
 use super::args::positional::Arguments;
 use super::args::{DiagnoseArgs, When};
-use super::directory::comparison::Comparison;
 use super::failure::Failure;
 use super::terminal::output::{Output, Style, json, print_note};
-use super::{access, connect, directory};
+use super::{access, connect};
 use crate::loaded_directory;
 
 /// Time after which the note about default keys is left out, so that it doesn't delay the rest.

@@ -11,12 +11,12 @@ use keswick_base::text::redaction::has_key_prefix;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::certificate::{self, CertificateRequest};
 use keswick_crypto::tls::pem;
+use keswick_deployment::api_key_file::read_api_key;
 
 use super::IdentityError;
 use super::args::IdentityCertArgs;
 use crate::args::positional::Arguments;
 use crate::connect;
-use crate::directory::api_key_file::read_api_key;
 use crate::failure::Failure;
 use crate::terminal::output::print_confirmation;
 

@@ -18,11 +18,12 @@ use keswick_base::identity::Identity;
 use keswick_base::os::files::{self, FileError};
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::redaction::API_KEY_PREFIX;
-use keswick_base::text::{decoding, user_input};
+use keswick_base::text::user_input;
 use keswick_crypto::api_key::{ApiKey, ApiKeyError};
 use keswick_crypto::random::RandomError;
 use keswick_crypto::tls::certificate::{self, CertificateError, CertificateRequest};
 use keswick_crypto::tls::pem::{self, PemError};
+use keswick_deployment::api_key_file::parse_api_key_file;
 use rustls_pki_types::CertificateDer;
 
 use self::key_pair::KeyPairFiles;
@@ -31,7 +32,6 @@ use super::failure::Failure;
 use super::policy::change;
 use super::terminal::output::{Output, Style};
 use super::terminal::password;
-use crate::directory::api_key_file::parse_api_key_file;
 
 /// Default validity of a certificate: 30 days.
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(720 * 60 * 60);

@@ -13,6 +13,18 @@ use keswick_base::secret::SecretBytes;
 use keswick_base::text::quoting::{quote, shell_word};
 use keswick_client::{Client, ClientError};
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
+use keswick_deployment::directory::certificates::{
+    CERTIFICATE_FILE, KEY_FILE, add_trusted, encode_certificates, is_signed_by, names_for,
+    names_of, new_key_pair, read_certificates, trusted_authority,
+};
+use keswick_deployment::directory::comparison::{Comparison, Subject};
+use keswick_deployment::directory::deployed::Deployed;
+use keswick_deployment::directory::inventory::deploy_command;
+use keswick_deployment::directory::layout::{PORT_STEP, PlannedNode, check_host};
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::directory::running_cluster::{RunningCluster, Verification};
+use keswick_deployment::directory::{CONFIG_FILE, SERVICE_HOME, key_pairs, members};
+use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 use keswick_wire::cluster::{ClusterStatus, JoinRequest};
 
 use super::args::AddArgs;
@@ -21,18 +33,6 @@ use crate::args::ConnectionFlags;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::connect::credentials_without_prompt;
-use crate::directory::certificates::{
-    CERTIFICATE_FILE, KEY_FILE, add_trusted, encode_certificates, is_signed_by, names_for,
-    names_of, new_key_pair, read_certificates, trusted_authority,
-};
-use crate::directory::comparison::{Comparison, Subject};
-use crate::directory::deployed::Deployed;
-use crate::directory::inventory::deploy_command;
-use crate::directory::layout::{PORT_STEP, PlannedNode, check_host};
-use crate::directory::node_config::NodeConfig;
-use crate::directory::running_cluster::{RunningCluster, Verification};
-use crate::directory::{CONFIG_FILE, SERVICE_HOME, key_pairs, members};
-use crate::environment_file::SERVER_CERTIFICATES;
 use crate::failure::{Failure, OrFailure, refused};
 use crate::loaded_directory;
 use crate::terminal::output::{

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, value_parser};
+use keswick_deployment::directory::DEFAULT_DIRECTORY;
+use keswick_deployment::directory::layout::{Layout, PORT_MAX, check_host};
 
 use crate::args::flags::ConnectionFlags;
-use crate::directory::layout::{Layout, check_host};
 
 /// Write the configuration, certificates and keys of a new cluster
 #[derive(Args)]
@@ -30,7 +31,7 @@ pub(crate) struct InitArgs {
     #[arg(
         long,
         value_name = "PORT",
-        value_parser = value_parser!(u16).range(1..=i64::from(crate::directory::layout::PORT_MAX))
+        value_parser = value_parser!(u16).range(1..=i64::from(PORT_MAX))
     )]
     pub(crate) port: Option<u16>,
     /// Record the clients' requests in an audit log of at most 1 GiB on each node
@@ -76,7 +77,7 @@ impl InitArgs {
 )]
 pub(crate) struct AddArgs {
     /// Directory that 'kes init' has written
-    #[arg(long, value_name = "DIR", default_value = crate::directory::DEFAULT_DIRECTORY)]
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_DIRECTORY)]
     pub(crate) directory: PathBuf,
     /// Name or IP address of the new node's machine, if the directory is from 'kes init --hosts'
     #[arg(long, value_name = "HOST")]
@@ -148,7 +149,7 @@ pub(crate) enum CertCommand {
 )]
 pub(crate) struct RenewArgs {
     /// Directory that 'kes init' has written
-    #[arg(long, value_name = "DIR", default_value = crate::directory::DEFAULT_DIRECTORY)]
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_DIRECTORY)]
     pub(crate) directory: PathBuf,
     /// Add a host name or IP address to the certificates, such as that of a load balancer; may be
     /// repeated

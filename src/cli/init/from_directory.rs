@@ -11,25 +11,25 @@ use keswick_base::os::input_file;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_crypto::at_rest::SnapshotHeader;
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
-use keswick_node::{KeyProtection, RootKeyFile};
-
-use super::args::InitArgs;
-use super::{ROOT_KEY_FILE, admin_environment, directories};
-use crate::directory::POSTPONED_MARKER;
-use crate::directory::api_key_file::read_api_key;
-use crate::directory::certificates::{
+use keswick_deployment::api_key_file::read_api_key;
+use keswick_deployment::directory::POSTPONED_MARKER;
+use keswick_deployment::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE,
     encode_certificates, is_signed_by, new_key_pair, read_certificates, trusted_authority,
     verifies,
 };
-use crate::directory::deployed::Deployed;
-use crate::directory::inventory::{self, INVENTORY_FILE};
-use crate::directory::layout::{self, PlannedNode};
-use crate::directory::node_config::NodeConfig;
-use crate::directory::{
+use keswick_deployment::directory::deployed::Deployed;
+use keswick_deployment::directory::inventory::{self, INVENTORY_FILE};
+use keswick_deployment::directory::layout::{self, PlannedNode};
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::directory::{
     ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, SERVICE_HOME, root_key_archive,
 };
-use crate::environment_file::SERVER_CERTIFICATES;
+use keswick_deployment::environment_file::SERVER_CERTIFICATES;
+use keswick_node::{KeyProtection, RootKeyFile};
+
+use super::args::InitArgs;
+use super::{ROOT_KEY_FILE, admin_environment, directories};
 use crate::failure::{Failure, refused};
 use crate::identity::IdentityError;
 use crate::terminal::output::{print_labeled_error, print_warnings, with_warnings};
@@ -200,7 +200,7 @@ fn move_addresses(
             &member.address(member.port + 1),
         )?;
     }
-    config.comment_out("cluster.routes", "# ")
+    Ok(config.comment_out("cluster.routes", "# ")?)
 }
 
 /// The content of the new directory, before it is written.
@@ -260,7 +260,7 @@ impl NewDirectory<'_> {
         };
         self.add_text(node, &file, content.expose());
         config.set("cluster.root_key.file", &installed_path(node, &file))?;
-        config.comment_out("cluster.root_key.value", "# ")
+        Ok(config.comment_out("cluster.root_key.value", "# ")?)
     }
 
     /// Gives `node` a certificate that the clients trust, if that is possible. It keeps the names
@@ -319,7 +319,7 @@ impl NewDirectory<'_> {
         self.add_text(node, KEY_FILE, key.expose());
         self.add_text(node, CERTIFICATE_FILE, &encode_certificates(&chain));
         config.set("tls.key", &installed_path(node, KEY_FILE))?;
-        config.set("tls.cert", &installed_path(node, CERTIFICATE_FILE))
+        Ok(config.set("tls.cert", &installed_path(node, CERTIFICATE_FILE))?)
     }
 
     /// Copies the other kept files that `config` names, such as join secrets, and adjusts their

@@ -18,26 +18,28 @@ use keswick_base::text::quoting::shell_word;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::at_rest::RootKey;
 use keswick_crypto::tls::pem;
+use keswick_deployment::directory::POSTPONED_MARKER;
+use keswick_deployment::directory::certificates::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
+    new_key_pair,
+};
+use keswick_deployment::directory::inventory::{self, deploy_command};
+use keswick_deployment::directory::layout::PlannedNode;
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::directory::{
+    ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, DEFAULT_DIRECTORY, layout,
+};
+use keswick_deployment::environment_file::{
+    EnvironmentFile, SERVER_CERTIFICATES, absolute_directory, with_optional_key,
+};
 use keswick_node::RootKeyFile;
 
 use self::from_directory::Prepared;
 use super::args::InitArgs;
 use super::args::positional::Arguments;
-use super::environment_file::{
-    EnvironmentFile, SERVER_CERTIFICATES, absolute_directory, with_optional_key,
-};
 use super::failure::Failure;
 use super::identity::{IdentityError, api_key_line};
 use super::terminal::output::{Output, print_warnings, with_warnings};
-use crate::directory::POSTPONED_MARKER;
-use crate::directory::certificates::{
-    AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
-    new_key_pair,
-};
-use crate::directory::inventory::{self, deploy_command};
-use crate::directory::layout::PlannedNode;
-use crate::directory::node_config::NodeConfig;
-use crate::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, DEFAULT_DIRECTORY, layout};
 
 const ROOT_KEY_FILE: &str = "root.key";
 

@@ -14,23 +14,23 @@ use keswick_base::os::files;
 use keswick_base::text::quoting::{quote, shell_word};
 use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
 use keswick_crypto::tls::certificate::is_ca;
-
-use super::args::RenewArgs;
-use crate::connect::credentials_without_prompt;
-use crate::directory::certificates::{
+use keswick_deployment::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, add_trusted,
     encode_certificates, is_signed_by, names_of, new_authority, read_authority, read_certificates,
     subject, verifies,
 };
-use crate::directory::comparison::{Comparison, Subject};
-use crate::directory::deployed::Deployed;
-use crate::directory::inventory::deploy_command;
-use crate::directory::key_pairs::{self, FORMER_PAIRS};
-use crate::directory::layout::PlannedNode;
-use crate::directory::node_config::NodeConfig;
-use crate::directory::running_cluster::{RunningCluster, Verification};
-use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY, members};
-use crate::environment_file::SERVER_CERTIFICATES;
+use keswick_deployment::directory::comparison::{Comparison, Subject};
+use keswick_deployment::directory::deployed::Deployed;
+use keswick_deployment::directory::inventory::deploy_command;
+use keswick_deployment::directory::key_pairs::{self, FORMER_PAIRS};
+use keswick_deployment::directory::layout::PlannedNode;
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::directory::running_cluster::{RunningCluster, Verification};
+use keswick_deployment::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY};
+use keswick_deployment::environment_file::SERVER_CERTIFICATES;
+
+use super::args::RenewArgs;
+use crate::connect::credentials_without_prompt;
 use crate::failure::{Failure, refused};
 use crate::loaded_directory;
 use crate::terminal::output::{

@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use keswick_config::edit;
+use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_node::{KeyProtection, RootKeyFile, service_list};
 
-use crate::directory::node_config::NodeConfig;
 use crate::terminal::output::{print_labeled_error, print_note};
 
 #[derive(PartialEq)]

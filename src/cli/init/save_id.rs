@@ -7,12 +7,14 @@ use keswick_base::os::atomic_file::parent_of;
 use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_config::edit::{self, EditError};
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::directory::running_cluster::RunningCluster;
+use keswick_deployment::directory::{
+    self, CONFIG_FILE, DEFAULT_DIRECTORY, inventory, node_directories,
+};
 
 use super::args::{SaveIdArgs, parse_cluster_id};
 use crate::connect;
-use crate::directory::node_config::NodeConfig;
-use crate::directory::running_cluster::RunningCluster;
-use crate::directory::{self, CONFIG_FILE, DEFAULT_DIRECTORY, inventory, node_directories};
 use crate::failure::{Failure, OrFailure, refused};
 use crate::loaded_directory;
 use crate::terminal::output::{Output, print_warnings};

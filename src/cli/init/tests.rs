@@ -150,14 +150,17 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
     assert!(config.keys.is_empty() && cluster.id.is_none() && cluster.join_secrets.is_some());
     assert_eq!(cluster.members, [("node1".to_owned(), "d:7374".to_owned())]);
     let [trusted, chain] = ["old/servers.crt", "new/node1/server.crt"].map(|file| {
-        crate::directory::certificates::read_certificates(&path(file)).expect("certificates")
+        keswick_deployment::directory::certificates::read_certificates(&path(file))
+            .expect("certificates")
     });
     assert_eq!(
-        ["a", "d", "e"].map(|host| crate::directory::certificates::verifies(
-            &trusted,
-            &chain,
-            Some(host)
-        )),
+        ["a", "d", "e"].map(
+            |host| keswick_deployment::directory::certificates::verifies(
+                &trusted,
+                &chain,
+                Some(host)
+            )
+        ),
         [true, true, false]
     );
 

@@ -8,28 +8,28 @@ use keswick_base::os::files;
 use keswick_wire::cluster::MemberStatus;
 use serde::{Deserialize, Serialize};
 
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
 
 const RECORD_FILE: &str = "deployed.json";
 
 /// Content of the record. A directory without one has deployed nothing.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Deployed {
+pub struct Deployed {
     /// Whether `kes init --from` has written the directory, and no snapshot was restored yet.
-    pub(crate) awaits_restore: bool,
+    pub awaits_restore: bool,
     /// The nodes by name.
-    pub(crate) nodes: BTreeMap<String, DeployedNode>,
+    pub nodes: BTreeMap<String, DeployedNode>,
 }
 
 /// What is known about one node.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct DeployedNode {
+pub struct DeployedNode {
     /// Whether the node is being installed, and has not been seen in its role yet.
-    pub(crate) is_new: bool,
+    pub is_new: bool,
     /// Whether a new node joins as a learner.
-    pub(crate) is_learner: bool,
+    pub is_learner: bool,
     /// Whether a change has begun that the node has not confirmed.
     pub(crate) is_unfinished: bool,
     /// Whether the member was removed after the last deployment, so that its host may have another
@@ -37,18 +37,19 @@ pub(crate) struct DeployedNode {
     pub(crate) was_removed: bool,
     /// The digests that each file may have on the host: one, or two during a change. `None` stands
     /// for a missing file.
-    pub(crate) files: BTreeMap<String, BTreeSet<Option<String>>>,
+    pub files: BTreeMap<String, BTreeSet<Option<String>>>,
 }
 
 impl DeployedNode {
     /// Returns whether a new node has become the `member` that it should be.
-    pub(crate) fn has_joined(&self, member: Option<&MemberStatus>) -> bool {
+    pub fn has_joined(&self, member: Option<&MemberStatus>) -> bool {
         member.is_some_and(|member| member.voter || self.is_learner)
     }
 }
 
 impl Deployed {
-    pub(crate) fn read(directory: &Path) -> Result<Self, DeploymentError> {
+    /// Reads the record of `directory`. It is empty before the first deployment.
+    pub fn read(directory: &Path) -> Result<Self, DeploymentError> {
         let path = directory.join(RECORD_FILE);
         if !files::exists(&path)? {
             return Ok(Self::default());
@@ -64,10 +65,7 @@ impl Deployed {
     }
 
     /// Applies `change` to the record of `directory`. Writes nothing if the record stays the same.
-    pub(crate) fn edit(
-        directory: &Path,
-        change: impl FnOnce(&mut Self),
-    ) -> Result<(), DeploymentError> {
+    pub fn edit(directory: &Path, change: impl FnOnce(&mut Self)) -> Result<(), DeploymentError> {
         let old = Self::read(directory)?;
         let mut new = old.clone();
         change(&mut new);
@@ -82,7 +80,7 @@ impl Deployed {
     }
 
     /// Keeps only the digests of the removed member `name`, which identify its host if it returns.
-    pub(crate) fn record_removal(&mut self, name: &str) {
+    pub fn record_removal(&mut self, name: &str) {
         if let Some(node) = self.nodes.get_mut(name) {
             *node = DeployedNode {
                 was_removed: true,
@@ -93,7 +91,7 @@ impl Deployed {
     }
 
     /// Returns the entry of the node `name`, which is created if it is missing.
-    pub(crate) fn node(&mut self, name: &str) -> &mut DeployedNode {
+    pub fn node(&mut self, name: &str) -> &mut DeployedNode {
         self.nodes.entry(name.to_owned()).or_default()
     }
 }

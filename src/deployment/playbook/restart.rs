@@ -18,7 +18,7 @@ const PHASES_WITHOUT_SERVICE: [Phase; 7] = [
 
 /// What a node must show after its restart in order to keep its new files.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) enum Restart {
+pub enum Restart {
     /// The node serves again.
     Rolling,
     /// The node responds. It may need other repaired nodes in order to serve.
@@ -26,20 +26,21 @@ pub(super) enum Restart {
 }
 
 /// A running node whose new files need a restart.
-pub(super) struct Candidate<'a> {
-    pub(super) name: String,
+pub struct Candidate<'a> {
+    /// Name of the node.
+    pub name: String,
     /// Result of [`serves_nothing`]; `false` if the node has not responded.
-    pub(super) serves_nothing: bool,
+    pub serves_nothing: bool,
     /// Value of `kes_restart_serving`.
-    pub(super) may_interrupt: bool,
+    pub may_interrupt: bool,
     /// Names of the hosts that the operator has named as dead.
-    pub(super) dead: &'a [String],
+    pub dead: &'a [String],
 }
 
 impl Candidate<'_> {
     /// Returns how the node may be restarted, or why it may not. `status` is that of the cluster,
     /// or the reason why it is unknown.
-    pub(super) fn decide(&self, status: Result<&ClusterStatus, String>) -> Result<Restart, String> {
+    pub fn decide(&self, status: Result<&ClusterStatus, String>) -> Result<Restart, String> {
         let name = &self.name;
         if status
             .as_ref()
@@ -87,7 +88,7 @@ fn costs_quorum(status: &ClusterStatus, name: &str) -> bool {
 
 /// Returns whether a node's own `report` shows that it serves no key, and holds no entered key
 /// share. `split_keys` is the number of its root keys that have shares.
-pub(super) fn serves_nothing(report: &NodeReport, split_keys: usize) -> bool {
+pub fn serves_nothing(report: &NodeReport, split_keys: usize) -> bool {
     let is_in = |phase: &Phase| report.not_ready.contains_key(phase.as_str());
 
     // Released nodes report their shares only as text: "root key ID has 0 of 3 key shares".
@@ -102,7 +103,7 @@ pub(super) fn serves_nothing(report: &NodeReport, split_keys: usize) -> bool {
 }
 
 /// Describes the members besides `except` that can't serve requests, or returns `None` if all can.
-pub(super) fn unhealthy_members(status: &ClusterStatus, except: &[String]) -> Option<String> {
+pub fn unhealthy_members(status: &ClusterStatus, except: &[String]) -> Option<String> {
     let others = status
         .members
         .iter()

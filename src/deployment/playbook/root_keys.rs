@@ -9,7 +9,7 @@ use keswick_wire::cluster::ClusterStatus;
 use serde::Deserialize;
 
 use super::host::{Files, Host, ROOT_KEY_FILE, configured_file};
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::{refused, root_key_archive};
 
@@ -302,7 +302,7 @@ fn check_rotation(
 }
 
 /// Describes which members still need the former root key, or returns `None` if none does.
-pub(super) fn unfinished_erasure(status: &ClusterStatus) -> Option<String> {
+pub fn unfinished_erasure(status: &ClusterStatus) -> Option<String> {
     let names = &status.root_key.old_records;
     let members = names.iter().filter_map(|name| status.member(name));
     let copies = Vec::from_iter(members.flat_map(|member| {

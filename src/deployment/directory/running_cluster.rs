@@ -12,38 +12,42 @@ use tokio::time::timeout;
 
 use super::ADMIN_KEY_FILE;
 use super::node_config::NodeConfig;
-use crate::directory::api_key_file::read_api_key;
+use crate::api_key_file::read_api_key;
 use crate::environment_file::SERVER_CERTIFICATES;
 
 /// Timeout for each request.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The cluster of a directory, as one member sees it.
-pub(crate) struct RunningCluster {
+pub struct RunningCluster {
     /// Client of that member.
-    pub(crate) client: Client,
-    pub(crate) status: ClusterStatus,
+    pub client: Client,
+    /// Status that this member reports.
+    pub status: ClusterStatus,
     /// Reports of the members that respond, by name.
-    pub(crate) reports: BTreeMap<String, NodeReport>,
+    pub reports: BTreeMap<String, NodeReport>,
 }
 
 /// Why the state of a directory's cluster is unknown.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum UnknownCluster {
+pub enum UnknownCluster {
+    /// The servers belong to another cluster.
     #[error("no node of the directory is a member of the contacted cluster")]
     Other,
+    /// The credentials are not those of an admin.
     #[error("the cluster rejects the credentials: {0}")]
     Denied(ClientError),
+    /// No member responds, for this reason.
     #[error("no member responds: {0}")]
     Unreachable(String),
 }
 
 /// Returns the credentials that the user has loaded, or `None` if there are none.
-pub(crate) type UserCredentials = fn() -> Option<Credentials>;
+pub type UserCredentials = fn() -> Option<Credentials>;
 
 /// Whether a client checks the certificates of the nodes.
 #[derive(Clone, Copy)]
-pub(crate) enum Verification {
+pub enum Verification {
     /// The client trusts the directory's `servers.crt`.
     Required,
     /// For queries that must work with expired certificates, or with an outdated `servers.crt`.
@@ -53,7 +57,7 @@ pub(crate) enum Verification {
 
 /// Returns clients of the `nodes`: one with the user's credentials, and one with the admin key of
 /// the `directory`. Omits those whose credentials are missing.
-pub(crate) fn clients(
+pub fn clients(
     directory: &Path,
     nodes: &[NodeConfig],
     user: UserCredentials,
@@ -81,7 +85,7 @@ pub(crate) fn clients(
 
 impl RunningCluster {
     /// Queries the `nodes` at the addresses that their `directory` has.
-    pub(crate) async fn of_directory(
+    pub async fn of_directory(
         directory: &Path,
         nodes: &[NodeConfig],
         user: UserCredentials,
@@ -100,10 +104,7 @@ impl RunningCluster {
     }
 
     /// Queries the servers of `client`, and checks that they are the cluster of the `nodes`.
-    pub(crate) async fn query(
-        client: &Client,
-        nodes: &[NodeConfig],
-    ) -> Result<Self, UnknownCluster> {
+    pub async fn query(client: &Client, nodes: &[NodeConfig]) -> Result<Self, UnknownCluster> {
         let cluster = Self::of_client(client).await?;
         match nodes
             .iter()
@@ -115,7 +116,7 @@ impl RunningCluster {
     }
 
     /// Queries the servers of `client`, whichever cluster they are.
-    pub(crate) async fn of_client(client: &Client) -> Result<Self, UnknownCluster> {
+    pub async fn of_client(client: &Client) -> Result<Self, UnknownCluster> {
         let (client, status) = match timeout(QUERY_TIMEOUT, client.find_member()).await {
             Ok(Ok((client, status))) if status.is_from_member() => Ok((client, status)),
             Ok(Ok((_, status))) => Err(format!(
@@ -176,7 +177,7 @@ impl RunningCluster {
 
     /// Returns whether `node` has the ID, the admin or a root key of this cluster. Addresses alone
     /// prove nothing, because trial clusters reuse them.
-    pub(crate) fn is_origin_of(&self, node: &NodeConfig) -> bool {
+    pub fn is_origin_of(&self, node: &NodeConfig) -> bool {
         let admin = node.get("admin.identity");
         let has_admin = self
             .reports

@@ -10,7 +10,7 @@ use keswick_crypto::tls::pem::PemError;
 
 /// Why work on a directory has failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DeploymentError {
+pub enum DeploymentError {
     /// The files or the cluster don't allow the change. The text says what to do.
     #[error("{0}")]
     Refused(String),

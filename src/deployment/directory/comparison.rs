@@ -18,19 +18,20 @@ use super::key_pairs::is_from_dropped_authority;
 use super::node_config::NodeConfig;
 use super::running_cluster::{RunningCluster, UnknownCluster};
 use super::{ADMIN_KEY_FILE, refused};
-use crate::directory::api_key_file::read_api_key;
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
+use crate::api_key_file::read_api_key;
 use crate::environment_file::SERVER_CERTIFICATES;
 
 /// What differs between a directory and its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Subject {
+pub enum Subject {
     /// The directory lacks a member.
     MissingMember,
     /// The directory marks a member as removed.
     MarkedMember,
     /// A node of the directory was removed, or has not joined yet.
     NotMember,
+    /// The setting `admin.identity`.
     Admin,
     /// Any other setting that all members should share.
     Setting,
@@ -79,11 +80,12 @@ impl Subject {
 }
 
 /// The result of a comparison.
-pub(crate) struct Comparison {
+pub struct Comparison {
     directory: PathBuf,
-    pub(crate) cluster: Result<RunningCluster, UnknownCluster>,
+    /// The running cluster, or the reason why its state is unknown.
+    pub cluster: Result<RunningCluster, UnknownCluster>,
     /// The chain that each node presents, or the reason why it is unknown, by the node's name.
-    pub(crate) presented: BTreeMap<String, Result<Vec<Certificate>, String>>,
+    pub presented: BTreeMap<String, Result<Vec<Certificate>, String>>,
     /// The subject and the description of each difference, with the names of the affected nodes.
     differences: BTreeMap<(Subject, String), BTreeSet<String>>,
 }
@@ -91,7 +93,7 @@ pub(crate) struct Comparison {
 impl Comparison {
     /// Compares `directory` with the cluster of `client`. Returns `None` if it belongs to another
     /// cluster, or either can't be read.
-    pub(crate) async fn with_client(directory: &Path, client: &Client) -> Option<Self> {
+    pub async fn with_client(directory: &Path, client: &Client) -> Option<Self> {
         let nodes = NodeConfig::read_all(directory).ok()?;
         let cluster = RunningCluster::query(client, &nodes).await.ok()?;
         Some(Self::new(directory, &nodes, Ok(cluster)))
@@ -99,7 +101,7 @@ impl Comparison {
 
     /// Compares the `nodes` of `directory` with their `cluster`, and with the certificates that
     /// they present. Blocks.
-    pub(crate) fn new(
+    pub fn new(
         directory: &Path,
         nodes: &[NodeConfig],
         cluster: Result<RunningCluster, UnknownCluster>,
@@ -173,17 +175,14 @@ impl Comparison {
     }
 
     /// Returns whether the node `name` has a difference of this `subject`.
-    pub(crate) fn has(&self, subject: Subject, name: &str) -> bool {
+    pub fn has(&self, subject: Subject, name: &str) -> bool {
         !self
             .describe(|other, node| other == subject && node == name)
             .is_empty()
     }
 
     /// Fails if there are differences that `is_spread` selects by their subject and node.
-    pub(crate) fn refuse(
-        &self,
-        is_spread: impl Fn(Subject, &str) -> bool,
-    ) -> Result<(), DeploymentError> {
+    pub fn refuse(&self, is_spread: impl Fn(Subject, &str) -> bool) -> Result<(), DeploymentError> {
         match &self.describe(is_spread)[..] {
             [] => Ok(()),
             lines => Err(refused(&lines.join("\n"))),
@@ -191,12 +190,12 @@ impl Comparison {
     }
 
     /// Describes each difference that has one of the `subjects`.
-    pub(crate) fn warnings(&self, subjects: &[Subject]) -> Vec<String> {
+    pub fn warnings(&self, subjects: &[Subject]) -> Vec<String> {
         self.describe(|subject, _| subjects.contains(&subject))
     }
 
     /// Returns a warning if the members or their settings are unknown.
-    pub(crate) fn warning_if_incomplete(&self) -> Option<String> {
+    pub fn warning_if_incomplete(&self) -> Option<String> {
         let reason = match &self.cluster {
             Ok(cluster) if !cluster.reports.is_empty() => return None,
             Ok(_) => "the members do not report their settings".to_owned(),
@@ -231,7 +230,7 @@ impl Comparison {
     }
 
     /// Returns the differences as findings of `kes diagnose`.
-    pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
+    pub fn findings(&self) -> impl Iterator<Item = Finding> {
         self.differences.iter().map(|((subject, text), nodes)| {
             let (severity, code) = match subject {
                 Subject::MissingId => (Severity::Note, "cluster_id_missing"),

@@ -3,38 +3,39 @@
 //! A team has several copies of it, so a command must not assume that its copy is current. See
 //! [`comparison`].
 
-pub(crate) mod api_key_file;
-pub(crate) mod certificates;
-pub(crate) mod comparison;
-pub(crate) mod deployed;
-pub(crate) mod error;
-pub(crate) mod inventory;
-pub(crate) mod key_pairs;
-pub(crate) mod layout;
-pub(crate) mod members;
-pub(crate) mod node_config;
-pub(crate) mod root_key_archive;
-pub(crate) mod running_cluster;
+pub mod certificates;
+pub mod comparison;
+pub mod deployed;
+pub mod inventory;
+pub mod key_pairs;
+pub mod layout;
+pub mod members;
+pub mod node_config;
+pub mod root_key_archive;
+pub mod running_cluster;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::files;
 
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
 
-pub(crate) const DEFAULT_DIRECTORY: &str = "kes-cluster";
-pub(crate) const ADMIN_KEY_FILE: &str = "admin.apikey";
-pub(crate) const ADMIN_ENVIRONMENT: &str = "admin.env";
+/// Name of the directory, unless the operator chooses one.
+pub const DEFAULT_DIRECTORY: &str = "kes-cluster";
+/// Name of the file with the API key of the configured admin.
+pub const ADMIN_KEY_FILE: &str = "admin.apikey";
+/// Name of the shell file that loads the servers and the admin's credentials.
+pub const ADMIN_ENVIRONMENT: &str = "admin.env";
 
 /// Name of the configuration file in the directory of a node.
-pub(crate) const CONFIG_FILE: &str = "config.yml";
+pub const CONFIG_FILE: &str = "config.yml";
 
 /// Directory of the files of a node that runs as a service.
-pub(crate) const SERVICE_HOME: &str = "/etc/kes";
+pub const SERVICE_HOME: &str = "/etc/kes";
 
 /// Start of the comments with the settings that create keys. A restore needs an empty cluster.
-pub(crate) const POSTPONED_MARKER: &str = "#after-restore# ";
+pub const POSTPONED_MARKER: &str = "#after-restore# ";
 
 /// Name of the file that marks the directory of a removed member.
 const REMOVED_MARKER: &str = ".removed";
@@ -57,7 +58,7 @@ fn node_folders(directory: &Path, is_marked: bool) -> Result<Vec<PathBuf>, Deplo
 }
 
 /// Returns the directories of the nodes in `directory`, sorted by name, without removed members.
-pub(crate) fn node_directories(directory: &Path) -> Result<Vec<PathBuf>, DeploymentError> {
+pub fn node_directories(directory: &Path) -> Result<Vec<PathBuf>, DeploymentError> {
     let nodes = node_folders(directory, false)?;
     match nodes.is_empty() {
         true => Err(DeploymentError::Refused(format!(
@@ -70,7 +71,7 @@ pub(crate) fn node_directories(directory: &Path) -> Result<Vec<PathBuf>, Deploym
 }
 
 /// Returns the error of a command that has stopped before its first change.
-pub(crate) fn refused(problem: &str) -> DeploymentError {
+pub fn refused(problem: &str) -> DeploymentError {
     DeploymentError::Refused(format!("{problem}. Nothing was changed"))
 }
 

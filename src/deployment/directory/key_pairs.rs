@@ -15,15 +15,15 @@ use super::certificates::{
 };
 use super::node_config::NodeConfig;
 use super::refused;
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
 use crate::environment_file::SERVER_CERTIFICATES;
 
 /// Folder for the replaced key pairs. It is outside the nodes' directories, which are installed as
 /// a whole.
-pub(crate) const FORMER_PAIRS: &str = "former-certificates";
+pub const FORMER_PAIRS: &str = "former-certificates";
 
 /// Returns the number and the certificate file of each replaced key pair of the node `name`.
-pub(crate) fn former(directory: &Path, name: &str) -> Result<Vec<(u32, PathBuf)>, DeploymentError> {
+pub fn former(directory: &Path, name: &str) -> Result<Vec<(u32, PathBuf)>, DeploymentError> {
     let folder = directory.join(FORMER_PAIRS);
     if !files::exists(&folder)? {
         return Ok(Vec::new());
@@ -43,7 +43,7 @@ pub(crate) fn former(directory: &Path, name: &str) -> Result<Vec<(u32, PathBuf)>
 
 /// Gives `node` a new key pair for its former names and the `added_names`. Returns what the user
 /// must know.
-pub(crate) fn renew(
+pub fn renew(
     directory: &Path,
     node: &NodeConfig,
     authority: &Authority,
@@ -88,7 +88,7 @@ pub(crate) fn renew(
 
 /// Returns whether `chain` is from an authority that has signed for `node` in this `directory`, and
 /// that clients no longer trust. A member misses that change while it is removed.
-pub(crate) fn is_from_dropped_authority(
+pub fn is_from_dropped_authority(
     directory: &Path,
     node: &NodeConfig,
     chain: &[Certificate],
@@ -109,7 +109,7 @@ pub(crate) fn is_from_dropped_authority(
 
 /// Renews the key pair of a `node` that is added again, if clients would reject it under one of
 /// the `names`. Returns what the user must know, or `None` if the pair stays.
-pub(crate) fn renew_if_rejected(
+pub fn renew_if_rejected(
     directory: &Path,
     node: &NodeConfig,
     names: &[String],

@@ -8,12 +8,12 @@ use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_node::RootKeyFile;
 
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
 
 const FOLDER: &str = "root-keys";
 
 /// Stores each key of `file` durably in `directory`.
-pub(crate) fn add(directory: &Path, file: &RootKeyFile) -> Result<(), DeploymentError> {
+pub fn add(directory: &Path, file: &RootKeyFile) -> Result<(), DeploymentError> {
     for (key, line) in file.keys() {
         let kind = key.wrapped().map_or("plain", |_| "protected");
         let text = SecretString::new([line, "\n"].concat());
@@ -27,7 +27,7 @@ pub(crate) fn add(directory: &Path, file: &RootKeyFile) -> Result<(), Deployment
 }
 
 /// Returns the readable files of the archive, each after its path.
-pub(crate) fn read(directory: &Path) -> Vec<(PathBuf, RootKeyFile)> {
+pub fn read(directory: &Path) -> Vec<(PathBuf, RootKeyFile)> {
     let entries = fs::read_dir(directory.join(FOLDER))
         .into_iter()
         .flatten()

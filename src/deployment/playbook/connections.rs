@@ -7,8 +7,8 @@ use keswick_crypto::tls::pem;
 use keswick_node::KeptConfig;
 
 use super::host::{Files, Host};
+use crate::DeploymentError;
 use crate::directory::certificates::{CERTIFICATE_FILE, read_certificates, verifies};
-use crate::directory::error::DeploymentError;
 use crate::directory::refused;
 use crate::directory::running_cluster::RunningCluster;
 use crate::environment_file::SERVER_CERTIFICATES;

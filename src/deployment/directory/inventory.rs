@@ -8,9 +8,10 @@ use keswick_base::text::quoting::quote;
 use keswick_config::edit::{self, EditError};
 
 use super::node_config::NodeConfig;
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
 
-pub(crate) const INVENTORY_FILE: &str = "inventory.yml";
+/// Name of the inventory in the directory.
+pub const INVENTORY_FILE: &str = "inventory.yml";
 
 /// Where the packages install the playbooks.
 const PLAYBOOKS: &str = "/usr/share/keswick/ansible";
@@ -22,7 +23,7 @@ const HEADER: &str = "# Hosts for the playbooks. 'kes cluster add' and 'remove' 
                       such as 'ansible_user'.\nkes:\n  hosts:\n";
 
 /// Returns the command that deploys `directory`, which is quoted for a shell.
-pub(crate) fn deploy_command(directory: &str) -> String {
+pub fn deploy_command(directory: &str) -> String {
     format!("ansible-playbook -i {directory}/{INVENTORY_FILE} {PLAYBOOKS}/deploy.yml")
 }
 
@@ -31,12 +32,12 @@ pub(crate) fn deploy_command(directory: &str) -> String {
 ///
 /// Returns a warning if that fails.
 #[must_use]
-pub(crate) fn update(directory: &Path, removed: Option<&str>) -> Option<String> {
+pub fn update(directory: &Path, removed: Option<&str>) -> Option<String> {
     write_or_warn(directory, removed, None)
 }
 
 /// Works like [`update`], and gives the node `name` an entry even if it was removed before.
-pub(crate) fn add(directory: &Path, name: &str) -> Option<String> {
+pub fn add(directory: &Path, name: &str) -> Option<String> {
     write_or_warn(directory, None, Some(name))
 }
 

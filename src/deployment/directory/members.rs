@@ -13,11 +13,11 @@ use super::key_pairs::is_from_dropped_authority;
 use super::node_config::NodeConfig;
 use super::running_cluster::{RunningCluster, UserCredentials, Verification};
 use super::{ADMIN_ENVIRONMENT, REMOVED_MARKER, inventory};
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
 use crate::environment_file::with_server;
 
 /// Adds `node` to the lists of `directory`.
-pub(crate) fn list(
+pub fn list(
     directory: &Path,
     node: &NodeConfig,
     warnings: &mut Vec<String>,
@@ -28,7 +28,7 @@ pub(crate) fn list(
 }
 
 /// Adds `node` to all lists of `directory` but the inventory.
-pub(crate) fn list_without_host(
+pub fn list_without_host(
     directory: &Path,
     node: &NodeConfig,
     warnings: &mut Vec<String>,
@@ -51,10 +51,7 @@ pub(crate) fn list_without_host(
 }
 
 /// Returns the members that `directory` marks as removed, or `None` if no such member is known.
-pub(crate) async fn find_returned(
-    directory: &Path,
-    user: UserCredentials,
-) -> Option<Vec<NodeConfig>> {
+pub async fn find_returned(directory: &Path, user: UserCredentials) -> Option<Vec<NodeConfig>> {
     let mut marked = NodeConfig::read_removed(directory);
     marked.first()?;
 
@@ -77,7 +74,7 @@ pub(crate) async fn find_returned(
 }
 
 /// Removes `node` from the lists of `directory`. `remaining` are the members of the cluster.
-pub(crate) fn unlist(
+pub fn unlist(
     directory: &Path,
     node: &NodeConfig,
     remaining: &[MemberStatus],

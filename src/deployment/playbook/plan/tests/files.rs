@@ -84,7 +84,8 @@ fn clients_must_trust_a_new_certificate() {
     let [current, next, foreign] = [(); 3].map(|()| new_authority().unwrap());
     let trusted = [&current, &next].map(|authority| authority.certificate().clone());
     let issue = |authority| {
-        let (_, chain) = new_key_pair(Some(authority), &names_for("node1")).unwrap();
+        let (_, chain) =
+            new_key_pair(Some(authority), &names_for("node1"), &mut Vec::new()).unwrap();
         encode_certificates(&chain)
     };
 

@@ -20,38 +20,38 @@ use keswick_http_client::tls::presented_chain;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
 use crate::environment_file::SERVER_CERTIFICATES;
 
 /// Name of the file with the key and the certificate of the authority. It never leaves the admin's
 /// directory.
-pub(crate) const AUTHORITY_FILE: &str = "authority.key";
+pub const AUTHORITY_FILE: &str = "authority.key";
 
 /// Name of the file of an authority that signs nothing yet, because clients may not trust it.
-pub(crate) const NEXT_AUTHORITY_FILE: &str = "next-authority.key";
+pub const NEXT_AUTHORITY_FILE: &str = "next-authority.key";
 
 /// Name of the TLS key in the directory of a node.
-pub(crate) const KEY_FILE: &str = "server.key";
+pub const KEY_FILE: &str = "server.key";
 
 /// Name of the file with a node's certificate, followed by that of its authority.
-pub(crate) const CERTIFICATE_FILE: &str = "server.crt";
+pub const CERTIFICATE_FILE: &str = "server.crt";
 
 /// Timeout for connecting to a node, and for its handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Lifetime of certificates that nothing renews: ten years.
-pub(crate) const LONG_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
+pub const LONG_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 
 /// A certificate in DER.
-pub(crate) type Certificate = CertificateDer<'static>;
+pub type Certificate = CertificateDer<'static>;
 
 /// Creates an authority for 30 years.
-pub(crate) fn new_authority() -> Result<Authority, DeploymentError> {
+pub fn new_authority() -> Result<Authority, DeploymentError> {
     Ok(Authority::generate(Duration::from_secs(30 * 31_557_600))?)
 }
 
 /// Reads the authority in the file `path`. Returns `None` if there is no such file.
-pub(crate) fn read_authority(path: &Path) -> Result<Option<Authority>, DeploymentError> {
+pub fn read_authority(path: &Path) -> Result<Option<Authority>, DeploymentError> {
     if !files::exists(path)? {
         return Ok(None);
     }
@@ -67,7 +67,7 @@ pub(crate) fn read_authority(path: &Path) -> Result<Option<Authority>, Deploymen
 
 /// Returns the authority of `directory`, or `None` if its key is missing or the clients don't trust
 /// it.
-pub(crate) fn trusted_authority(directory: &Path) -> Result<Option<Authority>, DeploymentError> {
+pub fn trusted_authority(directory: &Path) -> Result<Option<Authority>, DeploymentError> {
     let Some(authority) = read_authority(&directory.join(AUTHORITY_FILE))? else {
         return Ok(None);
     };
@@ -78,14 +78,15 @@ pub(crate) fn trusted_authority(directory: &Path) -> Result<Option<Authority>, D
 }
 
 /// Reads the certificates in the file `path`, of which there is at least one.
-pub(crate) fn read_certificates(path: &Path) -> Result<Vec<Certificate>, DeploymentError> {
+pub fn read_certificates(path: &Path) -> Result<Vec<Certificate>, DeploymentError> {
     pem::certificates(files::read(path)?.expose()).map_err(|source| DeploymentError::Certificate {
         path: path.to_owned(),
         source,
     })
 }
 
-pub(crate) fn encode_certificates(certificates: &[Certificate]) -> String {
+/// Returns the `certificates` as PEM.
+pub fn encode_certificates(certificates: &[Certificate]) -> String {
     certificates
         .iter()
         .map(|der| pem::encode_certificate(der))
@@ -93,10 +94,7 @@ pub(crate) fn encode_certificates(certificates: &[Certificate]) -> String {
 }
 
 /// Appends `certificate` to the file for clients in `directory`, unless the file has it.
-pub(crate) fn add_trusted(
-    directory: &Path,
-    certificate: &Certificate,
-) -> Result<(), DeploymentError> {
+pub fn add_trusted(directory: &Path, certificate: &Certificate) -> Result<(), DeploymentError> {
     let path = directory.join(SERVER_CERTIFICATES);
     if !read_certificates(&path)?.contains(certificate) {
         let old = files::read_text(&path)?;
@@ -109,7 +107,7 @@ pub(crate) fn add_trusted(
 /// Returns whether a client with the `trusted` certificates accepts `chain` for `host`, or for any
 /// of its names without a `host`. Ignores the expiry, because an expired certificate can be
 /// renewed.
-pub(crate) fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Option<&str>) -> bool {
+pub fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Option<&str>) -> bool {
     let verify = || {
         let (own, issuers) = chain.split_first()?;
         let host = match host {
@@ -136,7 +134,7 @@ pub(crate) fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Opt
 }
 
 /// Returns the chain that each of the `servers`, given by host and port, presents. Blocks.
-pub(crate) fn presented_chains(servers: &[(String, u16)]) -> Vec<io::Result<Vec<Certificate>>> {
+pub fn presented_chains(servers: &[(String, u16)]) -> Vec<io::Result<Vec<Certificate>>> {
     thread::scope(|scope| {
         let probes = Vec::from_iter(servers.iter().map(|(host, port)| {
             thread::Builder::new()
@@ -150,23 +148,23 @@ pub(crate) fn presented_chains(servers: &[(String, u16)]) -> Vec<io::Result<Vec<
 }
 
 /// Returns whether `certificate` is that of an authority of this program.
-pub(crate) fn is_own_authority(certificate: &Certificate) -> bool {
+pub fn is_own_authority(certificate: &Certificate) -> bool {
     has_keswick_issuer(certificate) && certificate::is_ca(certificate).unwrap_or(false)
 }
 
 /// Returns the subject of `certificate` in quotes.
-pub(crate) fn subject(certificate: &Certificate) -> String {
+pub fn subject(certificate: &Certificate) -> String {
     quote(&certificate::subject_of(certificate).unwrap_or_default())
 }
 
 /// Returns the names and addresses of `certificate`.
-pub(crate) fn names_of(certificate: &Certificate) -> Vec<String> {
+pub fn names_of(certificate: &Certificate) -> Vec<String> {
     ServerNames::of(certificate).unwrap_or_default().to_list()
 }
 
 /// Returns whether `authority` is one of ours that the server with `chain` has left behind, for a
 /// later one or for the operator's own CA. Both must be among the `trusted` certificates.
-pub(crate) fn is_superseded(
+pub fn is_superseded(
     authority: &Certificate,
     chain: &[Certificate],
     trusted: &[Certificate],
@@ -188,7 +186,7 @@ pub(crate) fn is_superseded(
 }
 
 /// Returns whether `authority` has signed `certificate`.
-pub(crate) fn is_signed_by(authority: &Authority, certificate: &Certificate) -> bool {
+pub fn is_signed_by(authority: &Authority, certificate: &Certificate) -> bool {
     verifies(
         std::slice::from_ref(authority.certificate()),
         std::slice::from_ref(certificate),
@@ -197,7 +195,7 @@ pub(crate) fn is_signed_by(authority: &Authority, certificate: &Certificate) -> 
 }
 
 /// Returns the names for `host`, and for clients on the same machine.
-pub(crate) fn names_for(host: &str) -> ServerNames {
+pub fn names_for(host: &str) -> ServerNames {
     ServerNames::default()
         .with("localhost")
         .with("127.0.0.1")
@@ -206,7 +204,7 @@ pub(crate) fn names_for(host: &str) -> ServerNames {
 
 /// Returns a new private key as PEM, and its chain of certificates. Without an `authority`, the
 /// certificate is self-signed.
-pub(crate) fn new_key_pair(
+pub fn new_key_pair(
     authority: Option<&Authority>,
     names: &ServerNames,
     warnings: &mut Vec<String>,
@@ -234,7 +232,7 @@ pub(crate) fn new_key_pair(
 }
 
 /// Returns when `certificate` expires.
-pub(crate) fn expiry(certificate: &Certificate) -> Result<Timestamp, DeploymentError> {
+pub fn expiry(certificate: &Certificate) -> Result<Timestamp, DeploymentError> {
     Ok(Timestamp::from_seconds(certificate::not_after(
         certificate,
     )?))

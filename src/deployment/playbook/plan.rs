@@ -14,8 +14,8 @@ use super::host::{Host, SecretText, named_files};
 use super::nodes::Nodes;
 use super::restart::unhealthy_members;
 use super::root_keys::{self, RotationStage};
+use crate::DeploymentError;
 use crate::directory::deployed::Deployed;
-use crate::directory::error::DeploymentError;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
 use crate::directory::{CONFIG_FILE, check_not_encrypted, refused};
@@ -51,7 +51,7 @@ enum Job {
 
 /// What the playbook has to do.
 #[derive(Serialize)]
-pub(super) struct Plan {
+pub struct Plan {
     /// Names of all nodes, in the order in which they are changed.
     order: Vec<String>,
     hosts: BTreeMap<String, HostPlan>,
@@ -72,7 +72,7 @@ struct HostPlan {
 }
 
 /// Queries the cluster, and returns the plan for a playbook's `request`, which is JSON.
-pub(super) async fn run(nodes: &Nodes<'_>, request: &[u8]) -> Result<Plan, DeploymentError> {
+pub async fn run(nodes: &Nodes<'_>, request: &[u8]) -> Result<Plan, DeploymentError> {
     // Don't report the parser's error, which may quote a secret.
     let request = serde_json::from_slice(request)
         .map_err(|_| refused("the input is not from a playbook of this release"))?;

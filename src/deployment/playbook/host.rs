@@ -12,9 +12,9 @@ use keswick_crypto::tls::pem;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize as _;
 
+use crate::DeploymentError;
 use crate::directory::certificates::{CERTIFICATE_FILE, KEY_FILE};
 use crate::directory::deployed::DeployedNode;
-use crate::directory::error::DeploymentError;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::{CONFIG_FILE, SERVICE_HOME, check_not_encrypted, refused};
 

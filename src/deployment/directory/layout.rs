@@ -8,43 +8,44 @@ use keswick_base::text::user_input;
 use rustls_pki_types::ServerName;
 
 /// Distance between the ports of two nodes on one machine.
-pub(crate) const PORT_STEP: u16 = 10;
+pub const PORT_STEP: u16 = 10;
 
 /// Port for clients, unless `--port` is given.
 const DEFAULT_PORT: u16 = 7373;
 
 /// Highest port of the first node, which leaves ports for further ones.
-pub(crate) const PORT_MAX: u16 = 65_400;
+pub const PORT_MAX: u16 = 65_400;
 
 /// A node of the new cluster.
-pub(crate) struct PlannedNode {
-    pub(crate) name: String,
+pub struct PlannedNode {
+    /// Name of the member, and of its folder.
+    pub name: String,
     /// Name or IP address at which clients and other nodes reach the node.
-    pub(crate) host: String,
+    pub host: String,
     /// Port for clients. The next port is for other nodes.
-    pub(crate) port: u16,
+    pub port: u16,
     /// Absolute path of all files of a node on this machine, or `None` for a service with the paths
     /// of the packages.
-    pub(crate) home: Option<String>,
+    pub home: Option<String>,
 }
 
 /// What the operator has specified about the nodes of a new cluster.
-pub(crate) struct Layout<'a> {
+pub struct Layout<'a> {
     /// Number of nodes on this machine.
-    pub(crate) nodes: Option<u16>,
+    pub nodes: Option<u16>,
     /// Comma-separated lists of hosts, each of which gets one node.
-    pub(crate) hosts: &'a [String],
+    pub hosts: &'a [String],
     /// Port for clients at the first node.
-    pub(crate) port: Option<u16>,
+    pub port: Option<u16>,
 }
 
 /// Returns the nodes of `layout`, or the message of a usage error. `directory` is absolute.
-pub(crate) fn plan(layout: &Layout<'_>, directory: &str) -> Result<Vec<PlannedNode>, String> {
+pub fn plan(layout: &Layout<'_>, directory: &str) -> Result<Vec<PlannedNode>, String> {
     plan_with_port(layout, directory, layout.port.unwrap_or(DEFAULT_PORT))
 }
 
 /// Returns the nodes like [`plan`], but takes from the `former` nodes what `layout` leaves open.
-pub(crate) fn plan_like(
+pub fn plan_like(
     layout: &Layout<'_>,
     directory: &str,
     former: &[PlannedNode],
@@ -120,7 +121,7 @@ fn services(layout: &Layout<'_>, port: u16) -> Result<Vec<PlannedNode>, String> 
 }
 
 /// Returns the message of a usage error unless `host` is a host name or an IP address.
-pub(crate) fn check_host(host: &str) -> Result<(), String> {
+pub fn check_host(host: &str) -> Result<(), String> {
     match ServerName::try_from(host) {
         Ok(_) => Ok(()),
         Err(_) => Err(format!(
@@ -132,12 +133,12 @@ pub(crate) fn check_host(host: &str) -> Result<(), String> {
 
 impl PlannedNode {
     /// Returns the URL at which clients reach the node.
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("https://{}", self.address(self.port))
     }
 
     /// Returns the host of the node with `port`, as `HOST:PORT`.
-    pub(crate) fn address(&self, port: u16) -> String {
+    pub fn address(&self, port: u16) -> String {
         match self.host.contains(':') {
             true => format!("[{}]:{port}", self.host),
             false => format!("{}:{port}", self.host),
@@ -145,7 +146,7 @@ impl PlannedNode {
     }
 
     /// Returns the path of the node's audit log.
-    pub(crate) fn audit_log(&self) -> String {
+    pub fn audit_log(&self) -> String {
         format!(
             "{}/audit.jsonl",
             self.home.as_deref().unwrap_or("/var/log/kes")
@@ -153,7 +154,7 @@ impl PlannedNode {
     }
 
     /// Returns the section `audit`, followed by an empty line.
-    pub(crate) fn audit_section(&self) -> String {
+    pub fn audit_section(&self) -> String {
         format!(
             include_str!("audit.template"),
             path = quote(&self.audit_log())
@@ -161,7 +162,7 @@ impl PlannedNode {
     }
 
     /// Returns the node's configuration file.
-    pub(crate) fn config(&self, members: &[Self], admin: &Identity, has_audit: bool) -> String {
+    pub fn config(&self, members: &[Self], admin: &Identity, has_audit: bool) -> String {
         let path = |name: &str, of_service: &str| match &self.home {
             Some(home) => quote(&format!("{home}/{name}")),
             None => of_service.to_owned(),

@@ -7,39 +7,39 @@ use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::shell_word;
 
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
 
 /// Name of the file with the certificates that clients trust.
-pub(crate) const SERVER_CERTIFICATES: &str = "servers.crt";
+pub const SERVER_CERTIFICATES: &str = "servers.crt";
 
 /// Start of the line that lists the servers for `kes`.
 const SERVER_LINE: &str = "export KES_SERVER=";
 
 /// Variable with the key that MinIO uses unless a bucket names another one.
-pub(crate) const DEFAULT_KEY: &str = "MINIO_KMS_KES_KEY_NAME";
+pub const DEFAULT_KEY: &str = "MINIO_KMS_KES_KEY_NAME";
 
 /// Variables of `kes` for the servers, the trusted certificates and the API key.
-pub(crate) const KES_VARIABLES: [&str; 3] = ["KES_SERVER", "KES_CA_FILE", "KES_API_KEY"];
+pub const KES_VARIABLES: [&str; 3] = ["KES_SERVER", "KES_CA_FILE", "KES_API_KEY"];
 
 /// Variables of MinIO for the servers, the trusted certificates and the API key.
-pub(crate) const MINIO_VARIABLES: [&str; 3] = [
+pub const MINIO_VARIABLES: [&str; 3] = [
     "MINIO_KMS_KES_ENDPOINT",
     "MINIO_KMS_KES_CAPATH",
     "MINIO_KMS_KES_API_KEY",
 ];
 
 /// Variables of a Vault client for the server, the trusted certificates and the API key.
-pub(crate) const VAULT_VARIABLES: [&str; 3] = ["VAULT_ADDR", "VAULT_CACERT", "VAULT_TOKEN"];
+pub const VAULT_VARIABLES: [&str; 3] = ["VAULT_ADDR", "VAULT_CACERT", "VAULT_TOKEN"];
 
 /// Variables that name the private key of a client certificate.
-pub(crate) const KEY_FILE: [&str; 3] = [
+pub const KEY_FILE: [&str; 3] = [
     "MINIO_KES_KEY_FILE",
     "KES_CLIENT_KEY",
     "MINIO_KES_CLIENT_KEY",
 ];
 
 /// Variables that name a client certificate.
-pub(crate) const CERT_FILE: [&str; 3] = [
+pub const CERT_FILE: [&str; 3] = [
     "MINIO_KES_CERT_FILE",
     "KES_CLIENT_CERT",
     "MINIO_KES_CLIENT_CERT",
@@ -47,23 +47,23 @@ pub(crate) const CERT_FILE: [&str; 3] = [
 
 /// Content of an environment file. In bash and zsh, it finds the credentials beside itself, so its
 /// directory can move.
-pub(crate) struct EnvironmentFile<'a> {
+pub struct EnvironmentFile<'a> {
     /// Text of the first line. It is an argument of `:`, because zsh has no comments at its prompt.
-    pub(crate) purpose: &'a str,
+    pub purpose: &'a str,
     /// Absolute path of the directory, for shells that don't name the file that they read.
-    pub(crate) directory: &'a str,
+    pub directory: &'a str,
     /// URLs of the servers.
-    pub(crate) servers: &'a [String],
+    pub servers: &'a [String],
     /// Name of the API key file in the directory.
-    pub(crate) api_key_file: &'a str,
+    pub api_key_file: &'a str,
     /// Trusted certificates: a name in the directory, or an absolute path. With `None`, those of
     /// the system are trusted.
-    pub(crate) ca_file: Option<&'a str>,
+    pub ca_file: Option<&'a str>,
 }
 
 impl EnvironmentFile<'_> {
     /// Returns the shell commands that set the variables of `kes`.
-    pub(crate) fn for_kes(&self) -> String {
+    pub fn for_kes(&self) -> String {
         let overridden = format!(
             "MINIO_KES_SERVER MINIO_KES_API_KEY {}",
             [KEY_FILE, CERT_FILE].concat().join(" ")
@@ -72,7 +72,7 @@ impl EnvironmentFile<'_> {
     }
 
     /// Returns the shell commands that set the variables of `kes` and of a Vault client.
-    pub(crate) fn for_kes_and_vault(&self) -> String {
+    pub fn for_kes_and_vault(&self) -> String {
         const END: &str = "\nunset kes_directory\n";
 
         let pairs = VAULT_VARIABLES.into_iter().zip(KES_VARIABLES);
@@ -82,7 +82,7 @@ impl EnvironmentFile<'_> {
     }
 
     /// Returns the shell commands that set the variables of MinIO, apart from its default key.
-    pub(crate) fn for_object_store(&self) -> String {
+    pub fn for_object_store(&self) -> String {
         self.text(
             "MINIO_KMS_KES_KEY_FILE MINIO_KMS_KES_CERT_FILE",
             MINIO_VARIABLES,
@@ -123,7 +123,7 @@ unset kes_directory
 
 /// Changes the environment file `text`, so that it keeps the API key of the shell if its own
 /// `key_file` has been locked away. Returns an edited or already changed file as it is.
-pub(crate) fn with_optional_key(text: &str, key_file: &str) -> String {
+pub fn with_optional_key(text: &str, key_file: &str) -> String {
     let has_key = format!("[ -f \"$kes_directory/{key_file}\" ]");
     let has_certificates = format!("[ -f \"$kes_directory/{SERVER_CERTIFICATES}\" ]");
     let export = format!("export KES_API_KEY=\"$(cat \"$kes_directory/{key_file}\")\"");
@@ -139,16 +139,16 @@ pub(crate) fn with_optional_key(text: &str, key_file: &str) -> String {
 }
 
 /// Returns the command that sets MinIO's default key, unless it is set already.
-pub(crate) fn default_key_line(key: &str) -> String {
+pub fn default_key_line(key: &str) -> String {
     format!("export {DEFAULT_KEY}=\"${{{DEFAULT_KEY}:-{key}}}\"\n")
 }
 
 /// An existing environment file, which its user may have edited.
-pub(crate) struct WrittenEnvironment(pub(crate) SecretString);
+pub struct WrittenEnvironment(pub SecretString);
 
 impl WrittenEnvironment {
     /// Returns the last value that the file assigns to `variable`, without quotes.
-    pub(crate) fn value(&self, variable: &str) -> Option<&str> {
+    pub fn value(&self, variable: &str) -> Option<&str> {
         let mut lines = self.0.expose().lines().rev();
         let value = lines.find_map(|line| {
             line.trim_start()
@@ -161,17 +161,19 @@ impl WrittenEnvironment {
         Some(value.trim().trim_matches(['\'', '"']))
     }
 
-    pub(crate) fn is_for_object_store(&self) -> bool {
+    /// Returns whether the file sets the variables of MinIO.
+    pub fn is_for_object_store(&self) -> bool {
         self.value("MINIO_KMS_KES_ENDPOINT").is_some()
     }
 
     /// Returns the file without its [last lines](Self::last_lines).
-    pub(crate) fn generated_part(&self) -> Self {
+    pub fn generated_part(&self) -> Self {
         let generated = self.0.expose().split("unset kes_directory").next();
         Self(SecretString::new(generated.unwrap_or_default().to_owned()))
     }
 
-    pub(crate) fn servers(&self) -> Vec<String> {
+    /// Returns the URLs of the servers.
+    pub fn servers(&self) -> Vec<String> {
         let list = self
             .value("MINIO_KMS_KES_ENDPOINT")
             .or_else(|| self.value("KES_SERVER"));
@@ -183,13 +185,13 @@ impl WrittenEnvironment {
 
     /// Returns the path of the trusted certificates as it is written, or `None` if those of the
     /// system are trusted.
-    pub(crate) fn ca_file(&self) -> Option<&str> {
+    pub fn ca_file(&self) -> Option<&str> {
         self.value("MINIO_KMS_KES_CAPATH")
             .or_else(|| self.value("KES_CA_FILE"))
     }
 
     /// Returns MinIO's default key, or `None` if the file has no plain name for it.
-    pub(crate) fn default_key(&self) -> Option<&str> {
+    pub fn default_key(&self) -> Option<&str> {
         let name = self
             .value(DEFAULT_KEY)?
             // A comment or another command may follow.
@@ -202,13 +204,13 @@ impl WrittenEnvironment {
     }
 
     /// Returns whether the file sets MinIO's default key to something else than a plain name.
-    pub(crate) fn computes_default_key(&self) -> bool {
+    pub fn computes_default_key(&self) -> bool {
         self.value(DEFAULT_KEY).is_some() && self.default_key().is_none()
     }
 
     /// Returns the lines after those of [`EnvironmentFile`]: the default key, and what the user has
     /// appended.
-    pub(crate) fn last_lines(&self) -> impl Iterator<Item = &str> {
+    pub fn last_lines(&self) -> impl Iterator<Item = &str> {
         self.0
             .expose()
             .lines()
@@ -245,7 +247,7 @@ pub(crate) fn with_server(text: &str, url: &str, is_listed: bool) -> Option<Stri
 /// # Errors
 ///
 /// Fails if the path is not printable text.
-pub(crate) fn absolute_directory(directory: &Path) -> Result<(PathBuf, String), DeploymentError> {
+pub fn absolute_directory(directory: &Path) -> Result<(PathBuf, String), DeploymentError> {
     let path = std::path::absolute(directory).map_err(files::failed("open", directory))?;
     let text = path
         .to_str()

@@ -10,9 +10,9 @@ use tokio::time::timeout;
 use super::host::{digest, read_folder};
 use super::restart::serves_nothing;
 use super::root_keys::count_split_keys;
+use crate::DeploymentError;
 use crate::directory::POSTPONED_MARKER;
 use crate::directory::deployed::Deployed;
-use crate::directory::error::DeploymentError;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{
     RunningCluster, UnknownCluster, UserCredentials, Verification, clients,
@@ -22,28 +22,33 @@ use crate::directory::running_cluster::{
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The nodes of a directory.
-pub(super) struct Nodes<'a> {
-    pub(super) directory: &'a Path,
-    pub(super) configs: Vec<NodeConfig>,
+pub struct Nodes<'a> {
+    /// Path of the directory.
+    pub directory: &'a Path,
+    /// Configurations of all nodes, without removed members.
+    pub configs: Vec<NodeConfig>,
     /// Names of the nodes whose hosts the operator has named as dead.
-    pub(super) dead: &'a [String],
+    pub dead: &'a [String],
     /// Credentials that are tried before the admin key of the directory.
-    pub(super) user: UserCredentials,
+    pub user: UserCredentials,
 }
 
 impl Nodes<'_> {
-    pub(super) async fn cluster(&self) -> Result<RunningCluster, UnknownCluster> {
+    /// Queries the cluster at the nodes that are not dead.
+    pub async fn cluster(&self) -> Result<RunningCluster, UnknownCluster> {
         let live = Vec::from_iter(self.live_configs().cloned());
         RunningCluster::of_directory(self.directory, &live, self.user, Verification::Required).await
     }
 
-    pub(super) fn live_configs(&self) -> impl Iterator<Item = &NodeConfig> {
+    /// Iterates over the nodes that are not dead.
+    pub fn live_configs(&self) -> impl Iterator<Item = &NodeConfig> {
         self.configs
             .iter()
             .filter(|node| !self.dead.contains(&node.name()))
     }
 
-    pub(super) fn clients_of(&self, node: &NodeConfig) -> Vec<Client> {
+    /// Returns a client of `node` for each of the available credentials.
+    pub fn clients_of(&self, node: &NodeConfig) -> Vec<Client> {
         clients(
             self.directory,
             std::slice::from_ref(node),
@@ -53,7 +58,7 @@ impl Nodes<'_> {
     }
 
     /// Returns whether `node` itself reports that it serves no key and holds no key share.
-    pub(super) async fn serves_nothing(&self, node: &NodeConfig) -> bool {
+    pub async fn serves_nothing(&self, node: &NodeConfig) -> bool {
         let Some(split_keys) = count_split_keys(node) else {
             return false;
         };
@@ -68,7 +73,7 @@ impl Nodes<'_> {
     }
 
     /// Records that `node` uses its new files.
-    pub(super) fn confirm(&self, node: &NodeConfig) -> Result<(), DeploymentError> {
+    pub fn confirm(&self, node: &NodeConfig) -> Result<(), DeploymentError> {
         let files = read_folder(node)?;
         Deployed::edit(self.directory, |deployed| {
             let record = deployed.node(&node.name());
@@ -84,7 +89,7 @@ impl Nodes<'_> {
 
     /// Writes `id` into the configurations that lack one, and enables the settings that were
     /// postponed for a restore. Returns whether a file has changed.
-    pub(super) fn save_id(&self, id: &str) -> Result<bool, DeploymentError> {
+    pub fn save_id(&self, id: &str) -> Result<bool, DeploymentError> {
         let mut has_changed = false;
         for node in &self.configs {
             let mut config = node.clone();

@@ -8,17 +8,17 @@ use keswick_base::text::redaction::API_KEY_PREFIX;
 use keswick_base::text::{decoding, user_input};
 use keswick_crypto::api_key::{ApiKey, ApiKeyError};
 
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
 
 /// Reads the API key in the file at `path`, or on standard input if `path` is `-`.
-pub(crate) fn read_api_key(path: &Path) -> Result<ApiKey, DeploymentError> {
+pub fn read_api_key(path: &Path) -> Result<ApiKey, DeploymentError> {
     let key = parse_api_key_file(&files::read_input(path)?)?;
     key.ok_or_else(|| DeploymentError::NoApiKey(path.to_owned()))
 }
 
 /// Parses the contents of an API key file. Returns `None` if they don't start with the API key
 /// prefix.
-pub(crate) fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyError> {
+pub fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyError> {
     let content = decoding::utf8(content.expose());
     let text = user_input::trim_input(std::str::from_utf8(&content).unwrap_or_default());
     match text.starts_with(API_KEY_PREFIX) {

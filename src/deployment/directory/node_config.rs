@@ -13,14 +13,15 @@ use keswick_wire::cluster::MemberStatus;
 use super::certificates::{CERTIFICATE_FILE, KEY_FILE};
 use super::layout::PlannedNode;
 use super::{CONFIG_FILE, REMOVED_MARKER, check_not_encrypted, node_directories, node_folders};
-use crate::directory::error::DeploymentError;
+use crate::DeploymentError;
 
 /// The text of a node's configuration. Settings are named by their path, such as `cluster.name`.
 #[derive(Clone)]
-pub(crate) struct NodeConfig {
+pub struct NodeConfig {
     /// Directory from which the configuration was read.
-    pub(crate) directory: PathBuf,
-    pub(crate) text: SecretString,
+    pub directory: PathBuf,
+    /// Content of the file, including unsaved changes.
+    pub text: SecretString,
 }
 
 /// Splits the path of a setting into its sections and its key.
@@ -32,7 +33,7 @@ fn split(setting: &str) -> (Vec<&str>, &str) {
 
 impl NodeConfig {
     /// Reads the configurations of all nodes in `directory`, of which there is at least one.
-    pub(crate) fn read_all(directory: &Path) -> Result<Vec<Self>, DeploymentError> {
+    pub fn read_all(directory: &Path) -> Result<Vec<Self>, DeploymentError> {
         node_directories(directory)?
             .into_iter()
             .map(Self::read)
@@ -41,25 +42,26 @@ impl NodeConfig {
 
     /// Reads the configurations of the nodes that `directory` marks as removed. Skips unreadable
     /// ones.
-    pub(crate) fn read_removed(directory: &Path) -> Vec<Self> {
+    pub fn read_removed(directory: &Path) -> Vec<Self> {
         let folders = node_folders(directory, true).unwrap_or_default();
         folders.into_iter().flat_map(Self::read).collect()
     }
 
-    pub(crate) fn is_marked_as_removed(&self) -> bool {
+    /// Returns whether the directory lists the node as a former member.
+    pub fn is_marked_as_removed(&self) -> bool {
         self.directory.join(REMOVED_MARKER).exists()
     }
 
     /// Reads the configuration of the node `name` in `directory`, even of a removed member. Returns
     /// `None` if there is none.
-    pub(crate) fn find(directory: &Path, name: &str) -> Result<Option<Self>, DeploymentError> {
+    pub fn find(directory: &Path, name: &str) -> Result<Option<Self>, DeploymentError> {
         let folder = directory.join(name);
         let exists = is_valid_name(name) && folder.join(CONFIG_FILE).is_file();
         exists.then(|| Self::read(folder)).transpose()
     }
 
     /// Reads the configuration in the `directory` of one node.
-    pub(crate) fn read(directory: PathBuf) -> Result<Self, DeploymentError> {
+    pub fn read(directory: PathBuf) -> Result<Self, DeploymentError> {
         let path = directory.join(CONFIG_FILE);
         let text = files::read_text(&path)?;
         check_not_encrypted(&path, text.expose().as_bytes())?;
@@ -70,7 +72,7 @@ impl NodeConfig {
     }
 
     /// Writes the configuration back, unless it is unchanged.
-    pub(crate) fn save(&self) -> Result<(), DeploymentError> {
+    pub fn save(&self) -> Result<(), DeploymentError> {
         let path = self.directory.join(CONFIG_FILE);
         if files::read_text(&path)?.expose() != self.text.expose() {
             files::rewrite(&path, self.text.expose())?;
@@ -79,21 +81,21 @@ impl NodeConfig {
     }
 
     /// Returns the node's name in the cluster.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         let folder = self.directory.file_name().unwrap_or_default();
         self.get("cluster.name")
             .unwrap_or_else(|| folder.to_string_lossy().into_owned())
     }
 
     /// Returns the address at which other nodes reach the node, or `None` if it is unknown.
-    pub(crate) fn cluster_address(&self) -> Option<String> {
+    pub fn cluster_address(&self) -> Option<String> {
         self.get("cluster.advertise")
             .or_else(|| self.get(&format!("cluster.members.{}", self.name())))
             .or_else(|| self.get("cluster.address"))
     }
 
     /// Returns whether the node runs from this very directory, whose files are therefore current.
-    pub(crate) fn is_local(&self) -> bool {
+    pub fn is_local(&self) -> bool {
         let home = self
             .node()
             .ok()
@@ -102,7 +104,7 @@ impl NodeConfig {
     }
 
     /// Returns whether `tls.key` and `tls.cert` name the usual files in the node's directory.
-    pub(crate) fn reads_own_key_pair(&self) -> bool {
+    pub fn reads_own_key_pair(&self) -> bool {
         let reads = |setting, file| {
             self.get(setting)
                 .is_some_and(|path| files::is_same_file(path.as_ref(), &self.directory.join(file)))
@@ -112,7 +114,7 @@ impl NodeConfig {
 
     /// Returns each absolute path in the configuration after its setting, apart from the audit log
     /// and the rules of policies.
-    pub(crate) fn named_files(&self) -> Result<Vec<(String, PathBuf)>, DeploymentError> {
+    pub fn named_files(&self) -> Result<Vec<(String, PathBuf)>, DeploymentError> {
         let mut paths =
             edit::absolute_paths(self.text.expose()).map_err(|error| self.refused(&error))?;
         paths
@@ -124,14 +126,14 @@ impl NodeConfig {
     }
 
     /// Replaces each occurrence of the path `old`.
-    pub(crate) fn replace_path(&mut self, old: &str, new: &str) {
+    pub fn replace_path(&mut self, old: &str, new: &str) {
         let [old, new] = [old, new].map(|path| quote(path).trim_matches('"').to_owned());
         self.text = SecretString::new(self.text.expose().replace(&old, &new));
     }
 
     /// Turns the entries of `cluster.members` that `is_member` rejects into comments. A new cluster
     /// would wait for them.
-    pub(crate) fn retain_members(
+    pub fn retain_members(
         &mut self,
         is_member: impl Fn(&str) -> bool,
     ) -> Result<(), DeploymentError> {
@@ -146,10 +148,7 @@ impl NodeConfig {
 
     /// Adds the `members` that `cluster.members` lacks. Without them, the node could form a second
     /// cluster after the loss of its disk.
-    pub(crate) fn add_missing_members(
-        &mut self,
-        members: &[MemberStatus],
-    ) -> Result<(), DeploymentError> {
+    pub fn add_missing_members(&mut self, members: &[MemberStatus]) -> Result<(), DeploymentError> {
         let listed = edit::keys(self.text.expose(), &["cluster", "members"]);
         let listed = listed.map_err(|error| self.refused(&error))?;
         for member in members {
@@ -162,7 +161,7 @@ impl NodeConfig {
 
     /// Returns the value of `setting`, or `None` if it is missing or names a variable that is not
     /// set.
-    pub(crate) fn get(&self, setting: &str) -> Option<String> {
+    pub fn get(&self, setting: &str) -> Option<String> {
         let (section, key) = split(setting);
         let settings = edit::settings(self.text.expose(), &section).ok()?;
         let (_, value) = settings.into_iter().find(|(name, _)| name == key)?;
@@ -173,13 +172,14 @@ impl NodeConfig {
     }
 
     /// Returns whether the configuration has `setting`, which may be a section.
-    pub(crate) fn has(&self, setting: &str) -> bool {
+    pub fn has(&self, setting: &str) -> bool {
         let (section, key) = split(setting);
         edit::keys(self.text.expose(), &section)
             .is_ok_and(|keys| keys.iter().any(|other| other == key))
     }
 
-    pub(crate) fn set(&mut self, setting: &str, value: &str) -> Result<(), DeploymentError> {
+    /// Changes or adds a `setting` such as `cluster.id`, without saving the file.
+    pub fn set(&mut self, setting: &str, value: &str) -> Result<(), DeploymentError> {
         let (section, key) = split(setting);
         self.text = edit::set(self.text.expose(), &section, key, value)
             .map_err(|error| self.refused(&error))?;
@@ -187,11 +187,7 @@ impl NodeConfig {
     }
 
     /// Turns `setting` into comments that start with `marker`.
-    pub(crate) fn comment_out(
-        &mut self,
-        setting: &str,
-        marker: &str,
-    ) -> Result<(), DeploymentError> {
+    pub fn comment_out(&mut self, setting: &str, marker: &str) -> Result<(), DeploymentError> {
         let (section, key) = split(setting);
         self.text = edit::comment_out(self.text.expose(), &section, key, marker)
             .map_err(|error| self.refused(&error))?;
@@ -199,7 +195,7 @@ impl NodeConfig {
     }
 
     /// Sets the name and the addresses of `node`.
-    pub(crate) fn set_addresses(&mut self, node: &PlannedNode) -> Result<(), DeploymentError> {
+    pub fn set_addresses(&mut self, node: &PlannedNode) -> Result<(), DeploymentError> {
         let interface = node.home.as_ref().map_or("", |_| &node.host);
         self.set("address", &format!("{interface}:{}", node.port))?;
         self.set("cluster.name", &node.name)?;
@@ -211,7 +207,7 @@ impl NodeConfig {
 
     /// Returns where the node runs. Its `home` is spelled as in the configuration, even if the
     /// directory has moved since.
-    pub(crate) fn node(&self) -> Result<PlannedNode, DeploymentError> {
+    pub fn node(&self) -> Result<PlannedNode, DeploymentError> {
         let host_and_port = |setting, address: Option<String>| {
             let address = address.unwrap_or_default();
             let parts = address.rsplit_once(':').and_then(|(host, port)| {
@@ -237,7 +233,7 @@ impl NodeConfig {
     }
 
     /// Returns an error that names the file.
-    pub(crate) fn refused(&self, problem: &dyn std::fmt::Display) -> DeploymentError {
+    pub fn refused(&self, problem: &dyn std::fmt::Display) -> DeploymentError {
         DeploymentError::Refused(format!(
             "{}: {problem}",
             self.directory.join(CONFIG_FILE).display()

@@ -1,8 +1,8 @@
 //! Tests the plans for dead and returning hosts, for a cluster that is down, and for lost files.
 
 use super::*;
-use crate::deploy::root_keys::unfinished_erasure;
 use crate::directory::certificates::{encode_certificates, new_authority};
+use crate::playbook::root_keys::unfinished_erasure;
 
 #[test]
 fn a_dead_host_is_left_out_unless_all_hosts_are_needed() {
