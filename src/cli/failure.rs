@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use keswick_base::os::files::FileError;
 use keswick_client::ClientError;
 use keswick_deployment::DeploymentError;
+use keswick_node::data_directory::DataDirectoryError;
 
 use super::args::usage;
 use super::connect::ConnectError;
@@ -61,6 +62,9 @@ pub(crate) enum Failure {
     /// Work on a directory of `kes init` has failed.
     #[error(transparent)]
     Deployment(#[from] DeploymentError),
+    /// A node's data directory could not be read or changed.
+    #[error(transparent)]
+    DataDirectory(#[from] DataDirectoryError),
     /// Keys could not be copied.
     #[error(transparent)]
     Migrate(#[from] MigrateError),

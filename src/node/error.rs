@@ -16,6 +16,7 @@ use keswick_keys::gateway::{EnsureKeyCause, EnsureKeysError};
 use keswick_keystore::StoreError;
 use keswick_keystore::migration::{CutOverError, KeystoreUnusable, MigrationStartError};
 use keswick_keystore::replacement::KeystoreMismatch;
+use keswick_raft::RecoveryError;
 use keswick_storage::OpenError;
 use keswick_telemetry::otlp::ExportSettingsError;
 
@@ -96,6 +97,9 @@ pub enum NodeError {
     /// A cluster component of this node, such as its storage or Raft, has returned this error.
     #[error("cluster: {0}")]
     ClusterComponent(Box<dyn std::error::Error + Send + Sync>),
+    /// The data directory belongs to a node that has never been a member of a cluster.
+    #[error("cluster: {}", RecoveryError::NotMember)]
+    NeverJoined,
     /// A root key can only be unlocked with key shares. The string says which shares are needed.
     #[error("cluster: {0}; 'kes cluster root-key combine' gives the key itself")]
     SharesNeeded(String),

@@ -32,9 +32,12 @@ mod tls;
 pub use self::startup::former_directory;
 pub use dev::{DevCredentials, local_addresses};
 pub use error::NodeError;
+#[cfg(debug_assertions)]
+pub use keswick_raft::plant_election_panic;
 pub use listen::{DEFAULT_ADDRESS, listen_address};
 pub use logs::Telemetry;
 pub use offline::check::check;
+pub use offline::data_directory;
 pub use offline::kept_config::KeptConfig;
 pub use offline::recover::{RecoveryMode, RecoveryPreview, recover};
 pub use offline::root_keys::{OpenedRootKey, RootKeySettings};

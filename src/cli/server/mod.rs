@@ -82,7 +82,7 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
 #[cfg(debug_assertions)]
 fn apply_test_overrides() {
     if let Some(file) = std::env::var_os("KES_TEST_PANIC_FILE") {
-        keswick_raft::plant_election_panic(file.into());
+        keswick_node::plant_election_panic(file.into());
     }
 
     let level = std::env::var("KES_TEST_LEVEL").ok();

@@ -12,7 +12,8 @@ use keswick_cluster::{KeyShareCollector, write_snapshot};
 use keswick_config as config;
 use keswick_crypto::at_rest::Keyring;
 use keswick_raft::{
-    MemberAccess, MemberObjection, RecoveryObjection, StoredClusterInfo, Survivors, recover_node,
+    MemberAccess, MemberObjection, RecoveryError, RecoveryObjection, StoredClusterInfo, Survivors,
+    recover_node,
 };
 use keswick_state_machine::State;
 use keswick_storage::{DataDirCopy, NodeId, OpenError, Storage};
@@ -151,7 +152,10 @@ pub async fn recover(
         let id = storage.handle.node_id();
         let (remains, state) = recover_node(storage, settings.member(), &survivors, &seeds)
             .await
-            .map_err(recovery_error)?;
+            .map_err(|error| match error {
+                RecoveryError::NotMember => NodeError::NeverJoined,
+                error => recovery_error(error),
+            })?;
 
         if recovery == RecoveryMode::SingleNode {
             let objection = remains.find_objection(&access).await;

@@ -8,10 +8,8 @@ use keswick_base::os::atomic_file::parent_of;
 use keswick_base::text::quoting::shell_word;
 use keswick_client::Client;
 use keswick_config::ClusterConfig;
-use keswick_node::{RecoveryMode, former_directory, recover};
-use keswick_raft::RecoveryError;
+use keswick_node::{NodeError, RecoveryMode, data_directory, former_directory, recover};
 use keswick_state_machine::level::TAKEOVER_RESTORES_LEVEL;
-use keswick_storage::{DataDir, Departure};
 use keswick_wire::cluster::{ClusterStatus, JoinRequest, MemberStatus, MergeSummary};
 
 use super::args::RejoinArgs;
@@ -54,15 +52,14 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     let member = status.members.iter().find(|member| member.name == *name);
     // The member was silent during a forced takeover, and has returned with newer data.
     let has_rejected = |member: &&MemberStatus| {
-        let is_own =
-            DataDir::node_id_in(&node.path).is_some_and(|id| format!("{id:016x}") == member.id);
-        member.rejects_leader || is_own && Departure::RejectedLeader.is_stored_in(&node.path)
+        let rejecting = data_directory::node_that_rejected_leader(&node.path);
+        member.rejects_leader || rejecting.is_some_and(|id| format!("{id:016x}") == member.id)
     };
     let rejecting = member.filter(has_rejected);
 
     let mut steps = Vec::new();
     if let Some(member) = rejecting {
-        if member.reachable || member.voter || reset::is_in_use(&node.path) {
+        if member.reachable || member.voter || data_directory::is_in_use(&node.path) {
             return Err(rejected_leader(member));
         }
         steps.push(format!(
@@ -150,7 +147,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
 /// Moves the node's data directory aside. Returns `true` instead if the node is running, as it is
 /// if this command is repeated.
 async fn set_data_aside(client: &Client, node: &ClusterConfig) -> Result<bool, Failure> {
-    let is_running = reset::is_in_use(&node.path);
+    let is_running = data_directory::is_in_use(&node.path);
     if !is_running {
         reset::run(client, &node.path, false).await?;
     }
@@ -186,11 +183,7 @@ async fn save_directory(
     let node = match Box::pin(recover(config, Some(directory), RecoveryMode::Inspect)).await {
         Ok(node) => node,
         // The node was started with an empty directory, and stopped before it had joined.
-        Err(error)
-            if error
-                .to_string()
-                .contains(&RecoveryError::NotMember.to_string()) =>
-        {
+        Err(NodeError::NeverJoined) => {
             return print_line(&format!(
                 "'{}' has no data; delete it.",
                 directory.display()

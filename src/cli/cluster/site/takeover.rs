@@ -6,9 +6,8 @@ use std::collections::BTreeSet;
 use keswick_base::text::quoting::shell_word;
 use keswick_client::Client;
 use keswick_config::ClusterConfig;
-use keswick_node::{RecoveryMode, RecoveryPreview, recover};
+use keswick_node::{RecoveryMode, RecoveryPreview, data_directory, recover};
 use keswick_state_machine::level::SITES_LEVEL;
-use keswick_storage::{DataDir, PreparedTakeover};
 use keswick_wire::cluster::ClusterStatus;
 
 use super::args::{EndTakeoverArgs, TakeOverArgs};
@@ -89,16 +88,13 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
 
 fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
     let name = &node.name;
-    let path = &node.path;
-    if matches!(PreparedTakeover::read(path), Ok(None)) {
+    if !data_directory::cancel_takeover(&node.path)? {
         return print_line(&format!(
             "No takeover is prepared on {name}. One that a start has carried out cannot be \
              cancelled."
         ));
     }
 
-    let cancelled = DataDir::open(path).and_then(|_lock| PreparedTakeover::remove(path));
-    cancelled.map_err(|error| Failure::Refused(error.to_string()))?;
     print_line(&format!(
         "The takeover is cancelled. {name} starts as the member that it was."
     ))

@@ -1,0 +1,183 @@
+//! Inspects the data directory of a stopped node, and moves that of a former member aside.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use keswick_base::os::os_error;
+use keswick_storage::{
+    DataDir, DbError, Departure, DirError, NoopDiskHooks, OpenError, PreparedTakeover, Storage,
+};
+
+/// File that every initialized data directory has.
+const IDENTITY_FILE: &str = "node.json";
+
+/// Why a data directory can't be read or changed.
+#[derive(Debug, thiserror::Error)]
+pub enum DataDirectoryError {
+    /// It is unknown whether the path has a data directory.
+    #[error("{}", os_error::describe("read", .0, .1))]
+    Unreadable(PathBuf, io::Error),
+    /// The directory is in use, or invalid.
+    #[error(transparent)]
+    Unusable(#[from] DirError),
+    /// The directory can't be renamed, for example because it is a mount point.
+    #[error(
+        "failed to move '{}': {}; move what is in it elsewhere",
+        .0.display(), os_error::reason(.1)
+    )]
+    Move(PathBuf, io::Error),
+}
+
+/// Why a data directory is not known to belong to a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum ForeignData {
+    /// The database can't be opened, although it may be intact.
+    #[error("failed to find out which cluster it belongs to: {0}")]
+    Open(OpenError),
+    /// The database can't be closed.
+    #[error(transparent)]
+    Close(DbError),
+    /// The data has the first cluster ID instead of the second.
+    #[error("the data belongs to cluster {0}, and the server to cluster {1}; check KES_SERVER")]
+    OtherCluster(String, String),
+}
+
+/// A data directory with which no server can start while this value exists.
+pub struct LockedDirectory {
+    path: PathBuf,
+    lock: DataDir,
+}
+
+impl LockedDirectory {
+    /// Locks the data directory at `path`. Returns `None` if there is none.
+    pub fn open(path: &Path) -> Result<Option<Self>, DataDirectoryError> {
+        // Check first, because locking would initialize a new data directory.
+        match path.join(IDENTITY_FILE).try_exists() {
+            Ok(exists) => exists.then(|| Self::lock(path)).transpose(),
+            Err(error) => Err(DataDirectoryError::Unreadable(path.to_owned(), error)),
+        }
+    }
+
+    fn lock(path: &Path) -> Result<Self, DataDirectoryError> {
+        Ok(Self {
+            path: path.to_owned(),
+            lock: DataDir::open(path)?,
+        })
+    }
+
+    /// Returns the ID of the node whose data this is.
+    pub fn node_id(&self) -> u64 {
+        self.lock.node_id()
+    }
+
+    /// Renames the directory, and returns its new path. The cluster `cluster_id` must have
+    /// confirmed that the node is no member. Data of another cluster stays, and gives the inner
+    /// error.
+    pub async fn move_aside(
+        self,
+        cluster_id: &str,
+    ) -> Result<Result<PathBuf, ForeignData>, DataDirectoryError> {
+        // The database takes the lock itself while it is open.
+        let Self { path, lock } = self;
+        drop(lock);
+        let checked = check_cluster(&path, cluster_id).await;
+        let _locked = Self::lock(&path)?;
+
+        if let Err(foreign) = checked {
+            return Ok(Err(foreign));
+        }
+        let moved = rename_durably(&path).map_err(|error| DataDirectoryError::Move(path, error))?;
+        Ok(Ok(moved))
+    }
+}
+
+/// Returns whether a server is running with the data directory at `path`.
+pub fn is_in_use(path: &Path) -> bool {
+    matches!(
+        LockedDirectory::open(path),
+        Err(DataDirectoryError::Unusable(DirError::InUse { .. }))
+    )
+}
+
+/// Returns the ID of the node at `path` if it has rejected its leader, and otherwise `None`.
+pub fn node_that_rejected_leader(path: &Path) -> Option<u64> {
+    DataDir::node_id_in(path).filter(|_| Departure::RejectedLeader.is_stored_in(path))
+}
+
+/// Cancels the takeover that is prepared at `path`. Returns `false` if there is none.
+pub fn cancel_takeover(path: &Path) -> Result<bool, DataDirectoryError> {
+    if matches!(PreparedTakeover::read(path), Ok(None)) {
+        return Ok(false);
+    }
+
+    let _locked = LockedDirectory::lock(path)?;
+    PreparedTakeover::remove(path)?;
+    Ok(true)
+}
+
+/// Checks that the data directory at `path` doesn't belong to another cluster than `cluster_id`.
+async fn check_cluster(path: &Path, cluster_id: &str) -> Result<(), ForeignData> {
+    let storage = match Storage::open(path, Arc::new(NoopDiskHooks)) {
+        Ok(storage) => storage,
+        // No node can start with a damaged database. It is only renamed, so `kes cluster recover`
+        // can still read it.
+        Err(OpenError::Unusable { .. } | OpenError::Untrustworthy { .. }) => return Ok(()),
+        Err(error) => return Err(ForeignData::Open(error)),
+    };
+
+    let stored = storage.handle.applied().load().state.cluster_id();
+    storage.handle.close().await.map_err(ForeignData::Close)?;
+
+    match stored.map(|id| id.to_string()) {
+        Some(stored) if stored != cluster_id => {
+            Err(ForeignData::OtherCluster(stored, cluster_id.to_owned()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the paths to which earlier resets have moved the data directory at the absolute `path`,
+/// by their numbers.
+fn former_paths(path: &Path) -> io::Result<BTreeMap<u32, PathBuf>> {
+    let mut found = BTreeMap::new();
+    for entry in std::fs::read_dir(path.parent().ok_or(io::ErrorKind::InvalidInput)?)? {
+        let other = entry?.path();
+        let number = other
+            .to_string_lossy()
+            .rsplit('-')
+            .next()
+            .and_then(|text| text.parse().ok());
+        let number = number.unwrap_or(1);
+        if other == former_path(path, number) {
+            found.insert(number, other);
+        }
+    }
+    Ok(found)
+}
+
+fn former_path(path: &Path, number: u32) -> PathBuf {
+    let mut name = path.file_name().unwrap_or_default().to_owned();
+    match number {
+        1 => name.push(".removed"),
+        _ => name.push(format!(".removed-{number}")),
+    }
+    path.with_file_name(name)
+}
+
+/// Durably renames the directory, and returns the new path. Its number is above all others, so that
+/// the newest data can be found.
+fn rename_durably(path: &Path) -> io::Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    let last = former_paths(&path)?.into_keys().next_back().unwrap_or(0);
+    let (Some(parent), Some(number)) = (path.parent(), last.checked_add(1)) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+
+    let kept = former_path(&path, number);
+    std::fs::rename(&path, &kept)?;
+    File::open(parent)?.sync_all()?;
+    Ok(kept)
+}
