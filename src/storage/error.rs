@@ -1,5 +1,6 @@
 //! Storage errors and their conversion to the errors of openraft.
 
+use std::error::Error;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -40,7 +41,7 @@ pub enum DbError {
     },
     /// The database engine failed.
     #[error("the database failed: {0}")]
-    Engine(String),
+    Engine(Arc<io::Error>),
     /// The database engine panicked.
     #[error("the database panicked while the node tried to {0}")]
     Panicked(&'static str),
@@ -138,23 +139,27 @@ pub enum OpenError {
         path: String,
         /// Error from the operating system.
         reason: String,
+        /// Whether the disk or the user's quota is full.
+        is_disk_full: bool,
     },
 }
 
 impl OpenError {
     /// Returns whether the storage can't be opened because the disk is full.
     pub fn is_disk_full(&self) -> bool {
-        // The database engine reports errors of the operating system only as text.
-        let text = self.to_string().to_ascii_lowercase();
-        matches!(self, Self::Dir(DirError::Io { .. }) | Self::Io { .. })
-            && (text.contains("no space left on device") || text.contains("quota exceeded"))
+        match self {
+            Self::Dir(error) => is_caused_by_full_disk(error),
+            Self::Io { is_disk_full, .. } => *is_disk_full,
+            _ => false,
+        }
     }
 
     /// Returns the error for a failed I/O operation in the data directory at `path`.
-    pub(crate) fn io(path: &Path, reason: &dyn std::fmt::Display) -> Self {
+    pub(crate) fn io(path: &Path, error: &(dyn Error + 'static)) -> Self {
         Self::Io {
             path: path.display().to_string(),
-            reason: reason.to_string(),
+            reason: error.to_string(),
+            is_disk_full: is_caused_by_full_disk(error),
         }
     }
 
@@ -163,7 +168,11 @@ impl OpenError {
         let path = path.display().to_string();
         let reason = error.to_string();
         match error {
-            DbError::Io { .. } => Self::Io { path, reason },
+            DbError::Io { .. } => Self::Io {
+                path,
+                reason,
+                is_disk_full: is_caused_by_full_disk(error),
+            },
             DbError::Newer(_) => Self::Newer { path, reason },
             DbError::Codec { source, .. } => match source.likely_cause() {
                 DecodeErrorCause::Newer => Self::Newer { path, reason },
@@ -175,9 +184,38 @@ impl OpenError {
     }
 }
 
+/// Returns whether `error`, or one of its causes, says that the disk or the quota is full.
+fn is_caused_by_full_disk(error: &(dyn Error + 'static)) -> bool {
+    // `source` skips the error inside an `io::Error` or an `Arc`.
+    if let Some(error) = error.downcast_ref::<io::Error>() {
+        return matches!(
+            error.kind(),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+        ) || error
+            .get_ref()
+            .is_some_and(|inner| is_caused_by_full_disk(inner));
+    }
+
+    match error.downcast_ref() {
+        Some(DbError::Io { source, .. } | DbError::Engine(source)) => {
+            is_caused_by_full_disk(&**source)
+        }
+        Some(DbError::Image(source)) => is_caused_by_full_disk(&**source),
+        _ => error.source().is_some_and(is_caused_by_full_disk),
+    }
+}
+
+/// Converts an error of sled, and keeps both its message and its kind.
+pub(crate) fn to_io_error(error: sled::Error) -> io::Error {
+    match &error {
+        sled::Error::Io(source) => io::Error::new(source.kind(), error),
+        _ => io::Error::other(error),
+    }
+}
+
 impl From<sled::Error> for DbError {
     fn from(error: sled::Error) -> Self {
-        Self::Engine(error.to_string())
+        Self::Engine(Arc::new(to_io_error(error)))
     }
 }
 
@@ -248,6 +286,47 @@ impl RaftOperation {
                 Self::WriteSnapshot => StorageIOError::write_snapshot(None, source),
             };
             failure.into()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_recognized_in_every_wrapper_but_not_in_a_path() {
+        let path = Path::new("/quota exceeded");
+        for (errno, is_full) in [
+            (Errno::NOSPC, true),
+            (Errno::DQUOT, true),
+            (Errno::IO, false),
+        ] {
+            let of_directory = || DirError::Io {
+                action: "create",
+                path: path.to_owned(),
+                source: errno.into(),
+            };
+            let of_engine = sled::Error::Io(errno.into());
+            let errors = [
+                // sled reports clones of its first error, which have no error number.
+                of_engine.clone().into(),
+                of_engine.into(),
+                ImageError::Io(errno.into()).into(),
+                DbError::io("write")(errno.into()),
+                DbError::io("write")(io::Error::other(of_directory())),
+            ];
+
+            assert_eq!(OpenError::from(of_directory()).is_disk_full(), is_full);
+            for error in errors {
+                assert_eq!(
+                    OpenError::io(path, &error).is_disk_full(),
+                    is_full,
+                    "{error}"
+                );
+            }
         }
     }
 }

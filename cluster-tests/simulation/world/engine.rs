@@ -151,7 +151,10 @@ impl Database for JournalDatabase {
 impl JournalTree {
     fn read<T>(&self, read: impl FnOnce(&BTreeMap<Vec<u8>, Vec<u8>>) -> T) -> Result<T, DbError> {
         let found = self.database.journal().trees.get(&self.name).map(read);
-        found.ok_or_else(|| DbError::Engine(format!("the tree '{}' was dropped", self.name)))
+        found.ok_or_else(|| {
+            let reason = format!("the tree '{}' was dropped", self.name);
+            DbError::Engine(Arc::new(std::io::Error::other(reason)))
+        })
     }
 }
 

@@ -5,6 +5,7 @@
 //! [`Database::sync`]. After a crash, it must have the writes up to some point in time, and none of
 //! the later ones.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ pub type TreeRange = Box<dyn Iterator<Item = Result<KeyValuePair, DbError>>>;
 /// Reason why an engine failed to open a database.
 pub enum EngineOpenFailure {
     /// An I/O error that is unrelated to the stored data.
-    Io(String),
+    Io(io::Error),
     /// Another version of the engine wrote the files.
     OtherEngine(String),
     /// The stored data is corrupted.

@@ -82,7 +82,7 @@ impl DurableDb {
     /// quarantined.
     pub(crate) fn open(engine: Arc<dyn Engine>, dir: DataDir) -> Result<Self, OpenError> {
         let path = dir.database();
-        let failed = |error: &dyn std::fmt::Display| OpenError::io(dir.path(), error);
+        let failed = |error: &(dyn std::error::Error + 'static)| OpenError::io(dir.path(), error);
 
         let db = open_original(&*engine, &dir)?;
         let tables = Tables::open(db).map_err(|error| failed(&error))?;
@@ -120,11 +120,10 @@ impl DurableDb {
 
         match self.engine.syncs_before_overwriting() {
             true => Ok(()),
-            false => Err(DbError::Engine(
+            false => Err(DbError::Engine(Arc::new(io::Error::other(
                 "the database engine doesn't call this program's own 'sync_file_range', so a power \
-                 cut could destroy the database; use a released program for Linux"
-                    .to_owned(),
-            )),
+                 cut could destroy the database; use a released program for Linux",
+            )))),
         }
     }
 
@@ -264,7 +263,7 @@ fn open_or_repair(
     loop {
         let reason = match engine.open(path) {
             Ok(db) => return Ok(db),
-            Err(EngineOpenFailure::Io(reason)) => return Err(OpenError::io(dir.path(), &reason)),
+            Err(EngineOpenFailure::Io(error)) => return Err(OpenError::io(dir.path(), &error)),
             Err(EngineOpenFailure::OtherEngine(reason)) => {
                 let path = name();
                 return Err(OpenError::Newer { path, reason });

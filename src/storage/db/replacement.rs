@@ -28,9 +28,10 @@ impl ReplacementDb {
         let opened = opened.and_then(|()| wait_until_unlocked(&path));
         let opened = opened.and_then(|()| {
             engine.open(&path).map_err(|failure| match failure {
-                EngineOpenFailure::Io(reason)
-                | EngineOpenFailure::OtherEngine(reason)
-                | EngineOpenFailure::Damage(reason) => io::Error::other(reason),
+                EngineOpenFailure::Io(error) => error,
+                EngineOpenFailure::OtherEngine(reason) | EngineOpenFailure::Damage(reason) => {
+                    io::Error::other(reason)
+                }
             })
         });
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::DATA_FILE;
 use super::engine_sync::{self, DataFile};
 use crate::db::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
-use crate::error::DbError;
+use crate::error::{DbError, to_io_error};
 
 /// Size of sled's page cache. It is small because the whole state is in memory anyway, and
 /// replication reads the newest entries.
@@ -48,7 +48,7 @@ impl Engine for SledEngine {
                 io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
                     EngineOpenFailure::Damage(error.to_string())
                 }
-                _ => EngineOpenFailure::Io(error.to_string()),
+                _ => EngineOpenFailure::Io(to_io_error(error)),
             },
             sled::Error::Unsupported(reason) if reason.contains(OTHER_SLED_VERSION_MESSAGE) => {
                 EngineOpenFailure::OtherEngine(reason.clone())
@@ -57,7 +57,7 @@ impl Engine for SledEngine {
         })?;
 
         let file = File::open(path.join(DATA_FILE)).and_then(DataFile::register);
-        let file = file.map_err(|error| EngineOpenFailure::Io(error.to_string()))?;
+        let file = file.map_err(EngineOpenFailure::Io)?;
         Ok(Box::new(SledDatabase { db, file }))
     }
 

@@ -191,9 +191,10 @@ fn rebuild(
     };
 
     let replaced = data.rebuild(Arc::clone(engine), dir, witness);
-    let replaced = replaced.map_err(|failure| {
-        let reason = format!("{reason}; rebuilding the database failed: {failure}");
-        OpenError::io(dir.path(), &reason)
+    let replaced = replaced.map_err(|failure| OpenError::Io {
+        path: dir.path().display().to_string(),
+        reason: format!("{reason}; rebuilding the database failed: {failure}"),
+        is_disk_full: failure.is_disk_full(),
     })?;
 
     let damage = format!("the database is corrupted ({reason}); {effect}");
