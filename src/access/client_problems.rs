@@ -41,10 +41,30 @@ pub struct ClientProblem<'a> {
     pub topic: &'a str,
     /// Name of the affected key, if any.
     pub key: Option<&'a str>,
-    /// Version of `key` that is missing or disabled, if that is the problem.
-    pub version: Option<u32>,
+    /// What is unusable of the affected key.
+    pub part: KeyPart,
     /// Description of the problem.
     pub message: &'a str,
+}
+
+/// The part of a key that has caused a client's problem.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum KeyPart {
+    /// The key as a whole.
+    Whole,
+    /// This version is missing or disabled.
+    Version(u32),
+    /// The problem is about no key, or it is unknown about which key or version.
+    Unknown,
+}
+
+impl KeyPart {
+    fn version(self) -> Option<u32> {
+        match self {
+            Self::Version(number) => Some(number),
+            Self::Whole | Self::Unknown => None,
+        }
+    }
 }
 
 /// The problems of all clients of this server.

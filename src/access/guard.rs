@@ -11,12 +11,13 @@ use keswick_base::identity::Identity;
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::diagnosis::ClientProblemKind;
 use keswick_wire::error::NOT_ALLOWED;
+use keswick_wire::released_texts::POLICIES_UNAVAILABLE;
 use tokio::runtime::Handle;
 
 use crate::audit::{AuditLogUnwritable, AuditSink, Detail};
 use crate::authz::{AccessDenied, Authorizer, Permit};
 use crate::caller::AuthenticationError;
-use crate::client_problems::{ClientProblem, ClientProblems};
+use crate::client_problems::{ClientProblem, ClientProblems, KeyPart};
 use crate::request::{Failure, Request, RequestInfo};
 
 /// Reason for denying what no policy can grant.
@@ -74,7 +75,7 @@ impl fmt::Display for Refusal {
             }
             Self::NotAuthenticated(_) => "tls: client certificate is required",
             Self::NotAllowed => NOT_ALLOWED,
-            Self::Undecided => "cluster policies are temporarily unavailable on this node",
+            Self::Undecided => POLICIES_UNAVAILABLE,
             Self::Unrecorded => "audit log not writable",
         })
     }
@@ -577,7 +578,7 @@ impl Guard {
         &self,
         request: &Request<'_>,
         kind: ClientProblemKind,
-        version: Option<u32>,
+        part: KeyPart,
         cause: &str,
     ) {
         let cause = match request.has_second_key.get() {
@@ -587,7 +588,10 @@ impl Guard {
 
         let problem = ClientProblem {
             key: request.key_name(),
-            version,
+            part: match part {
+                KeyPart::Whole if request.has_second_key.get() => KeyPart::Unknown,
+                part => part,
+            },
             topic: cause,
             ..request.problem(kind, cause, false)
         };

@@ -20,6 +20,6 @@ mod request;
 mod tests;
 
 pub use caller::{AuthenticationError, Peer};
-pub use client_problems::{ClientProblem, ClientProblems};
+pub use client_problems::{ClientProblem, ClientProblems, KeyPart};
 pub use guard::{Access, Guard, Refusal};
 pub use request::{Failure, Request, RequestInfo};

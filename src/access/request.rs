@@ -26,7 +26,7 @@ use crate::audit::{
     RequestRecord, ResponseDelivery,
 };
 use crate::caller::Peer;
-use crate::client_problems::ClientProblem;
+use crate::client_problems::{ClientProblem, KeyPart};
 
 /// Maximum length of a path in the error log. Clients without any rights can send much longer
 /// paths.
@@ -170,7 +170,7 @@ impl<'a> Request<'a> {
             ip: self.info.peer.ip,
             topic,
             key: None,
-            version: None,
+            part: KeyPart::Unknown,
             message,
         }
     }

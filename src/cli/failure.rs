@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use keswick_base::os::files::FileError;
 use keswick_client::ClientError;
 use keswick_deployment::DeploymentError;
+use keswick_deployment::directory::running_cluster::UnknownCluster;
 use keswick_node::data_directory::DataDirectoryError;
+use keswick_wire::error::NOT_ALLOWED;
 
 use super::args::usage;
 use super::connect::ConnectError;
@@ -53,6 +55,9 @@ pub(crate) enum Failure {
         context: String,
         source: ClientError,
     },
+    /// A failure within a longer message.
+    #[error("{message}")]
+    Explained { message: String, cause: Box<Self> },
     /// An API key, key file or certificate could not be created or read.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -65,6 +70,9 @@ pub(crate) enum Failure {
     /// A node's data directory could not be read or changed.
     #[error(transparent)]
     DataDirectory(#[from] DataDirectoryError),
+    /// The cluster of a directory could not be queried before a change.
+    #[error("{0}. Nothing was changed")]
+    UnknownCluster(UnknownCluster),
     /// Keys could not be copied.
     #[error(transparent)]
     Migrate(#[from] MigrateError),
@@ -103,6 +111,25 @@ impl Failure {
         Self::Usage {
             message: message.into(),
             hint: usage::hint(command),
+        }
+    }
+
+    /// Returns this failure with the message that `explain` builds around it.
+    pub(crate) fn explained(self, explain: impl FnOnce(&Self) -> String) -> Self {
+        Self::Explained {
+            message: explain(&self),
+            cause: Box::new(self),
+        }
+    }
+
+    /// Returns whether a server has denied a request for lack of a right.
+    pub(crate) fn is_denial(&self) -> bool {
+        match self {
+            Self::Server { source, .. } | Self::UnknownCluster(UnknownCluster::Denied(source)) => {
+                source.is_api(403, NOT_ALLOWED)
+            }
+            Self::Explained { cause, .. } => cause.is_denial(),
+            _ => false,
         }
     }
 

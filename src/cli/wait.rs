@@ -25,6 +25,13 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 pub(crate) enum NotYet {
     /// A later check may succeed. The text describes the current state.
     Pending(String),
+    /// A normal step of a start, which must not read like an error until the wait has timed out.
+    Starting {
+        /// Text that is shown during the wait.
+        progress: String,
+        /// Text of the error after the wait.
+        state: String,
+    },
     /// Waiting won't help, for example because the client has no permission.
     Final(ClientError),
 }
@@ -32,6 +39,12 @@ pub(crate) enum NotYet {
 impl From<ClientError> for NotYet {
     fn from(error: ClientError) -> Self {
         match error {
+            ClientError::Connection {
+                is_refused: true, ..
+            } => Self::Starting {
+                progress: "the server is not running yet".to_owned(),
+                state: error.to_string(),
+            },
             ClientError::Connection { .. } | ClientError::Api { status: 500.., .. } => {
                 Self::Pending(error.to_string())
             }
@@ -52,14 +65,18 @@ pub(crate) async fn wait_until<T>(
     limit: Duration,
     check: impl AsyncFn() -> Result<T, NotYet>,
 ) -> Result<T, Failure> {
-    let state = RefCell::new("no response".to_owned());
+    let mut last_state = "no response".to_owned();
+    let shown = RefCell::new(last_state.clone());
     let checks = async {
         loop {
-            match check().await {
+            let (progress, state) = match check().await {
                 Ok(result) => return Ok(result),
                 Err(NotYet::Final(error)) => return Err(error),
-                Err(NotYet::Pending(pending)) => *state.borrow_mut() = pending,
-            }
+                Err(NotYet::Pending(state)) => (state.clone(), state),
+                Err(NotYet::Starting { progress, state }) => (progress, state),
+            };
+            shown.replace(progress);
+            last_state = state;
             sleep(PAUSE).await;
         }
     };
@@ -67,21 +84,21 @@ pub(crate) async fn wait_until<T>(
     let checks = async {
         tokio::select! {
             result = checks => result,
-            never = report_changes(activity, &state) => match never {},
+            never = report_changes(activity, &shown) => match never {},
         }
     };
 
-    match with_progress_details(activity, String::new, timeout(limit, checks)).await {
+    let result = with_progress_details(activity, String::new, timeout(limit, checks)).await;
+    match result {
         Ok(result) => result.or_failure(""),
         Err(_) => Err(Failure::Refused(format!(
-            "timed out after {}: {}",
+            "timed out after {}: {last_state}",
             display_seconds(limit.as_secs()),
-            state.borrow()
         ))),
     }
 }
 
-async fn report_changes(activity: &str, state: &RefCell<String>) -> Infallible {
+async fn report_changes(activity: &str, shown: &RefCell<String>) -> Infallible {
     let erase = if io::stderr().is_terminal() {
         ERASE_LINE
     } else {
@@ -91,7 +108,7 @@ async fn report_changes(activity: &str, state: &RefCell<String>) -> Infallible {
     let mut reported = String::new();
     loop {
         sleep(REPORT_INTERVAL).await;
-        let progress = progress_text(&state.borrow()).to_owned();
+        let progress = shown.borrow().clone();
         if reported != progress {
             reported = progress;
             print_stderr(&format!(
@@ -99,21 +116,6 @@ async fn report_changes(activity: &str, state: &RefCell<String>) -> Infallible {
                 escape_for_display(&reported)
             ));
         }
-    }
-}
-
-/// Describes the pending `state` during a wait. The normal steps of a start must not read like
-/// errors until the wait has timed out.
-fn progress_text(state: &str) -> &str {
-    if state.starts_with("kes: connection error") && state.contains("connection refused") {
-        return "the server is not running yet";
-    }
-
-    match state.strip_prefix("the cluster's health is 'not a member'") {
-        Some(rest) => rest
-            .strip_prefix(": ")
-            .unwrap_or("the node has not joined it yet"),
-        None => state,
     }
 }
 

@@ -5,10 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::os_error;
-use keswick_wire::error::UNKNOWN_RESULT;
-
-/// End of the cause in [`ClientError::Connection`] if no process listens on the server's port.
-pub(crate) const CONNECTION_REFUSED: &str = "connection refused";
+use keswick_wire::released_texts::{UNKNOWN_RESULT, strip_unknown_result};
 
 /// An error returned by a client call.
 #[derive(Debug, thiserror::Error)]
@@ -18,8 +15,12 @@ pub enum ClientError {
     Api {
         /// HTTP status.
         status: u16,
-        /// Error message of the server. See the constants in [`keswick_wire::error`].
+        /// Error message for the user.
         message: String,
+        /// The server's message without remarks. See the constants in [`keswick_wire::error`].
+        reason: String,
+        /// Whether a change may have taken effect. `message` then says so.
+        is_result_unknown: bool,
     },
     /// The server doesn't support this cluster API, because it is standalone or too old.
     #[error(
@@ -40,6 +41,10 @@ pub enum ClientError {
         is_timeout: bool,
         /// Whether no connection was established, so that the server hasn't received the request.
         is_unsent: bool,
+        /// Whether no process listens on the server's port.
+        is_refused: bool,
+        /// Whether a change may have taken effect. `cause` then says so.
+        is_result_unknown: bool,
     },
     /// The server's certificate is not trusted, or the server doesn't speak TLS correctly.
     #[error("{method} \"{url}\": tls: {cause}")]
@@ -130,6 +135,30 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Creates the error for a response with `status` and the server's `message`.
+    pub fn api(status: u16, message: String) -> Self {
+        let stripped = strip_unknown_result(&message);
+        Self::Api {
+            status,
+            reason: stripped.unwrap_or(&message).to_owned(),
+            is_result_unknown: stripped.is_some(),
+            message,
+        }
+    }
+
+    /// Creates the error for a request that the server may have received, and that has timed out.
+    pub(crate) fn timeout(method: String, url: String, cause: String) -> Self {
+        Self::Connection {
+            method,
+            url,
+            cause,
+            is_timeout: true,
+            is_unsent: false,
+            is_refused: false,
+            is_result_unknown: false,
+        }
+    }
+
     /// Returns whether the server rejected the request with a 4xx status. Neither a retry nor
     /// another server would help.
     pub fn is_refusal(&self) -> bool {
@@ -208,21 +237,29 @@ impl ClientError {
 
     /// Adds to the message that a change may have taken effect, followed by `explanation`.
     pub(crate) fn marked_as_unknown(mut self, explanation: &str) -> Self {
-        if let Self::Api { message: text, .. } | Self::Connection { cause: text, .. } = &mut self
-            && !text.contains(UNKNOWN_RESULT)
+        if let Self::Api {
+            message: text,
+            is_result_unknown,
+            ..
+        }
+        | Self::Connection {
+            cause: text,
+            is_result_unknown,
+            ..
+        } = &mut self
+            && !*is_result_unknown
         {
+            *is_result_unknown = true;
             text.extend([UNKNOWN_RESULT, explanation]);
         }
         self
     }
 
-    /// Returns whether this is an error response with this status and message, apart from a remark
-    /// that the result is unknown.
+    /// Returns whether this is an error response with this status and message, apart from remarks.
     pub fn is_api(&self, status: u16, text: &str) -> bool {
         matches!(
             self,
-            Self::Api { status: s, message }
-                if *s == status && message.split(UNKNOWN_RESULT).next() == Some(text)
+            Self::Api { status: own, reason, .. } if *own == status && reason == text
         )
     }
 

@@ -11,7 +11,7 @@ use reqwest::Method;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
 use crate::endpoint::Endpoint;
-use crate::error::{CONNECTION_REFUSED, ClientError};
+use crate::error::ClientError;
 
 /// Converts a failed HTTP request's error to a `ClientError`.
 pub(crate) async fn to_client_error(
@@ -30,6 +30,8 @@ pub(crate) async fn to_client_error(
         cause: format!("{proxy}{cause}"),
         is_timeout: error.is_timeout(),
         is_unsent: error.is_connect(),
+        is_refused: io_error(error).is_some_and(|io| io.kind() == io::ErrorKind::ConnectionRefused),
+        is_result_unknown: false,
     };
 
     if let Some(tls) = tls_error(error) {
@@ -144,7 +146,7 @@ fn is_eof(error: &io::Error) -> bool {
 
 fn io_text(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::ConnectionRefused => CONNECTION_REFUSED.to_owned(),
+        io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
         io::ErrorKind::ConnectionReset => "connection reset by peer".to_owned(),
         io::ErrorKind::ConnectionAborted => "software caused connection abort".to_owned(),
         io::ErrorKind::HostUnreachable => "no route to host".to_owned(),

@@ -610,10 +610,7 @@ fn path(route: &str, kind: NameKind, name: &str) -> Result<String, ClientError> 
         }
         NameKind::Pattern => format!("listing pattern '{name}' is empty, too long or is invalid"),
     };
-    Err(ClientError::Api {
-        status: 400,
-        message,
-    })
+    Err(ClientError::api(400, message))
 }
 
 /// Rejects a secret key that was passed as a name, so that the key is never sent.
@@ -626,10 +623,7 @@ fn reject_secret_as_name(name: &str) -> Result<(), ClientError> {
         return Ok(());
     };
 
-    Err(ClientError::Api {
-        status: 400,
-        message: message.to_owned(),
-    })
+    Err(ClientError::api(400, message.to_owned()))
 }
 
 #[cfg(test)]

@@ -54,13 +54,7 @@ impl Client {
             biased;
             result = transport.send(endpoint, call) => result,
             () = Box::pin(self.until_silent(transport, endpoint)), if is_watched => {
-                Err(ClientError::Connection {
-                    method: go_method(&call.method),
-                    url: format!("{}{}", endpoint.text, call.path),
-                    cause: "the server has stopped responding".to_owned(),
-                    is_timeout: true,
-                    is_unsent: false,
-                })
+                Err(ClientError::timeout(go_method(&call.method),format!("{}{}", endpoint.text, call.path),"the server has stopped responding".to_owned(),))
             }
         }
     }

@@ -190,6 +190,7 @@ impl Client {
             Err(ClientError::Api {
                 status: 503,
                 message,
+                ..
             }) => message,
             other => return other.map(|answer| (answer, None)),
         };
@@ -205,10 +206,7 @@ impl Client {
             }
             // Report the first error, which is more informative. An old server may not even support
             // the fallback.
-            Err(_) => Err(ClientError::Api {
-                status: 503,
-                message: reason,
-            }),
+            Err(_) => Err(ClientError::api(503, reason)),
         }
     }
 
@@ -236,13 +234,11 @@ impl Client {
         let answer = tokio::time::timeout(PREPARE_TIMEOUT, self.send(&call)).await;
         let Ok(answer) = answer else {
             let first = self.texts.first().map_or("", String::as_str);
-            return Err(ClientError::Connection {
-                method: "Get".to_owned(),
-                url: format!("{first}{path}"),
-                cause: format!("no response for {} seconds", PREPARE_TIMEOUT.as_secs()),
-                is_timeout: true,
-                is_unsent: false,
-            });
+            return Err(ClientError::timeout(
+                "Get".to_owned(),
+                format!("{first}{path}"),
+                format!("no response for {} seconds", PREPARE_TIMEOUT.as_secs()),
+            ));
         };
 
         let answer = answer?.into_success().await?;

@@ -111,11 +111,9 @@ impl Client {
 
 fn late_response(endpoint: &Endpoint) -> ClientError {
     let cause = format!("no response within {SHORT_TIMEOUT:?}");
-    ClientError::Connection {
-        method: go_method(&Method::GET),
-        url: format!("{}{DIAGNOSE_PATH}", endpoint.text),
-        cause: Resolver::system().explain(&endpoint.dialed_host, cause),
-        is_timeout: true,
-        is_unsent: false,
-    }
+    ClientError::timeout(
+        go_method(&Method::GET),
+        format!("{}{DIAGNOSE_PATH}", endpoint.text),
+        Resolver::system().explain(&endpoint.dialed_host, cause),
+    )
 }

@@ -805,7 +805,9 @@ async fn a_change_that_may_have_caused_its_own_conflict_has_an_unknown_result() 
 
         assert!(failure.is_api(400, error::KEY_EXISTS), "{failure}");
         assert_eq!(
-            failure.to_string().contains(error::UNKNOWN_RESULT),
+            failure
+                .to_string()
+                .contains(keswick_wire::released_texts::UNKNOWN_RESULT),
             is_unknown
         );
     }

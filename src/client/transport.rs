@@ -318,15 +318,19 @@ impl ServerResponse {
             let server = &self.endpoint.text;
             let message =
                 format!("{message}: {server} runs an older release without this operation");
-            return Err(ClientError::Api { status, message });
+            return Err(ClientError::api(status, message));
         }
 
         if self.is_one_of_several && message == NOT_ALLOWED {
-            let message = format!("{message} (at {})", self.endpoint.text);
-            return Err(ClientError::Api { status, message });
+            return Err(ClientError::Api {
+                status,
+                message: format!("{message} (at {})", self.endpoint.text),
+                reason: message,
+                is_result_unknown: false,
+            });
         }
 
-        Err(ClientError::Api { status, message })
+        Err(ClientError::api(status, message))
     }
 
     /// Reads the body. Fails if it exceeds `limit` bytes.
@@ -358,13 +362,11 @@ impl ServerResponse {
     ) -> Result<Option<Bytes>, ClientError> {
         match tokio::time::timeout(limit, self.chunk()).await {
             Ok(chunk) => chunk,
-            Err(_) => Err(ClientError::Connection {
-                method: go_method(&self.method),
-                url: format!("{}{}", self.endpoint.text, self.path),
-                cause: format!("no data for {} seconds", limit.as_secs()),
-                is_timeout: true,
-                is_unsent: false,
-            }),
+            Err(_) => Err(ClientError::timeout(
+                go_method(&self.method),
+                format!("{}{}", self.endpoint.text, self.path),
+                format!("no data for {} seconds", limit.as_secs()),
+            )),
         }
     }
 

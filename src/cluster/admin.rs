@@ -22,7 +22,7 @@ use keswick_telemetry::metrics::{ClusterStats, SnapshotStats};
 use keswick_telemetry::request::with_current_request;
 use keswick_wire::cluster::SiteLag;
 use keswick_wire::diagnosis::{FormerData, ScheduledSnapshots};
-use keswick_wire::status::DIRECTORY_LOST;
+use keswick_wire::released_texts::DIRECTORY_LOST;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -123,6 +123,8 @@ pub struct ClusterStatusView {
     /// Error message if key creation is blocked until an operator intervenes (see
     /// [`ClusterAdmin::problem`]), or if the settings of the members differ.
     pub problem: Option<String>,
+    /// Whether this node's data directory was deleted or moved.
+    pub is_directory_lost: bool,
     /// Names of the essential keys, each with whether its mark has ended.
     pub essential_keys: Vec<(String, bool)>,
     /// The sites of the members, and the takeover if there is one.
@@ -386,6 +388,7 @@ impl ClusterAdmin {
             essential_keys: Vec::from_iter(
                 essential.map(|(name, mark)| (name.to_owned(), mark.ended_by.is_some())),
             ),
+            is_directory_lost: self.raft.local().is_directory_lost(),
             sites: state.sites().clone(),
             site_lags: self.raft.members().site_lags(),
             complete_as_of: self.complete_as_of(),

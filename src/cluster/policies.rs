@@ -22,7 +22,7 @@ use keswick_state_machine::{
     Rejection, State,
 };
 use keswick_wire::audit_search::policy_of_admin;
-use keswick_wire::error::POLICY_IN_USE;
+use keswick_wire::released_texts::POLICY_IN_USE;
 use tokio::sync::watch;
 
 /// Timeout for a committed policy change to take effect on this node.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::{ClientProblemKind as Kind, ClientProblemSummary};
-use keswick_wire::error::{KV_FAILURE_PREFIX, TLS_ALERT_PREFIX};
+use keswick_wire::released_texts::{is_certificate_alert, is_kv_failure};
 
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};
@@ -94,7 +94,7 @@ fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
         // An object store needs its oldest versions only at its start, and then runs without them.
         _ if latest.version.is_some() => Warning,
         // NooBaa stops all its work after one such failure.
-        Kind::UnservedRequest if latest.message.starts_with(KV_FAILURE_PREFIX) => Warning,
+        Kind::UnservedRequest if is_kv_failure(&latest.message) => Warning,
         _ if latest.age > CURRENT_SECONDS => Note,
         Kind::RemovedKey => Critical,
         Kind::DisabledKey | Kind::RejectedCertificate => Warning,
@@ -107,20 +107,9 @@ fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
         {
             Warning
         }
-        _ if count >= REPEATED && rejects_server_certificate(latest) => Warning,
+        Kind::Handshake if count >= REPEATED && is_certificate_alert(&latest.message) => Warning,
         _ => Note,
     }
-}
-
-/// Returns whether the client has ended its handshake with a TLS alert about a certificate.
-fn rejects_server_certificate(problem: &ClientProblemSummary) -> bool {
-    let alert = problem
-        .message
-        .strip_prefix(TLS_ALERT_PREFIX)
-        .filter(|_| problem.kind == Kind::Handshake);
-    alert.is_some_and(|alert| {
-        alert.contains("Certificate") || matches!(alert, "UnknownCA" | "DecryptError")
-    })
 }
 
 fn action(problem: &ClientProblemSummary) -> &'static str {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keswick_base::phase::Phase;
 use keswick_wire::diagnosis::{NodeReport, Survey, SurveyedMember};
-use keswick_wire::error::AbsenceCause;
+use keswick_wire::released_texts::{AbsenceCause, lacks_policies};
 
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};
@@ -134,7 +134,7 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
             severity,
             "server_rejects_diagnosis",
             format!("rejects the request: {error}"),
-            match error.contains("policies are temporarily unavailable") {
+            match lacks_policies(error) {
                 true => {
                     "the node may lack its data, or may have been removed: check its volume and \
                      its log, or repeat this command as the configured admin"

@@ -12,9 +12,9 @@ use keswick_keystore::unavailable::{CLUSTER_STORE, NodeOutdated, NotConnected, U
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::error::{
     DECRYPT_FAILED, DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, UNFIT_ALGORITHM,
-    UNKNOWN_RESULT, VERSION_DISABLED, VERSION_NOT_FOUND, WRONG_PURPOSE, invalid_name,
-    invalid_pattern,
+    VERSION_DISABLED, VERSION_NOT_FOUND, WRONG_PURPOSE, invalid_name, invalid_pattern,
 };
+use keswick_wire::released_texts::UNKNOWN_RESULT;
 
 use crate::cache::LoadError;
 use crate::gateway::{KeyIsPending, StoreCall};

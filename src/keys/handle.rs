@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keswick_access::{Guard, Request};
+use keswick_access::{Guard, KeyPart, Request};
 use keswick_telemetry::metrics::Metrics;
 use keswick_wire::diagnosis::ClientProblemKind;
 
@@ -49,7 +49,7 @@ impl Keys {
                 return self.guard.log_key_problem(
                     request,
                     ClientProblemKind::Denied,
-                    None,
+                    KeyPart::Unknown,
                     &cause,
                 );
             }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use keswick_wire::error::NAME_LOOKUP;
+use keswick_wire::released_texts::NAME_LOOKUP;
 
 /// Why the current addresses of a host are unknown.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use keswick_base::log_throttle::LogThrottle;
-use keswick_wire::error::NAME_LOOKUP;
+use keswick_wire::released_texts::NAME_LOOKUP;
 use tokio::sync::Notify;
 
 use crate::LookupError;

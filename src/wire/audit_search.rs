@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::released_texts::is_retention_gap;
+
 /// Path of the route that searches the audit log of one server.
 pub const AUDIT_SEARCH_PATH: &str = "/v1/log/search";
 
@@ -67,6 +69,10 @@ pub struct SearchPart {
     pub counts: Vec<ActivityCount>,
     /// Reasons why matching requests may be missing from the result.
     pub gaps: Vec<String>,
+    /// Whether the first gap is the time before the oldest file. Only the last part has it, and
+    /// older releases omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_gap_is_retention: Option<bool>,
     /// Other facts about the period.
     pub notes: Vec<String>,
     /// Names of the members that were removed through this server after the period began.
@@ -75,6 +81,16 @@ pub struct SearchPart {
     pub chain: String,
     /// The period of the whole log. Only the last part has it.
     pub covered: Option<RecordPeriod>,
+}
+
+impl SearchPart {
+    /// Returns the index of the gap before the oldest file, or `None` if there is no such gap.
+    pub fn retention_gap(&self) -> Option<usize> {
+        match self.first_gap_is_retention {
+            Some(is_first) => (is_first && !self.gaps.is_empty()).then_some(0),
+            None => self.gaps.iter().position(|gap| is_retention_gap(gap)),
+        }
+    }
 }
 
 /// The server that has searched its log.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::go_json;
 use crate::object::{self, Members, is_field};
+use crate::released_texts;
 use crate::request::InvalidBody;
 use crate::status::reader;
 
@@ -92,6 +93,9 @@ pub struct ClusterStatus {
     /// Operator action needed to make the cluster fully functional; omitted if there is none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
+    /// Whether the node's data directory was deleted or moved; omitted if not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub directory_lost: bool,
     /// Names of the essential keys; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub essential_keys: Vec<String>,
@@ -132,11 +136,16 @@ impl MemberStatus {
     /// counts as unfinished until the operator deletes them.
     pub fn blocking_copies(&self) -> impl Iterator<Item = &String> {
         let copies = self.other_copies.iter();
-        copies.filter(|path| path.contains("/before-recovery") || path.contains("/quarantine"))
+        copies.filter(|path| released_texts::is_in_data_directory(path))
     }
 }
 
 impl ClusterStatus {
+    /// Returns whether the responding node has lost its data directory, also for older releases.
+    pub fn is_directory_lost(&self) -> bool {
+        self.directory_lost || released_texts::is_directory_lost(&self.problem)
+    }
+
     /// Returns the member called `name`, if there is one.
     pub fn member(&self, name: &str) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.name == name)

@@ -396,6 +396,9 @@ pub struct ClientProblemSummary {
     /// Key version that was missing or disabled in the latest problem; omitted for other problems.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
+    /// Key that the latest problem is certainly about as a whole. Only its own node knows it.
+    #[serde(skip)]
+    pub whole_key: Option<String>,
     /// Number of affected requests or connections.
     pub count: u64,
     /// Seconds since the latest problem.

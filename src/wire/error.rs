@@ -1,9 +1,8 @@
 //! Body of an error response, and the error messages that are part of the protocol.
 //!
-//! Released servers report some causes only as text. Each text on which a client decides is in this
-//! file, and must not change.
+//! Clients compare these messages, so they must not change. [`crate::released_texts`] has the parts
+//! of other messages on which they decide.
 
-use keswick_base::cluster_error::DISK_IS_HUNG;
 use keswick_base::text::redaction::redact_name;
 use serde::Deserialize;
 
@@ -15,11 +14,7 @@ pub const NOT_ALLOWED: &str = "not authorized: insufficient permissions";
 pub const KEY_NOT_FOUND: &str = "key does not exist";
 /// Error message (400) when a key with that name already exists.
 pub const KEY_EXISTS: &str = "key already exists";
-/// Start of the reason for a handshake that a client has ended. The name of the TLS alert follows.
-pub const TLS_ALERT_PREFIX: &str = "remote error: tls: ";
 
-/// Start of the report of a KV request that fails until the operator acts, as at a limit.
-pub const KV_FAILURE_PREFIX: &str = "a KV request has failed: ";
 /// Error message (502) when an external keystore keeps a deleted key of that name.
 pub const DELETED_KEY_HAS_NAME: &str = "failed to create key: the keystore still has a deleted key \
                                         of this name; recover it there, or wait until it is \
@@ -40,18 +35,8 @@ pub const WRONG_PURPOSE: &str =
     "a key either encrypts or signs, and this operation is not supported for the type ";
 /// Error message (404) when the policy doesn't exist.
 pub const POLICY_NOT_FOUND: &str = "policy does not exist";
-/// Part of the error message (409) when a policy can't be deleted because it is still assigned.
-pub const POLICY_IN_USE: &str = "is in use by";
 /// Error message (404) when the identity doesn't exist.
 pub const IDENTITY_NOT_FOUND: &str = "identity does not exist";
-
-/// Part of an error message about a change that may have taken effect. An explanation follows.
-pub const UNKNOWN_RESULT: &str = "; the result is unknown: ";
-
-/// Response of a node that waits for key shares to another node.
-pub const NODE_IS_SEALED: &str = "the node is sealed";
-/// End of the reason why a member is absent although a node responds at its address.
-pub const OTHER_DATA_DIRECTORY: &str = "has another data directory than this member";
 
 const INVALID_NAME_END: &str = "' is empty, too long or contains invalid characters";
 
@@ -90,47 +75,6 @@ pub fn is_about_certificate(message: &str) -> bool {
 /// Header of a 503 response to a request that has changed nothing, and never will. The client may
 /// send the request to another node, even if it must not take effect twice.
 pub const NO_EFFECT_HEADER: &str = "kes-no-effect";
-
-/// Start of the text about a slow or failed lookup. The host name follows.
-pub const NAME_LOOKUP: &str = "the lookup of the name";
-
-/// Why a member doesn't respond to another member.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AbsenceCause {
-    /// A certificate was rejected, possibly because of a wrong clock.
-    Clock,
-    /// The member waits for key shares.
-    Sealed,
-    /// A node with another ID has the member's address.
-    OtherDataDirectory,
-    /// No process listens at the member's address.
-    Stopped,
-    /// The member's host name can't be looked up.
-    Lookup,
-    /// A write to the member's disk does not end.
-    HungDisk,
-}
-
-impl AbsenceCause {
-    /// Returns the cause that a node has reported as `text`, or `None` for any other cause.
-    pub fn of(text: &str) -> Option<Self> {
-        let text = text.to_ascii_lowercase();
-        // Released nodes mention the clock in several ways, and the operating system words a
-        // refused connection.
-        let parts = [
-            (DISK_IS_HUNG, Self::HungDisk),
-            ("clock", Self::Clock),
-            (NODE_IS_SEALED, Self::Sealed),
-            (OTHER_DATA_DIRECTORY, Self::OtherDataDirectory),
-            ("connection refused", Self::Stopped),
-            (NAME_LOOKUP, Self::Lookup),
-        ];
-
-        parts
-            .into_iter()
-            .find_map(|(part, cause)| text.contains(part).then_some(cause))
-    }
-}
 
 /// Returns the error message (400) for an invalid list pattern.
 pub fn invalid_pattern(pattern: &str) -> String {

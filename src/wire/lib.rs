@@ -20,6 +20,7 @@ pub mod log;
 pub mod log_level;
 pub mod policy;
 pub mod policy_request;
+pub mod released_texts;
 pub mod reload;
 pub mod request;
 pub mod response;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::lenient::{is_false, is_zero, truncated_integer};
+use crate::released_texts;
 
 /// Response body of `/version`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -104,6 +105,16 @@ pub struct NodeStatus {
     /// Required operator action, if any. Same as the `problem` field of `/v1/cluster/status`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
+    /// Whether the node's data directory was deleted or moved; omitted if not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub directory_lost: bool,
+}
+
+impl NodeStatus {
+    /// Returns whether the responding node has lost its data directory, also for older releases.
+    pub fn is_directory_lost(&self) -> bool {
+        self.directory_lost || released_texts::is_directory_lost(&self.problem)
+    }
 }
 
 /// Status of the keystore, in the response of `/v1/status`. Times are in RFC 3339 format.
@@ -211,11 +222,6 @@ pub(crate) use reader;
 reader!(parse_version -> VersionResponse, "/version");
 reader!(parse_status -> StatusResponse, "/v1/status");
 reader!(parse_api_routes -> Vec<ApiRoute>, "/v1/api");
-
-/// Value of `problem` at a node that has lost its data directory. Its phase is `disk full`, which
-/// older clients understand.
-pub const DIRECTORY_LOST: &str = "the data directory was deleted or moved; do not restart this \
-                                  node, and see 'A deleted data directory' in repair/recovery.md";
 
 #[cfg(test)]
 mod tests {

@@ -8,7 +8,7 @@ use keswick_base::text::printable::truncate;
 use keswick_base::text::redaction::redact_keys;
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
 
-use super::{ClientProblem, entry_of};
+use super::{ClientProblem, KeyPart, entry_of};
 
 /// Time without a repetition after which a problem is dropped.
 const RETENTION: Duration = Duration::from_secs(60 * 60);
@@ -46,7 +46,7 @@ impl RecentProblems {
         let group = Group {
             client,
             kind: problem.kind,
-            is_about_version: problem.version.is_some(),
+            is_about_version: problem.part.version().is_some(),
         };
 
         let (latest, summary) = entry_of(&mut self.0, group, now);
@@ -56,7 +56,11 @@ impl RecentProblems {
 
         summary.count += 1;
         summary.ip = ip;
-        summary.version = problem.version;
+        summary.version = problem.part.version();
+        summary.whole_key = problem
+            .key
+            .filter(|_| problem.part == KeyPart::Whole)
+            .map(str::to_owned);
         truncate(problem.message, MESSAGE_BYTES_MAX).clone_into(&mut summary.message);
         if summary.keys.len() < KEYS_MAX {
             summary.keys.extend(problem.key.map(str::to_owned));

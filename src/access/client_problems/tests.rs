@@ -20,7 +20,7 @@ fn denial<'a>(identity: &'a Identity, topic: &'a str) -> ClientProblem<'a> {
         ip: Some([192, 0, 2, 1].into()),
         topic,
         key: None,
-        version: None,
+        part: KeyPart::Unknown,
         message: "denied",
     }
 }

@@ -351,6 +351,7 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
         level: Some(overview.level.level.into()),
         next_level: next_level(&overview.level),
         problem: overview.problem.clone().unwrap_or_default(),
+        directory_lost: overview.is_directory_lost,
         essential_keys: essential_keys(false),
         ending_essential_keys: essential_keys(true),
         site_lags: overview.site_lags.clone(),

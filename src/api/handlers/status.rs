@@ -159,6 +159,7 @@ fn cluster_status(cluster: &ClusterAdmin) -> NodeStatus {
         leader: leader.unwrap_or_default(),
         term: view.term,
         applied: view.applied_index,
+        directory_lost: cluster.directory_problem().is_some(),
         problem: cluster
             .directory_problem()
             .or_else(|| cluster.problem())

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use keswick_access::{ClientProblem, Peer};
+use keswick_access::{ClientProblem, KeyPart, Peer};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::text::printable::truncate;
@@ -47,7 +47,7 @@ pub(super) fn report_failure(
         // The reason for rejecting a certificate may contain the current time.
         topic: rejected.map_or(reason, |_| ""),
         key: None,
-        version: None,
+        part: KeyPart::Unknown,
         message,
     };
 
@@ -87,7 +87,7 @@ pub(super) fn report_if_expired(api: &Api, peer: &Peer, certificate: &Certificat
         ip: peer.ip,
         topic: "",
         key: None,
-        version: None,
+        part: KeyPart::Unknown,
         message: &message,
     };
 

@@ -7,7 +7,7 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use keswick_access::{Failure, Refusal, Request};
+use keswick_access::{Failure, KeyPart, Refusal, Request};
 use keswick_telemetry::metrics::Metrics;
 use keswick_telemetry::request::for_request;
 use keswick_wire::diagnosis::ClientProblemKind;
@@ -234,14 +234,16 @@ impl Failure for ErrorWithStatus<'_> {
 pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
     if let Some(cause) = key_problems::explain_secret(request, error) {
         let kind = ClientProblemKind::UnservedRequest;
-        return api.guard().log_key_problem(request, kind, None, &cause);
+        return api
+            .guard()
+            .log_key_problem(request, kind, KeyPart::Unknown, &cause);
     }
 
     if let ApiError::Key(error) = error {
         return match key_problems::explain(api, request, error) {
             Some((kind, cause)) => {
                 api.guard()
-                    .log_key_problem(request, kind, error.unusable_version(), &cause);
+                    .log_key_problem(request, kind, key_problems::part_of(error), &cause);
             }
             None => api.keys().log_failure(request, error),
         };

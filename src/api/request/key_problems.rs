@@ -1,6 +1,6 @@
 //! Explains to the operator why a client can't use a key. The client's response has fewer details.
 
-use keswick_access::Request;
+use keswick_access::{KeyPart, Request};
 use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
 use keswick_base::text::redaction::redact_urls;
@@ -10,8 +10,8 @@ use keswick_keys::{KeyError, USES};
 use keswick_keystore::StoreError;
 use keswick_state_machine::VersionStage;
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
-use keswick_wire::error::KV_FAILURE_PREFIX;
 use keswick_wire::kv::SECRET_RIGHTS_PATH;
+use keswick_wire::released_texts::KV_FAILURE_PREFIX;
 
 use crate::context::Api;
 use crate::message::error::ApiError;
@@ -84,6 +84,15 @@ pub(crate) fn explain(
     })
 }
 
+/// Returns the part of the key that `error` is about.
+pub(crate) fn part_of(error: &KeyError) -> KeyPart {
+    match error.unusable_version() {
+        Some(number) => KeyPart::Version(number),
+        None if matches!(error, KeyError::Signature(_)) => KeyPart::Unknown,
+        None => KeyPart::Whole,
+    }
+}
+
 /// Describes why a client can't use a KV secret until the operator acts. Returns `None` for other
 /// errors and requests.
 pub(crate) fn explain_secret(request: &Request<'_>, error: &ApiError) -> Option<String> {
@@ -120,9 +129,10 @@ fn retain_missing_keys(api: &Api, summary: &mut ClientProblemSummary) -> bool {
     };
     let created = Vec::from_iter(summary.keys.extract_if(.., exists));
 
-    if created
-        .iter()
-        .any(|name| summary.message == missing_key_message(name))
+    if summary
+        .whole_key
+        .as_ref()
+        .is_some_and(|name| created.contains(name))
     {
         let Some(name) = summary.keys.first() else {
             return false;
@@ -137,7 +147,8 @@ fn retain_missing_keys(api: &Api, summary: &mut ClientProblemSummary) -> bool {
 fn update_disabled_key(api: &Api, summary: &mut ClientProblemSummary) {
     if let Some(cluster) = &api.cluster
         && let Some(name) = summary.keys.first().filter(|_| summary.keys.len() == 1)
-        && summary.message == disabled_key_message(name)
+        && summary.kind == ClientProblemKind::DisabledKey
+        && summary.whole_key.as_ref() == Some(name)
         && cluster.has_enabled_key(name)
     {
         summary.is_resolved = true;

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::time::Instant;
 
-use keswick_access::{ClientProblem, Peer};
+use keswick_access::{ClientProblem, KeyPart, Peer};
 use keswick_base::text::printable::truncate;
 use keswick_base::text::redaction::redact_name;
 use keswick_wire::diagnosis::ClientProblemKind;
@@ -147,7 +147,7 @@ fn report(api: &Api, head: &RequestHead<'_>, peer: &Peer, result: &str) {
         ip: peer.ip,
         topic: &path,
         key: None,
-        version: None,
+        part: KeyPart::Unknown,
         message: &message,
     };
     if api.client_problems().record(&problem, Instant::now()) {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keswick_access::audit::search::DELETED_FILES;
 use keswick_base::clock::Timestamp;
 use keswick_wire::audit_search::{AuditQuery, SeenMember};
 
@@ -29,9 +28,7 @@ pub(super) fn check(logs: &mut Vec<SearchedLog>, query: &AuditQuery, has_matches
 fn accept_retention(logs: &mut [SearchedLog], until: Option<i64>) -> Option<i64> {
     let starts = logs.iter_mut().filter_map(|log| {
         let start = start_of(log).filter(|start| until.is_none_or(|until| *start <= until))?;
-        log.gaps
-            .extract_if(.., |gap| gap.ends_with(DELETED_FILES))
-            .next()?;
+        log.gaps.remove(log.retention_gap.take()?);
 
         log.notes.push(format!(
             "its records before {}Z were deleted or moved",

@@ -29,6 +29,8 @@ pub(super) struct SearchedLog {
     pub(super) removed_members: Vec<String>,
     pub(super) records: VecDeque<String>,
     pub(super) gaps: Vec<String>,
+    /// Index of the gap before the oldest file, if there is one.
+    pub(super) retention_gap: Option<usize>,
     pub(super) notes: Vec<String>,
     pub(super) covered: RecordPeriod,
 }
@@ -54,6 +56,9 @@ impl SearchedLog {
             .map_err(|gap| self.gaps.push(gap))
             .ok()?;
 
+        if let Some(index) = part.retention_gap() {
+            self.retention_gap = Some(self.gaps.len() + index);
+        }
         if let Some(server) = part.server {
             self.server = server;
         }

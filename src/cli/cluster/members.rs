@@ -7,13 +7,13 @@ use keswick_client::{Client, ClientError};
 use keswick_deployment::DeploymentError;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::running_cluster::{RunningCluster, UnknownCluster};
-use keswick_deployment::directory::{self, ADMIN_ENVIRONMENT, members};
+use keswick_deployment::directory::{ADMIN_ENVIRONMENT, members};
 use keswick_diagnosis::risk_of_voter_sites;
 use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 use serde_json::json;
 
 use super::site;
-use crate::failure::{Failure, OrFailure, refused};
+use crate::failure::{Failure, OrFailure};
 use crate::loaded_directory;
 use crate::terminal::output::{
     self, print_labeled_error, print_note, report_change, with_warnings,
@@ -62,7 +62,7 @@ impl OwnDirectory {
 
         match cluster {
             Ok(RunningCluster { status, .. }) => Ok(Some(Self { path, status })),
-            Err(reason) if given.is_some() => Err(refused(&reason.to_string())),
+            Err(reason) if given.is_some() => Err(Failure::UnknownCluster(reason)),
             Err(UnknownCluster::Other) => Ok(None),
             Err(reason) => {
                 let warning = format!(

@@ -226,7 +226,7 @@ pub(super) async fn rotate(
         Some(path) => {
             let saved = snapshot::save(client, output, path, None, false, false).await;
             saved.map_err(|error| {
-                Failure::Refused(format!("the root key was rotated, but: {error}"))
+                error.explained(|error| format!("the root key was rotated, but: {error}"))
             })?
         }
         None => "Older snapshots still need the former root key. Save a new one with 'kes cluster \

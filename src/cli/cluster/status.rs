@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keswick_base::phase::Phase;
 use keswick_client::Client;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus, RootKeyStatus};
-use keswick_wire::error::AbsenceCause;
-use keswick_wire::status::DIRECTORY_LOST;
+use keswick_wire::released_texts::AbsenceCause;
 
 use super::args::StatusArgs;
 use super::{json_text, rows};
@@ -60,10 +59,19 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
     }
 
     let health = status.health.as_str();
-    Err(NotYet::Pending(match status.problem.as_str() {
+    let state = match status.problem.as_str() {
         "" => format!("the cluster's health is '{health}'"),
         problem => format!("the cluster's health is '{health}': {problem}"),
-    }))
+    };
+    if status.health != ClusterHealth::NotMember {
+        return Err(NotYet::Pending(state));
+    }
+
+    let progress = match status.problem.is_empty() {
+        true => "the node has not joined it yet".to_owned(),
+        false => status.problem,
+    };
+    Err(NotYet::Starting { progress, state })
 }
 
 /// Formats the error that `--watch` shows when the status can't be fetched.
@@ -93,7 +101,7 @@ fn status_text(output: &Output, status: &ClusterStatus) -> String {
     };
 
     let health = match status.health {
-        ClusterHealth::DiskFull if status.problem == DIRECTORY_LOST => "directory lost",
+        ClusterHealth::DiskFull if status.is_directory_lost() => "directory lost",
         _ => status.health.as_str(),
     };
 
@@ -349,7 +357,7 @@ fn cells(status: &ClusterStatus, member: &MemberStatus) -> [String; 8] {
         }
         (false, _, _) => "unreachable",
         _ if member.rejects_leader => "rejects the leader",
-        _ if member.name == status.node && status.problem == DIRECTORY_LOST => "directory lost",
+        _ if member.name == status.node && status.is_directory_lost() => "directory lost",
         (true, true, _) => "disk full",
         // Members that run an older release don't report their readiness, so the phase is empty.
         (true, false, "" | "ready") => OK,

@@ -55,15 +55,15 @@ impl Steps<'_> {
     ) -> Result<T, Failure> {
         let clients = self.nodes.clients_of(node);
         let check = async || {
-            let mut problem = "no credentials of an admin are loaded".to_owned();
+            let mut problem = NotYet::Pending("no credentials of an admin are loaded".to_owned());
             for client in &clients {
                 problem = match request(client).await {
                     Ok(result) => return Ok(result),
-                    Err(NotYet::Pending(problem)) => problem,
-                    Err(NotYet::Final(error)) => error.to_string(),
+                    Err(NotYet::Final(error)) => NotYet::Pending(error.to_string()),
+                    Err(pending) => pending,
                 };
             }
-            Err(NotYet::Pending(problem))
+            Err(problem)
         };
         wait_until(&format!("Waiting for {}", node.name()), self.timeout, check).await
     }

@@ -192,7 +192,7 @@ async fn compare(
             status.or_failure("failed to get the members of the cluster: ")?;
 
             let cluster = RunningCluster::query(client, nodes).await;
-            Ok(cluster.map_err(|reason| refused(&reason.to_string()))?)
+            Ok(cluster.map_err(Failure::UnknownCluster)?)
         }
     };
 
@@ -550,9 +550,6 @@ async fn join_when_running(
     let join = async || Ok(client.join_member(request).await?);
     let joined = wait_until("Adding the member", JOIN_TIMEOUT, join).await;
     joined.map_err(|error| {
-        Failure::Refused(format!(
-            "failed to add member {}: {error}",
-            quote(&request.name)
-        ))
+        error.explained(|error| format!("failed to add member {}: {error}", quote(&request.name)))
     })
 }

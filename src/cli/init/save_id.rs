@@ -9,13 +9,11 @@ use keswick_base::secret::SecretString;
 use keswick_config::edit::{self, EditError};
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::running_cluster::RunningCluster;
-use keswick_deployment::directory::{
-    self, CONFIG_FILE, DEFAULT_DIRECTORY, inventory, node_directories,
-};
+use keswick_deployment::directory::{CONFIG_FILE, DEFAULT_DIRECTORY, inventory, node_directories};
 
 use super::args::{SaveIdArgs, parse_cluster_id};
 use crate::connect;
-use crate::failure::{Failure, OrFailure, refused};
+use crate::failure::{Failure, OrFailure};
 use crate::loaded_directory;
 use crate::terminal::output::{Output, print_warnings};
 
@@ -61,10 +59,7 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
                 )
             })?;
             let cluster = RunningCluster::of_client(&client).await;
-            (
-                id,
-                Some(cluster.map_err(|reason| refused(&reason.to_string()))?),
-            )
+            (id, Some(cluster.map_err(Failure::UnknownCluster)?))
         }
     };
 

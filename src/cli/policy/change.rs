@@ -14,9 +14,9 @@ use keswick_base::secret::SecretBytes;
 use keswick_base::text::quoting::quote;
 use keswick_base::text::{decoding, user_input};
 use keswick_client::ClientError;
-use keswick_wire::error::POLICY_IN_USE;
 use keswick_wire::policy::Patterns;
 use keswick_wire::policy_request::{WritePolicyRequest, parse_policy_request};
+use keswick_wire::released_texts::is_policy_in_use;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -154,7 +154,8 @@ pub(crate) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Fa
             Err(ClientError::Api {
                 status: 409,
                 message,
-            }) if message.contains(POLICY_IN_USE) => {
+                ..
+            }) if is_policy_in_use(&message) => {
                 let hint = "use '--force' to unassign and delete the policy";
                 return Err(Failure::Refused(format!("{context}{message}; {hint}")));
             }

@@ -161,6 +161,7 @@ impl Row {
             ClientError::Api {
                 status: 403,
                 message,
+                ..
             } => (
                 Outcome::Failed,
                 format!(
@@ -171,6 +172,7 @@ impl Row {
             ClientError::Api {
                 status: 400..500,
                 message,
+                ..
             } => (Outcome::Failed, message.clone()),
             ClientError::Connection {
                 is_unsent: true,
@@ -246,10 +248,7 @@ mod tests {
     #[test]
     fn an_old_release_and_a_timeout_are_not_successes() {
         for (status, text) in [(404, "send SIGHUP"), (503, "result unknown")] {
-            let error = ClientError::Api {
-                status,
-                message: String::new(),
-            };
+            let error = ClientError::api(status, String::new());
             let summary = Summary::new(&["x:1".to_owned()], &[Err(error)]);
             assert!(!summary.ok && summary.to_text().contains(text), "{status}");
         }

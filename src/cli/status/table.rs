@@ -7,7 +7,7 @@ use keswick_base::phase::Phase;
 use keswick_base::text::duration::display_seconds;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
-use keswick_wire::status::{DIRECTORY_LOST, StatusResponse};
+use keswick_wire::status::StatusResponse;
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -184,7 +184,7 @@ pub(crate) fn all_phases(status: &StatusResponse) -> String {
     let text = escape_for_display(&phases.join(", ")).into_owned();
 
     match &status.cluster {
-        Some(node) if node.problem == DIRECTORY_LOST => {
+        Some(node) if node.is_directory_lost() => {
             text.replace(Phase::DiskFull.as_str(), "directory lost")
         }
         _ => text,
@@ -233,10 +233,7 @@ mod tests {
 
     #[test]
     fn a_server_that_rejects_the_client_is_up_and_does_not_affect_other_rows() {
-        let denied = ClientError::Api {
-            status: 403,
-            message: "not authorized".to_owned(),
-        };
+        let denied = ClientError::api(403, "not authorized".to_owned());
         let table = table(vec![
             Ok(status("leader", "ready", 42)),
             Err(denied),

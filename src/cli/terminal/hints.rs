@@ -2,7 +2,7 @@
 //! because scripts match them.
 
 use keswick_client::ClientError;
-use keswick_wire::error::{DECRYPT_FAILED, NOT_ALLOWED, parse_invalid_name};
+use keswick_wire::error::{DECRYPT_FAILED, parse_invalid_name};
 
 use crate::connect::{ConnectError, used_identity};
 use crate::failure::Failure;
@@ -10,8 +10,7 @@ use crate::failure::Failure;
 /// Returns what the user can do about `failure`, or `None` if there is nothing to add to its
 /// message.
 pub(crate) fn hint_for(failure: &Failure) -> Option<String> {
-    // Many commands wrap the server's message in their own.
-    if failure.to_string().contains(NOT_ALLOWED) {
+    if failure.is_denial() {
         return denial_hint();
     }
 

@@ -3,7 +3,7 @@
 use keswick_base::phase::Phase;
 use keswick_wire::cluster::ClusterStatus;
 use keswick_wire::diagnosis::NodeReport;
-use keswick_wire::error::AbsenceCause;
+use keswick_wire::released_texts::{AbsenceCause, has_no_key_shares};
 
 /// The phases in which a node serves no key, not even from its cache.
 const PHASES_WITHOUT_SERVICE: [Phase; 7] = [
@@ -91,15 +91,12 @@ fn costs_quorum(status: &ClusterStatus, name: &str) -> bool {
 pub fn serves_nothing(report: &NodeReport, split_keys: usize) -> bool {
     let is_in = |phase: &Phase| report.not_ready.contains_key(phase.as_str());
 
-    // Released nodes report their shares only as text: "root key ID has 0 of 3 key shares".
     let sealed = report
         .not_ready
         .get(Phase::Sealed.as_str())
         .map_or("", String::as_str);
-    let incomplete = sealed.matches(" has ").count();
-    let untouched = sealed.matches(" has 0 of ").count();
 
-    PHASES_WITHOUT_SERVICE.iter().any(is_in) && untouched >= split_keys.max(incomplete)
+    PHASES_WITHOUT_SERVICE.iter().any(is_in) && has_no_key_shares(sealed, split_keys)
 }
 
 /// Describes the members besides `except` that can't serve requests, or returns `None` if all can.

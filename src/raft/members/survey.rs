@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keswick_resolver::{Resolver, split_address};
 use keswick_storage::NodeId;
-use keswick_wire::error::OTHER_DATA_DIRECTORY;
+use keswick_wire::released_texts::OTHER_DATA_DIRECTORY;
 
 use crate::error::ClusterError;
 use crate::limits::DESCRIBE_TIMEOUT;

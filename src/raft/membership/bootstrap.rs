@@ -21,6 +21,7 @@ use std::time::Duration;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_storage::{Member, NodeId};
+use keswick_wire::released_texts::is_connection_refused;
 use openraft::error::{InitializeError, RaftError};
 use tokio::time::Instant;
 
@@ -146,9 +147,7 @@ impl BootstrapWaitReason {
     pub(super) fn is_expected(&self) -> bool {
         match self {
             Self::NotAFounder { .. } | Self::ForFounder(_) => true,
-            Self::ForFounders(founders) => {
-                founders.iter().all(|one| one.closed_address().is_some())
-            }
+            Self::ForFounders(founders) => founders.iter().all(|one| one.closed_address.is_some()),
             _ => false,
         }
     }
@@ -214,6 +213,8 @@ pub(crate) struct UnreachableFounder {
     name: String,
     /// Why the member doesn't respond, if known.
     reason: Option<String>,
+    /// The member's address if nothing listens there, and `None` after any other failure.
+    closed_address: Option<String>,
 }
 
 /// Compares only the names, because the error text changes over time.
@@ -225,20 +226,9 @@ impl PartialEq for UnreachableFounder {
 
 impl Eq for UnreachableFounder {}
 
-impl UnreachableFounder {
-    /// Returns the member's address if nothing listens there, and `None` after any other failure.
-    fn closed_address(&self) -> Option<&str> {
-        let failure = self
-            .reason
-            .as_ref()?
-            .strip_prefix("failed to connect to ")?;
-        Some(failure.split_once(": Connection refused")?.0)
-    }
-}
-
 impl fmt::Display for UnreachableFounder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(address) = self.closed_address() {
+        if let Some(address) = &self.closed_address {
             return write!(f, "{} (not yet running at {address})", self.name);
         }
 
@@ -474,11 +464,12 @@ fn decide(
         return Step::Wait(BootstrapWaitReason::ClusterExpected(member.clone()));
     }
 
-    let missing = answers.iter().filter_map(|(name, _, answer)| {
+    let missing = answers.iter().filter_map(|(name, address, answer)| {
         let reason = answer.as_ref().err()?;
         Some(UnreachableFounder {
             name: name.clone(),
             reason: Some(reason.clone()),
+            closed_address: is_connection_refused(reason).then(|| address.clone()),
         })
     });
     let missing: Vec<UnreachableFounder> = missing.collect();
@@ -509,6 +500,7 @@ fn decide(
         let all = answers.iter().map(|(name, _, _)| UnreachableFounder {
             name: name.clone(),
             reason: None,
+            closed_address: None,
         });
         return Step::Wait(BootstrapWaitReason::ForFounders(all.collect()));
     }

@@ -4,14 +4,12 @@ use std::sync::LazyLock;
 
 use keswick_base::clock::Timestamp;
 use keswick_wire::audit_search::{AuditQuery, RecordPeriod, SearchPart};
+use keswick_wire::released_texts::DELETED_FILES;
 use memchr::memmem::Finder;
 use serde_json::Value;
 
 use super::{LineStart, time_text};
 use crate::audit::format::line::UNRECORDED_RUN;
-
-/// End of the gap before the oldest file. Clients recognize this text, also from older servers.
-pub const DELETED_FILES: &str = "older files were deleted or moved; '--since' limits the period";
 
 /// Maximum number of gaps, and of notes, that are reported for one log.
 const REMARKS_MAX: usize = 100;
@@ -41,6 +39,8 @@ pub(super) struct Continuity {
     chain: String,
     removed_members: Vec<String>,
     gaps: Vec<String>,
+    /// Whether the first of `gaps` is the time before the oldest file.
+    first_gap_is_retention: bool,
     notes: Vec<String>,
 }
 
@@ -71,20 +71,7 @@ impl Continuity {
             seq, kind, time, ..
         } = *start;
 
-        if let Some(problem) = self.unreadable.take() {
-            self.gap_until(time, &problem);
-        } else if seq != self.next_seq {
-            self.gap_until(
-                time,
-                match (seq, &*self.previous) {
-                    (0, _) => "a new log was begun, and the end of the former one may be missing",
-                    (_, "") => DELETED_FILES,
-                    _ => "records are missing, because a file was deleted, moved or changed",
-                },
-            );
-        } else if seq == 0 && !self.since.is_empty() && *self.since < *time {
-            push(&mut self.notes, format!("the log began only at {time}Z"));
-        }
+        self.check_sequence(seq, time);
 
         let record = || serde_json::from_slice::<Value>(line).unwrap_or_default();
         if kind == b"header" {
@@ -143,6 +130,30 @@ impl Continuity {
         }
     }
 
+    /// Reports what is missing between the previous line and the line with the number `seq`.
+    fn check_sequence(&mut self, seq: u64, time: &str) {
+        if let Some(problem) = self.unreadable.take() {
+            self.gap_until(time, &problem);
+        } else if seq == self.next_seq {
+            if seq == 0 && !self.since.is_empty() && *self.since < *time {
+                push(&mut self.notes, format!("the log began only at {time}Z"));
+            }
+        } else if seq == 0 {
+            self.gap_until(
+                time,
+                "a new log was begun, and the end of the former one may be missing",
+            );
+        } else if self.previous.is_empty() {
+            self.first_gap_is_retention = self.gaps.is_empty() && self.overlaps("", time);
+            self.gap_until(time, DELETED_FILES);
+        } else {
+            self.gap_until(
+                time,
+                "records are missing, because a file was deleted, moved or changed",
+            );
+        }
+    }
+
     fn add_lost(&mut self, time: &str, record: &Value) {
         let [lost, refused, denied, within] = ["lost", "refused", "denied", "within_s"]
             .map(|name| record[name].as_u64().unwrap_or(0));
@@ -174,49 +185,55 @@ impl Continuity {
 
     /// Returns the last part of the result. `head` is the number of a record that the log must
     /// reach.
-    pub(super) fn finish(&mut self, head: Option<u64>) -> SearchPart {
-        let Self {
-            until,
-            covered,
-            next_seq,
-            previous,
-            is_closed,
-            unreadable,
-            rate_limited,
-            chain,
-            removed_members,
-            mut gaps,
-            mut notes,
-            since,
-        } = std::mem::take(self);
-
-        let is_cut_off = head >= Some(next_seq) || next_seq == 0;
-        match unreadable.or(is_cut_off.then(|| "the end of the log is missing".to_owned())) {
-            Some(problem) if previous.is_empty() => gaps.push(problem),
-            Some(problem) if previous <= until => {
-                gaps.push(format!("after {previous}Z: {problem}"));
-            }
-            _ if head.is_none() && !is_closed => notes.push(
-                "without its head file, it is unknown whether the log has its end".to_owned(),
-            ),
-            _ if covered.last < since => notes.push("the log ends before the period".to_owned()),
-            _ => {}
+    pub(super) fn finish(mut self, head: Option<u64>) -> SearchPart {
+        match self.gap_at_end(head) {
+            Some(gap) => self.gaps.push(gap),
+            None => self.notes.extend(self.note_on_end(head).map(str::to_owned)),
         }
 
-        if rate_limited > 0 {
-            notes.push(format!(
-                "{rate_limited} requests of clients without a policy have no record, because of \
-                 the rate limit"
+        if self.rate_limited > 0 {
+            self.notes.push(format!(
+                "{} requests of clients without a policy have no record, because of the rate limit",
+                self.rate_limited
             ));
         }
 
         SearchPart {
-            gaps,
-            notes,
-            chain,
-            removed_members,
-            covered: Some(covered),
+            gaps: self.gaps,
+            first_gap_is_retention: Some(self.first_gap_is_retention),
+            notes: self.notes,
+            chain: self.chain,
+            removed_members: self.removed_members,
+            covered: Some(self.covered),
             ..SearchPart::default()
+        }
+    }
+
+    /// Describes what is missing after the last line, or returns `None` if the period lacks nothing.
+    fn gap_at_end(&self, head: Option<u64>) -> Option<String> {
+        let is_empty = self.next_seq == 0;
+        let ends_before_head = head.is_some_and(|head| head >= self.next_seq);
+        let problem = match &self.unreadable {
+            Some(problem) => problem,
+            None if is_empty || ends_before_head => "the end of the log is missing",
+            None => return None,
+        };
+
+        match self.previous.as_str() {
+            "" => Some(problem.to_owned()),
+            last if *last <= *self.until => Some(format!("after {last}Z: {problem}")),
+            _ => None,
+        }
+    }
+
+    /// Returns a remark about an end of the log that is no gap, if there is one.
+    fn note_on_end(&self, head: Option<u64>) -> Option<&'static str> {
+        if head.is_none() && !self.is_closed {
+            Some("without its head file, it is unknown whether the log has its end")
+        } else if self.covered.last < self.since {
+            Some("the log ends before the period")
+        } else {
+            None
         }
     }
 }

@@ -20,7 +20,6 @@ use keswick_base::os::os_error;
 use keswick_wire::audit_search::{AuditQuery, SearchPart};
 
 use self::continuity::Continuity;
-pub use self::continuity::DELETED_FILES;
 use self::matching::Matcher;
 pub use self::matching::{activity_of, has_operation, names_client, operation_of};
 use super::file::archive::rotated_paths;
@@ -190,7 +189,7 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
         }
 
         self.send_part()?;
-        let mut last = self.continuity.finish(head);
+        let mut last = std::mem::take(&mut self.continuity).finish(head);
         last.gaps.extend(self.matcher.gap());
         (self.send)(last);
         ControlFlow::Continue(())

@@ -226,11 +226,13 @@ async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result
     let join = async || Ok(client.join_member(&request).await?);
     let joined = wait_until(&format!("Waiting for {}", node.name), START_TIMEOUT, join).await;
     joined.map_err(|error| {
-        Failure::Refused(format!(
-            "failed to add {}: {error}. If it runs with its old data, stop it, and repeat this \
+        error.explained(|error| {
+            format!(
+                "failed to add {}: {error}. If it runs with its old data, stop it, and repeat this \
              command",
-            node.name
-        ))
+                node.name
+            )
+        })
     })
 }
 

@@ -1,0 +1,134 @@
+//! The only place that reads the wording of Keswick's own messages and paths.
+//!
+//! Released servers report these facts only as text, so the texts must not change. Error bodies
+//! and messages between nodes have no other form today either. Give a new fact a field instead.
+
+use keswick_base::cluster_error::DISK_IS_HUNG;
+
+/// Start of the reason for a handshake that a client has ended. The name of the TLS alert follows.
+pub const TLS_ALERT_PREFIX: &str = "remote error: tls: ";
+
+/// Start of the report of a KV request that fails until the operator acts, as at a limit.
+pub const KV_FAILURE_PREFIX: &str = "a KV request has failed: ";
+
+/// Part of the error message (409) when a policy can't be deleted because it is still assigned.
+pub const POLICY_IN_USE: &str = "is in use by";
+
+/// Part of an error message about a change that may have taken effect. An explanation follows.
+pub const UNKNOWN_RESULT: &str = "; the result is unknown: ";
+
+/// Response of a node that waits for key shares to another node.
+pub const NODE_IS_SEALED: &str = "the node is sealed";
+
+/// End of the reason why a member is absent although a node responds at its address.
+pub const OTHER_DATA_DIRECTORY: &str = "has another data directory than this member";
+
+/// Start of the text about a slow or failed lookup. The host name follows.
+pub const NAME_LOOKUP: &str = "the lookup of the name";
+
+/// Value of `problem` at a node that has lost its data directory. Its phase is `disk full`, which
+/// older clients understand.
+pub const DIRECTORY_LOST: &str = "the data directory was deleted or moved; do not restart this \
+                                  node, and see 'A deleted data directory' in repair/recovery.md";
+
+/// Error message (503) of a node that doesn't know the cluster's policies.
+pub const POLICIES_UNAVAILABLE: &str = "cluster policies are temporarily unavailable on this node";
+
+/// End of an audit search's gap before the oldest file.
+pub const DELETED_FILES: &str = "older files were deleted or moved; '--since' limits the period";
+
+/// How operating systems word a connection to a closed port, in lowercase.
+const CONNECTION_REFUSED: &str = "connection refused";
+
+/// Why a member doesn't respond to another member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AbsenceCause {
+    /// A certificate was rejected, possibly because of a wrong clock.
+    Clock,
+    /// The member waits for key shares.
+    Sealed,
+    /// A node with another ID has the member's address.
+    OtherDataDirectory,
+    /// No process listens at the member's address.
+    Stopped,
+    /// The member's host name can't be looked up.
+    Lookup,
+    /// A write to the member's disk does not end.
+    HungDisk,
+}
+
+impl AbsenceCause {
+    /// Returns the cause that a node has reported as `text`, or `None` for any other cause.
+    pub fn of(text: &str) -> Option<Self> {
+        let text = text.to_ascii_lowercase();
+        // Released nodes mention the clock in several ways.
+        let parts = [
+            (DISK_IS_HUNG, Self::HungDisk),
+            ("clock", Self::Clock),
+            (NODE_IS_SEALED, Self::Sealed),
+            (OTHER_DATA_DIRECTORY, Self::OtherDataDirectory),
+            (CONNECTION_REFUSED, Self::Stopped),
+            (NAME_LOOKUP, Self::Lookup),
+        ];
+
+        parts
+            .into_iter()
+            .find_map(|(part, cause)| text.contains(part).then_some(cause))
+    }
+}
+
+/// Returns whether the `reason` for a failed call to a node is that no process listens there.
+pub fn is_connection_refused(reason: &str) -> bool {
+    reason.to_ascii_lowercase().contains(CONNECTION_REFUSED)
+}
+
+/// Returns an error `message` without its remark that the result is unknown, or `None` if it has no
+/// such remark.
+pub fn strip_unknown_result(message: &str) -> Option<&str> {
+    Some(message.split_once(UNKNOWN_RESULT)?.0)
+}
+
+/// Returns whether an error `message` says that a policy is still assigned.
+pub fn is_policy_in_use(message: &str) -> bool {
+    message.contains(POLICY_IN_USE)
+}
+
+/// Returns whether an error `message` says that the node doesn't know the cluster's policies.
+pub fn lacks_policies(message: &str) -> bool {
+    message.contains(POLICIES_UNAVAILABLE)
+}
+
+/// Returns whether the `message` of a client's problem is about a KV request that keeps failing.
+pub fn is_kv_failure(message: &str) -> bool {
+    message.starts_with(KV_FAILURE_PREFIX)
+}
+
+/// Returns whether the `message` of a failed handshake is a client's TLS alert about a certificate.
+pub fn is_certificate_alert(message: &str) -> bool {
+    message.strip_prefix(TLS_ALERT_PREFIX).is_some_and(|alert| {
+        alert.contains("Certificate") || matches!(alert, "UnknownCA" | "DecryptError")
+    })
+}
+
+/// Returns whether a node holds no share for any of its `split_keys` root keys. Its `details` of
+/// the phase `sealed` say for each incomplete key: "root key ID has 0 of 3 key shares".
+pub fn has_no_key_shares(details: &str, split_keys: usize) -> bool {
+    let incomplete = details.matches(" has ").count();
+    let untouched = details.matches(" has 0 of ").count();
+    untouched >= split_keys.max(incomplete)
+}
+
+/// Returns whether the `problem` in a node's status is the loss of its data directory.
+pub(crate) fn is_directory_lost(problem: &str) -> bool {
+    problem == DIRECTORY_LOST
+}
+
+/// Returns whether a `gap` of an audit search is the one before the oldest file.
+pub(crate) fn is_retention_gap(gap: &str) -> bool {
+    gap.ends_with(DELETED_FILES)
+}
+
+/// Returns whether a member's copy of keys at `path` is inside its data directory.
+pub(crate) fn is_in_data_directory(path: &str) -> bool {
+    path.contains("/before-recovery") || path.contains("/quarantine")
+}
