@@ -3,6 +3,8 @@
 //!
 //! Hot path.
 
+use keswick_wire::routes;
+
 use crate::context::Api;
 use crate::message::incoming::{BodyReceiver, Client, RequestHead};
 use crate::message::reply::Reply;
@@ -20,7 +22,7 @@ impl Api {
     ) -> Reply {
         // Key requests are the most frequent, so they skip loading the settings of the other APIs.
         // The futures of those APIs are boxed to keep this future small.
-        if !head.path.starts_with("/v1/key/") && !kes::is_oversized(head) {
+        if !head.path.starts_with(routes::KEY_PREFIX) && !kes::is_oversized(head) {
             if let Some(found) = transit::find(self, head) {
                 if !client.port.transit {
                     return transit::wrong_port(self);

@@ -4,6 +4,7 @@ use std::fmt;
 
 use keswick_access::authz::pattern::Pattern;
 use keswick_access::authz::policy::Policy;
+use keswick_wire::routes;
 
 use crate::route::{ROUTES, Route};
 use crate::route_list::{HASH_PATH, RANDOM_PATH};
@@ -52,7 +53,9 @@ fn matches_any(rule: &str) -> bool {
     let is_below = |path: &str, route: &str| {
         let name = path.strip_prefix(route).filter(|_| route.ends_with('/'));
         let is_impossible = |char: char| {
-            char.is_whitespace() || char == '$' || char == '/' && route.starts_with("/v1/key/")
+            char.is_whitespace()
+                || char == '$'
+                || char == '/' && route.starts_with(routes::KEY_PREFIX)
         };
         name.is_some_and(|name| !name.contains(is_impossible))
     };

@@ -10,14 +10,13 @@ use keswick_wire::cluster::{
     self, ClusterStatus, JoinRequest, KeyShareStatus, MemberChangeRequest, RotationSummary,
     UpgradeSummary,
 };
+use keswick_wire::routes;
 use reqwest::Method;
 
 use crate::endpoint::Endpoint;
 use crate::error::ClientError;
 use crate::transport::Call;
 use crate::{Client, NameKind, RESPONSE_BYTES_MAX, path, read};
-
-const STATUS: &str = "/v1/cluster/status";
 
 /// Timeout for a membership change. A new member first has to catch up with the cluster's data.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(2 * 60);
@@ -29,15 +28,19 @@ pub(crate) const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 impl Client {
     /// `GET /v1/cluster/status`: returns the cluster status as seen by the responding node.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
-        self.get(STATUS, RESPONSE_BYTES_MAX, cluster::parse_cluster_status)
-            .await
+        self.get(
+            routes::CLUSTER_STATUS,
+            RESPONSE_BYTES_MAX,
+            cluster::parse_cluster_status,
+        )
+        .await
     }
 
     /// Returns a client of the first server that responds as a member with a quorum, and its
     /// status. Without such a server, returns the most informative result.
     pub async fn find_member(&self) -> Result<(Self, ClusterStatus), ClientError> {
         let query = async |server: Self| {
-            let call = Call::new(Method::GET, STATUS);
+            let call = Call::new(Method::GET, routes::CLUSTER_STATUS);
             let response = server
                 .attempt_with(&server.transport, &server.endpoints[0], &call)
                 .await?;
@@ -67,13 +70,13 @@ impl Client {
 
     /// `POST /v1/cluster/replace/`: replaces a member that has lost its disk.
     pub async fn replace_member(&self, name: &str) -> Result<(), ClientError> {
-        let path = path("/v1/cluster/replace/", NameKind::Member, name)?;
+        let path = path(routes::CLUSTER_REPLACE, NameKind::Member, name)?;
         self.send_expecting_success(membership_call(&path)).await
     }
 
     /// `POST /v1/cluster/erase`: makes the members erase deleted and expired keys from their disks.
     pub async fn erase_deleted_keys(&self) -> Result<cluster::ErasureSummary, ClientError> {
-        let call = membership_call("/v1/cluster/erase");
+        let call = membership_call(routes::CLUSTER_ERASE);
         let answer = self.send(&call).await?.into_success().await?;
         read(answer, RESPONSE_BYTES_MAX, cluster::parse_erasure_summary).await
     }
@@ -81,13 +84,13 @@ impl Client {
     /// `POST /v1/cluster/bootstrap`: founds an empty cluster on nodes that wait because of
     /// `cluster.id`.
     pub async fn bootstrap_cluster(&self) -> Result<(), ClientError> {
-        self.send_expecting_success(membership_call("/v1/cluster/bootstrap"))
+        self.send_expecting_success(membership_call(routes::CLUSTER_BOOTSTRAP))
             .await
     }
 
     /// `POST /v1/cluster/join`: adds a node that doesn't belong to a cluster yet.
     pub async fn join_member(&self, request: &JoinRequest) -> Result<(), ClientError> {
-        let mut call = membership_call("/v1/cluster/join").with_body(cluster::join(request));
+        let mut call = membership_call(routes::CLUSTER_JOIN).with_body(cluster::join(request));
         call.announces_json = true;
         self.send_expecting_success(call).await
     }
@@ -95,40 +98,40 @@ impl Client {
     /// `POST /v1/cluster/promote/`: promotes a learner to voter. With `force`, the learner may be
     /// unreachable.
     pub async fn promote_member(&self, name: &str, force: bool) -> Result<(), ClientError> {
-        let path = path("/v1/cluster/promote/", NameKind::Member, name)?;
+        let path = path(routes::CLUSTER_PROMOTE, NameKind::Member, name)?;
         self.send_expecting_success(membership_call_with_force(&path, force))
             .await
     }
 
     /// `POST /v1/cluster/demote/`: makes a voter a learner.
     pub async fn demote_member(&self, name: &str) -> Result<(), ClientError> {
-        let path = path("/v1/cluster/demote/", NameKind::Member, name)?;
+        let path = path(routes::CLUSTER_DEMOTE, NameKind::Member, name)?;
         self.send_expecting_success(membership_call(&path)).await
     }
 
     /// `POST /v1/cluster/transfer-leadership/`: makes a voter the leader.
     pub async fn transfer_leadership(&self, name: &str) -> Result<(), ClientError> {
-        let path = path("/v1/cluster/transfer-leadership/", NameKind::Member, name)?;
+        let path = path(routes::CLUSTER_TRANSFER_LEADERSHIP, NameKind::Member, name)?;
         self.send_expecting_success(membership_call(&path)).await
     }
 
     /// `POST /v1/cluster/end-takeover`: declares that no more keys of the lost site will be merged.
     pub async fn end_takeover(&self) -> Result<(), ClientError> {
-        self.send_expecting_success(membership_call("/v1/cluster/end-takeover"))
+        self.send_expecting_success(membership_call(routes::CLUSTER_END_TAKEOVER))
             .await
     }
 
     /// `POST /v1/cluster/essential-key/add/`: lets nodes without a quorum encrypt, and generate
     /// data keys and HMACs, with a key.
     pub async fn add_essential_key(&self, name: &str) -> Result<(), ClientError> {
-        let path = path("/v1/cluster/essential-key/add/", NameKind::Key, name)?;
+        let path = path(routes::CLUSTER_ESSENTIAL_KEY_ADD, NameKind::Key, name)?;
         self.send_expecting_success(membership_call(&path)).await
     }
 
     /// `POST /v1/cluster/essential-key/remove/`: makes an essential key an ordinary one. With
     /// `force`, members need not confirm that.
     pub async fn remove_essential_key(&self, name: &str, force: bool) -> Result<(), ClientError> {
-        let path = path("/v1/cluster/essential-key/remove/", NameKind::Key, name)?;
+        let path = path(routes::CLUSTER_ESSENTIAL_KEY_REMOVE, NameKind::Key, name)?;
         self.send_expecting_success(membership_call_with_force(&path, force))
             .await
     }
@@ -136,7 +139,7 @@ impl Client {
     /// `POST /v1/cluster/remove/`: removes a member, whether or not it is running. `force` allows
     /// the removal even if it leaves the cluster unable to commit changes.
     pub async fn remove_member(&self, name: &str, force: bool) -> Result<(), ClientError> {
-        let path = path("/v1/cluster/remove/", NameKind::Member, name)?;
+        let path = path(routes::CLUSTER_REMOVE, NameKind::Member, name)?;
         self.send_expecting_success(membership_call_with_force(&path, force))
             .await
     }
@@ -156,7 +159,7 @@ impl Client {
             return Err(ClientError::SeveralServers { count });
         };
 
-        let call = membership_call_with_force("/v1/cluster/leave", force);
+        let call = membership_call_with_force(routes::CLUSTER_LEAVE, force);
         let answer = self.send_once_to(endpoint, &call).await?;
         answer.into_success().await.map(drop)
     }
@@ -171,8 +174,8 @@ impl Client {
     ) -> Result<RotationSummary, ClientError> {
         let endpoint = self.responsive_endpoint().await?;
         let path = match allow_former {
-            true => "/v1/cluster/root-key/rotate?allow_former_key",
-            false => "/v1/cluster/root-key/rotate",
+            true => &format!("{}?allow_former_key", routes::CLUSTER_ROOT_KEY_ROTATE),
+            false => routes::CLUSTER_ROOT_KEY_ROTATE,
         };
 
         let call = Call::new(Method::POST, path).with_timeout(REWRITE_TIMEOUT);
@@ -183,7 +186,8 @@ impl Client {
     /// `POST /v1/cluster/upgrade`: raises the feature level to the highest one that all members
     /// support.
     pub async fn upgrade(&self) -> Result<UpgradeSummary, ClientError> {
-        let call = Call::new(Method::POST, "/v1/cluster/upgrade").with_timeout(MEMBERSHIP_TIMEOUT);
+        let call =
+            Call::new(Method::POST, routes::CLUSTER_UPGRADE).with_timeout(MEMBERSHIP_TIMEOUT);
         let answer = self.send(&call).await?.into_success().await?;
         read(answer, RESPONSE_BYTES_MAX, cluster::parse_upgrade_summary).await
     }
@@ -193,7 +197,7 @@ impl Client {
     ///
     /// Returns one result per server, in the configured order.
     pub async fn unseal(&self, share: &SecretString) -> Vec<Result<KeyShareStatus, ClientError>> {
-        let call = Call::new(Method::POST, "/v1/cluster/unseal");
+        let call = Call::new(Method::POST, routes::CLUSTER_UNSEAL);
         let call = call.with_body(share.expose().as_bytes().to_vec());
         let call = call.with_timeout(UNSEAL_TIMEOUT);
 
@@ -211,7 +215,7 @@ impl Client {
         let answer = self
             .send_once_to(
                 &endpoint,
-                &membership_call(&format!("/v1/cluster/migrate/{step}")),
+                &membership_call(&format!("{}{step}", routes::CLUSTER_MIGRATE)),
             )
             .await?;
         answer.into_success().await.map(drop)
@@ -223,7 +227,9 @@ impl Client {
         if let [endpoint] = self.endpoints.as_slice() {
             return Ok(endpoint.clone());
         }
-        let answer = self.send(&Call::new(Method::GET, STATUS)).await?;
+        let answer = self
+            .send(&Call::new(Method::GET, routes::CLUSTER_STATUS))
+            .await?;
         Ok(answer.into_success().await?.endpoint)
     }
 }

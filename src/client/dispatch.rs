@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use keswick_wire::routes;
 use reqwest::Method;
 use tokio::time::timeout;
 
@@ -160,7 +161,7 @@ impl Client {
             // Skip the servers that are not ready, with a request that can be repeated. A denial
             // also selects a server.
             _ => {
-                self.send(&Call::new(Method::GET, "/v1/ready"))
+                self.send(&Call::new(Method::GET, routes::READY))
                     .await?
                     .endpoint
             }

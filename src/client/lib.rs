@@ -22,7 +22,7 @@ use keswick_base::text::redaction::{has_key_prefix, redact_name};
 use keswick_http_client::tls::TlsConfigs;
 use keswick_resolver::Resolver;
 use keswick_wire::aws_secrets::{
-    AWS_SECRETS_PATH, AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY, parse_aws_secrets,
+    AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY, parse_aws_secrets,
 };
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::identity::{self, IdentityDescription, SelfDescription};
@@ -34,6 +34,7 @@ use keswick_wire::log_level::{self, LogLevels, ModuleLevelOverride};
 use keswick_wire::policy::{self, PolicyDescription, PolicyResponse};
 use keswick_wire::request;
 use keswick_wire::response::{self, DataKey};
+use keswick_wire::routes::{self, IDENTITY_AWS_SECRETS};
 use keswick_wire::status::{self, ApiRoute, StatusResponse, VersionResponse};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
@@ -217,19 +218,19 @@ impl Client {
 
     /// `GET /version`: returns the version of the server. Needs no permission.
     pub async fn version(&self) -> Result<VersionResponse, ClientError> {
-        self.get("/version", VERSION_BYTES_MAX, status::parse_version)
+        self.get(routes::VERSION, VERSION_BYTES_MAX, status::parse_version)
             .await
     }
 
     /// `GET /v1/live`: succeeds if the server's threads are responsive. Needs no permission.
     pub async fn live(&self) -> Result<(), ClientError> {
-        self.send_expecting_success(Call::new(Method::GET, "/v1/live"))
+        self.send_expecting_success(Call::new(Method::GET, routes::LIVE))
             .await
     }
 
     /// `GET /v1/ready`: succeeds if the server and its keystore are ready to serve requests.
     pub async fn ready(&self) -> Result<(), ClientError> {
-        self.send_expecting_success(Call::new(Method::GET, "/v1/ready"))
+        self.send_expecting_success(Call::new(Method::GET, routes::READY))
             .await
     }
 
@@ -238,7 +239,7 @@ impl Client {
     pub async fn status(&self) -> Result<(StatusResponse, Duration), ClientError> {
         let start = Instant::now();
         let status = self
-            .get("/v1/status", RESPONSE_BYTES_MAX, status::parse_status)
+            .get(routes::STATUS, RESPONSE_BYTES_MAX, status::parse_status)
             .await?;
         Ok((status, start.elapsed()))
     }
@@ -251,19 +252,19 @@ impl Client {
         &self,
         limit: Duration,
     ) -> Vec<Result<(StatusResponse, Duration), ClientError>> {
-        let call = Call::new(Method::GET, "/v1/status").with_timeout(limit);
+        let call = Call::new(Method::GET, routes::STATUS).with_timeout(limit);
         self.send_to_all(&call, status::parse_status).await
     }
 
     /// `GET /v1/api`: returns the routes of the server, in no particular order.
     pub async fn apis(&self) -> Result<Vec<ApiRoute>, ClientError> {
-        self.get("/v1/api", RESPONSE_BYTES_MAX, status::parse_api_routes)
+        self.get(routes::API, RESPONSE_BYTES_MAX, status::parse_api_routes)
             .await
     }
 
     /// `GET /v1/metrics`: returns the metrics in the Prometheus text format.
     pub async fn metrics(&self) -> Result<String, ClientError> {
-        self.get("/v1/metrics", RESPONSE_BYTES_MAX, |body| {
+        self.get(routes::METRICS, RESPONSE_BYTES_MAX, |body| {
             Ok(String::from_utf8_lossy(body).into_owned())
         })
         .await
@@ -273,7 +274,7 @@ impl Client {
     pub async fn create_key(&self, name: &str) -> Result<(), ClientError> {
         self.send_expecting_success(Call::new(
             Method::POST,
-            path("/v1/key/create/", NameKind::Key, name)?,
+            path(routes::KEY_CREATE, NameKind::Key, name)?,
         ))
         .await
     }
@@ -287,7 +288,7 @@ impl Client {
         cipher: &str,
         allow_dots: bool,
     ) -> Result<(), ClientError> {
-        let mut call = post("/v1/key/import/", name, request::import(key, cipher))?;
+        let mut call = post(routes::KEY_IMPORT, name, request::import(key, cipher))?;
         call.allows_dotted_name = allow_dots;
         self.send_expecting_success(call).await
     }
@@ -298,7 +299,7 @@ impl Client {
         &self,
         name: &str,
     ) -> Result<KeyDescription, ClientError> {
-        let path = path("/v1/key/describe/", NameKind::Key, name)? + key::WITH_VERSIONS;
+        let path = path(routes::KEY_DESCRIBE, NameKind::Key, name)? + key::WITH_VERSIONS;
         self.get(&path, KEY_DESCRIPTION_BYTES_MAX, key::parse_key_description)
             .await
     }
@@ -308,7 +309,7 @@ impl Client {
     ///
     /// A request that may have arrived is not repeated, because that could add another version.
     pub async fn rotate_key(&self, name: &str) -> Result<u32, ClientError> {
-        let call = Call::new(Method::PUT, path("/v1/key/rotate/", NameKind::Key, name)?);
+        let call = Call::new(Method::PUT, path(routes::KEY_ROTATE, NameKind::Key, name)?);
         let check = "'kes key info' shows whether the key has a new version";
         let rotated = self.send_once(&call, key::parse_key_rotation, check);
         Ok(rotated.await?.version)
@@ -317,7 +318,7 @@ impl Client {
     /// Schedules the rotation of a key every `every_hours` hours. 0 cancels the schedule.
     pub async fn schedule_rotation(&self, name: &str, every_hours: u32) -> Result<(), ClientError> {
         let body = to_go_json(&RotationScheduleRequest { every_hours });
-        self.send_expecting_success(put("/v1/key/schedule/", name, body)?)
+        self.send_expecting_success(put(routes::KEY_SCHEDULE, name, body)?)
             .await
     }
 
@@ -327,21 +328,21 @@ impl Client {
         name: &str,
         edit: &key::KeyEditRequest,
     ) -> Result<(), ClientError> {
-        self.send_expecting_success(put("/v1/key/edit/", name, to_go_json(edit))?)
+        self.send_expecting_success(put(routes::KEY_EDIT, name, to_go_json(edit))?)
             .await
     }
 
     /// Disables a key, or only the given version of it.
     pub async fn disable_key(&self, name: &str, version: Option<u32>) -> Result<(), ClientError> {
         let body = to_go_json(&KeyVersionChangeRequest { version });
-        self.send_expecting_success(put("/v1/key/disable/", name, body)?)
+        self.send_expecting_success(put(routes::KEY_DISABLE, name, body)?)
             .await
     }
 
     /// Enables a key or version that [`Self::disable_key`] has disabled.
     pub async fn enable_key(&self, name: &str, version: Option<u32>) -> Result<(), ClientError> {
         let body = to_go_json(&KeyVersionChangeRequest { version });
-        self.send_expecting_success(put("/v1/key/enable/", name, body)?)
+        self.send_expecting_success(put(routes::KEY_ENABLE, name, body)?)
             .await
     }
 
@@ -349,7 +350,7 @@ impl Client {
     pub async fn remove_version(&self, name: &str, version: u32) -> Result<(), ClientError> {
         let version = Some(version);
         let body = to_go_json(&KeyVersionChangeRequest { version });
-        self.send_expecting_success(put("/v1/key/remove/", name, body)?)
+        self.send_expecting_success(put(routes::KEY_REMOVE, name, body)?)
             .await
     }
 
@@ -359,7 +360,7 @@ impl Client {
         name: &str,
         restore: &RestoreOrPurgeRequest,
     ) -> Result<(), ClientError> {
-        self.send_expecting_success(put("/v1/key/restore/", name, to_go_json(restore))?)
+        self.send_expecting_success(put(routes::KEY_RESTORE, name, to_go_json(restore))?)
             .await
     }
 
@@ -370,7 +371,7 @@ impl Client {
         name: &str,
         purge: &RestoreOrPurgeRequest,
     ) -> Result<Vec<String>, ClientError> {
-        let call = put("/v1/key/purge/", name, to_go_json(purge))?;
+        let call = put(routes::KEY_PURGE, name, to_go_json(purge))?;
         let purged = self.send_and_parse(&call, RESPONSE_BYTES_MAX, key::parse_key_purge);
         Ok(purged.await?.pending)
     }
@@ -380,7 +381,7 @@ impl Client {
     pub async fn delete_key(&self, name: &str) -> Result<String, ClientError> {
         let call = Call::new(
             Method::DELETE,
-            path("/v1/key/delete/", NameKind::Key, name)?,
+            path(routes::KEY_DELETE, NameKind::Key, name)?,
         );
         let parse = |body: &[u8]| Ok(key::KeyDeletionResponse::warning_in(body));
         self.send_and_parse(&call, RESPONSE_BYTES_MAX, parse).await
@@ -390,7 +391,7 @@ impl Client {
     ///
     /// `context` may be empty. Decryption requires the same context.
     pub async fn generate_key(&self, name: &str, context: &[u8]) -> Result<DataKey, ClientError> {
-        let call = post("/v1/key/generate/", name, request::generate(context))?;
+        let call = post(routes::KEY_GENERATE, name, request::generate(context))?;
         self.send_and_parse(&call, RESPONSE_BYTES_MAX, response::parse_data_key)
             .await
     }
@@ -404,7 +405,7 @@ impl Client {
         context: &[u8],
     ) -> Result<Vec<u8>, ClientError> {
         let call = post(
-            "/v1/key/encrypt/",
+            routes::KEY_ENCRYPT,
             name,
             request::encrypt(plaintext, context),
         )?;
@@ -421,7 +422,7 @@ impl Client {
         context: &[u8],
     ) -> Result<SecretBytes, ClientError> {
         let call = post(
-            "/v1/key/decrypt/",
+            routes::KEY_DECRYPT,
             name,
             request::decrypt(ciphertext, context),
         )?;
@@ -438,7 +439,7 @@ impl Client {
         context: &[u8],
     ) -> Result<Vec<u8>, ClientError> {
         let call = post(
-            "/v1/key/rewrap/",
+            routes::KEY_REWRAP,
             name,
             request::decrypt(ciphertext, context),
         )?;
@@ -448,7 +449,7 @@ impl Client {
 
     /// Computes the HMAC-SHA-256 of `message` with the key `name`.
     pub async fn hmac(&self, name: &str, message: &[u8]) -> Result<Vec<u8>, ClientError> {
-        let call = Call::new(Method::PUT, path("/v1/key/hmac/", NameKind::Key, name)?)
+        let call = Call::new(Method::PUT, path(routes::KEY_HMAC, NameKind::Key, name)?)
             .with_body(request::hmac(message));
         self.send_and_parse(&call, HMAC_BYTES_MAX, response::parse_hmac)
             .await
@@ -456,21 +457,21 @@ impl Client {
 
     /// Returns the metadata of a policy, without its rules.
     pub async fn describe_policy(&self, name: &str) -> Result<PolicyDescription, ClientError> {
-        let path = path("/v1/policy/describe/", NameKind::Policy, name)?;
+        let path = path(routes::POLICY_DESCRIBE, NameKind::Policy, name)?;
         self.get(&path, RESPONSE_BYTES_MAX, policy::parse_policy_description)
             .await
     }
 
     /// Returns a policy with its rules.
     pub async fn get_policy(&self, name: &str) -> Result<PolicyResponse, ClientError> {
-        let path = path("/v1/policy/read/", NameKind::Policy, name)?;
+        let path = path(routes::POLICY_READ, NameKind::Policy, name)?;
         self.get(&path, RESPONSE_BYTES_MAX, policy::parse_policy)
             .await
     }
 
     /// Returns the metadata of an identity.
     pub async fn describe_identity(&self, id: &str) -> Result<IdentityDescription, ClientError> {
-        let path = path("/v1/identity/describe/", NameKind::Identity, id)?;
+        let path = path(routes::IDENTITY_DESCRIBE, NameKind::Identity, id)?;
         self.get(
             &path,
             RESPONSE_BYTES_MAX,
@@ -481,7 +482,7 @@ impl Client {
 
     /// Returns the metadata of this client's own identity. Needs no permission.
     pub async fn describe_self(&self) -> Result<SelfDescription, ClientError> {
-        let path = "/v1/identity/self/describe";
+        let path = routes::IDENTITY_SELF_DESCRIBE;
         self.get(path, RESPONSE_BYTES_MAX, identity::parse_self_description)
             .await
     }
@@ -489,13 +490,13 @@ impl Client {
     /// Subscribes to new audit events. Waits for the response headers, which MinIO KES only sends
     /// with the first event.
     pub async fn audit_log(&self) -> Result<LogStream<AuditEvent>, ClientError> {
-        self.stream("/v1/log/audit").await.map(LogStream::new)
+        self.stream(routes::LOG_AUDIT).await.map(LogStream::new)
     }
 
     /// Subscribes to new error log events. Waits for the response headers, which MinIO KES only
     /// sends with the first event.
     pub async fn error_log(&self) -> Result<LogStream<ErrorEvent>, ClientError> {
-        self.stream("/v1/log/error").await.map(LogStream::new)
+        self.stream(routes::LOG_ERROR).await.map(LogStream::new)
     }
 
     /// `POST /v1/identity/aws-secrets`: replaces the secrets of all AWS KMS clients, or changes
@@ -507,7 +508,7 @@ impl Client {
     ) -> Result<AwsSecretsResponse, ClientError> {
         let query =
             clients_key.map_or_else(String::new, |name| format!("?{CLIENTS_KEY_QUERY}{name}"));
-        let call = Call::new(Method::POST, format!("{AWS_SECRETS_PATH}{query}"))
+        let call = Call::new(Method::POST, format!("{IDENTITY_AWS_SECRETS}{query}"))
             .with_body(to_go_json(change));
         let call = call.with_timeout(Duration::from_secs(60));
 
@@ -523,7 +524,7 @@ impl Client {
     /// `change` only reads them.
     pub async fn log_level(&self, change: &ModuleLevelOverride) -> Result<LogLevels, ClientError> {
         let call =
-            Call::new(Method::PUT, "/v1/log/level").with_body(log_level::encode_change(change));
+            Call::new(Method::PUT, routes::LOG_LEVEL).with_body(log_level::encode_change(change));
         self.send_and_parse(&call, RESPONSE_BYTES_MAX, log_level::parse_log_levels)
             .await
     }

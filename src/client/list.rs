@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use keswick_wire::key::{DeletedKeyDescription, DeletedKeyList, KeyList};
+use keswick_wire::routes;
 use keswick_wire::{identity, key, policy};
 use reqwest::Method;
 use serde::Deserialize;
@@ -22,13 +23,14 @@ impl Client {
     /// Lists the names of all keys that start with `prefix`. A trailing `*` in `prefix` is a
     /// wildcard.
     pub async fn list_keys(&self, prefix: &str) -> Result<Vec<String>, ClientError> {
-        self.list("/v1/key/list", prefix, key::parse_key_list).await
+        self.list(routes::KEY_LIST, prefix, key::parse_key_list)
+            .await
     }
 
     /// Returns one page of deleted keys that can still be restored. To get the next page, pass this
     /// page's `continue_at` token as `pattern`.
     pub async fn deleted_keys_page(&self, pattern: &str) -> Result<DeletedKeyList, ClientError> {
-        let path = path("/v1/key/deleted/", NameKind::Pattern, pattern)?;
+        let path = path(routes::KEY_DELETED, NameKind::Pattern, pattern)?;
         self.get(&path, RESPONSE_BYTES_MAX, key::parse_deleted_keys)
             .await
     }
@@ -62,7 +64,7 @@ impl Client {
     /// login roles and named admins.
     pub async fn roles_and_admins(&self, prefix: &str) -> Result<policy::PolicyList, ClientError> {
         let path = path(
-            "/v1/policy/list/",
+            routes::POLICY_LIST,
             NameKind::Pattern,
             if prefix.is_empty() { "*" } else { prefix },
         )?;
@@ -80,7 +82,7 @@ impl Client {
                 continue_at: page.continue_at,
             })
         };
-        self.list("/v1/policy/list", prefix, parse).await
+        self.list(routes::POLICY_LIST, prefix, parse).await
     }
 
     /// Lists all identities that start with `prefix`. A trailing `*` in `prefix` is a wildcard.
@@ -92,7 +94,7 @@ impl Client {
                 continue_at: page.continue_at,
             })
         };
-        self.list("/v1/identity/list", prefix, parse).await
+        self.list(routes::IDENTITY_LIST, prefix, parse).await
     }
 
     async fn list(
@@ -128,8 +130,8 @@ impl Client {
     ) -> Result<KeyList, ClientError> {
         // Without a pattern, the official client omits the trailing slash and follows the redirect.
         let path = match pattern {
-            "" => route.to_owned(),
-            _ => path(&format!("{route}/"), NameKind::Pattern, pattern)?,
+            "" => route.trim_end_matches('/').to_owned(),
+            _ => path(route, NameKind::Pattern, pattern)?,
         };
         let call = Call::new(Method::GET, path);
         let mut answer = self.send(&call).await?.into_success().await?;

@@ -2,6 +2,7 @@
 //! than 2023-10 have these routes.
 
 use keswick_wire::policy_request::{self, WritePolicyRequest};
+use keswick_wire::routes;
 use reqwest::Method;
 
 use crate::error::ClientError;
@@ -15,7 +16,7 @@ impl Client {
         name: &str,
         policy: &WritePolicyRequest,
     ) -> Result<(), ClientError> {
-        let path = path("/v1/policy/write/", NameKind::Policy, name)?;
+        let path = path(routes::POLICY_WRITE, NameKind::Policy, name)?;
         self.post_json(&path, policy_request::policy_request(policy))
             .await
     }
@@ -24,21 +25,21 @@ impl Client {
     /// assignment.
     pub async fn assign_policy(&self, name: &str, identity: &str) -> Result<(), ClientError> {
         reject_secret_as_name(identity)?;
-        let path = path("/v1/policy/assign/", NameKind::Policy, name)?;
+        let path = path(routes::POLICY_ASSIGN, NameKind::Policy, name)?;
         self.post_json(&path, policy_request::assign_request(identity))
             .await
     }
 
     /// `POST /v1/cluster/admin/add/`: makes an identity a named admin.
     pub async fn add_admin(&self, name: &str, identity: &str) -> Result<(), ClientError> {
-        let path = path("/v1/cluster/admin/add/", NameKind::Policy, name)?;
+        let path = path(routes::CLUSTER_ADMIN_ADD, NameKind::Policy, name)?;
         self.post_json(&path, policy_request::assign_request(identity))
             .await
     }
 
     /// `DELETE /v1/policy/delete/`: deletes a policy and all its assignments.
     pub async fn delete_policy(&self, name: &str) -> Result<(), ClientError> {
-        let path = path("/v1/policy/delete/", NameKind::Policy, name)?;
+        let path = path(routes::POLICY_DELETE, NameKind::Policy, name)?;
         self.send_expecting_success(Call::new(Method::DELETE, path))
             .await
     }
@@ -46,7 +47,7 @@ impl Client {
     /// Deletes a policy unless it is assigned to an identity, in which case the server responds
     /// with 409.
     pub async fn delete_unused_policy(&self, name: &str) -> Result<(), ClientError> {
-        let path = path("/v1/policy/delete/", NameKind::Policy, name)?;
+        let path = path(routes::POLICY_DELETE, NameKind::Policy, name)?;
         let path = format!("{path}?{}", policy_request::ONLY_UNUSED);
         self.send_expecting_success(Call::new(Method::DELETE, path))
             .await
@@ -55,7 +56,7 @@ impl Client {
     /// `DELETE /v1/identity/delete/`: removes the policy assignment of an identity, or revokes a
     /// named admin.
     pub async fn delete_identity(&self, identity: &str) -> Result<(), ClientError> {
-        let path = path("/v1/identity/delete/", NameKind::Identity, identity)?;
+        let path = path(routes::IDENTITY_DELETE, NameKind::Identity, identity)?;
         self.send_expecting_success(Call::new(Method::DELETE, path))
             .await
     }

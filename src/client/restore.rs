@@ -8,6 +8,7 @@ use std::path::Path;
 
 use keswick_base::os::input_file;
 use keswick_wire::cluster::{self, MergeSummary, RESTORE_CHUNK_BYTES_MAX, RestoreSummary};
+use keswick_wire::routes;
 use percent_encoding::utf8_percent_encode;
 use reqwest::Method;
 use tokio::fs::File;
@@ -49,8 +50,8 @@ impl Client {
         &self,
         next_part: impl AsyncFnMut() -> Result<Vec<u8>, ClientError>,
     ) -> Result<RestoreSummary, ClientError> {
-        let begin = "/v1/cluster/restore/begin";
-        let commit = "/v1/cluster/restore/commit/";
+        let begin = routes::CLUSTER_RESTORE_BEGIN;
+        let commit = routes::CLUSTER_RESTORE_COMMIT;
         let answer = self.upload(next_part, begin, commit).await?;
         read(answer, RESPONSE_BYTES_MAX, cluster::parse_restore_summary).await
     }
@@ -85,11 +86,11 @@ impl Client {
         is_trial: bool,
     ) -> Result<MergeSummary, ClientError> {
         let end = match is_trial {
-            true => "/v1/cluster/merge/compare/",
-            false => "/v1/cluster/merge/commit/",
+            true => routes::CLUSTER_MERGE_COMPARE,
+            false => routes::CLUSTER_MERGE_COMMIT,
         };
         let answer = self
-            .upload(next_part, "/v1/cluster/merge/begin", end)
+            .upload(next_part, routes::CLUSTER_MERGE_BEGIN, end)
             .await?;
         read(answer, MERGE_BYTES_MAX, cluster::parse_merge_summary).await
     }
@@ -128,7 +129,7 @@ impl Client {
 
             for chunk in part.chunks(RESTORE_CHUNK_BYTES_MAX) {
                 let size = chunk.len() as u64;
-                let path = format!("/v1/cluster/restore/data/{id}/{offset}");
+                let path = format!("{}{id}/{offset}", routes::CLUSTER_RESTORE_DATA);
                 let call = Call::new(Method::PUT, path).with_body(chunk.to_vec());
                 self.send_to(endpoint, &call).await?.into_success().await?;
                 offset += size;

@@ -4,10 +4,10 @@ use keswick_base::secret_path::SecretPath;
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::key::parse_key_purge;
 use keswick_wire::kv::{
-    DRY_RUN, IMPORT_SECRET_PATH, ImportedVersion, LIST_SECRETS_PATH, ListingKind,
-    PURGE_SECRET_PATH, RESTORE_SECRET_PATH, SecretImportRequest, SecretImportResponse, SecretList,
+    DRY_RUN, ImportedVersion, ListingKind, SecretImportRequest, SecretImportResponse, SecretList,
     SecretTargetRequest,
 };
+use keswick_wire::routes::{self, CLUSTER_KV_LIST};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 
@@ -44,7 +44,7 @@ impl Client {
         continue_at: &str,
     ) -> Result<SecretList, ClientError> {
         let path = format!(
-            "{LIST_SECRETS_PATH}?kind={}&prefix={}&continue_at={}",
+            "{CLUSTER_KV_LIST}?kind={}&prefix={}&continue_at={}",
             kind.as_str(),
             utf8_percent_encode(prefix, NON_ALPHANUMERIC),
             utf8_percent_encode(continue_at, NON_ALPHANUMERIC)
@@ -59,7 +59,7 @@ impl Client {
         path: &SecretPath,
         target: &SecretTargetRequest,
     ) -> Result<(), ClientError> {
-        let call = call(RESTORE_SECRET_PATH, path, to_go_json(target));
+        let call = call(routes::CLUSTER_KV_RESTORE, path, to_go_json(target));
         self.send_expecting_success(call).await
     }
 
@@ -70,7 +70,7 @@ impl Client {
         path: &SecretPath,
         target: &SecretTargetRequest,
     ) -> Result<Vec<String>, ClientError> {
-        let call = call(PURGE_SECRET_PATH, path, to_go_json(target));
+        let call = call(routes::CLUSTER_KV_PURGE, path, to_go_json(target));
         let purged = self.send_and_parse(&call, RESPONSE_BYTES_MAX, parse_key_purge);
         Ok(purged.await?.pending)
     }
@@ -84,7 +84,7 @@ impl Client {
         is_dry_run: bool,
     ) -> Result<bool, ClientError> {
         let body = SecretImportRequest::encode(versions);
-        let mut call = call(IMPORT_SECRET_PATH, path, body);
+        let mut call = call(routes::CLUSTER_KV_IMPORT, path, body);
         if is_dry_run {
             call.path = format!("{}?{DRY_RUN}", call.path);
         }

@@ -1,9 +1,8 @@
 //! Requests about signing keys.
 
 use keswick_wire::go_json::to_go_json;
-use keswick_wire::signing::{
-    self, CREATE_SIGNING_KEY_PATH, CreateSigningKeyRequest, SignResponse, SignatureRequest,
-};
+use keswick_wire::routes;
+use keswick_wire::signing::{self, CreateSigningKeyRequest, SignResponse, SignatureRequest};
 
 use crate::{Client, ClientError, RESPONSE_BYTES_MAX, post};
 
@@ -13,7 +12,7 @@ impl Client {
         let body = to_go_json(&CreateSigningKeyRequest {
             key_type: key_type.to_owned(),
         });
-        self.send_expecting_success(post(CREATE_SIGNING_KEY_PATH, name, body)?)
+        self.send_expecting_success(post(routes::KEY_CREATE_SIGNING, name, body)?)
             .await
     }
 
@@ -23,7 +22,7 @@ impl Client {
         name: &str,
         request: &SignatureRequest,
     ) -> Result<SignResponse, ClientError> {
-        let call = post("/v1/key/sign/", name, to_go_json(request))?;
+        let call = post(routes::KEY_SIGN, name, to_go_json(request))?;
         self.send_and_parse(&call, RESPONSE_BYTES_MAX, signing::parse_sign_response)
             .await
     }
@@ -34,7 +33,7 @@ impl Client {
         name: &str,
         request: &SignatureRequest,
     ) -> Result<bool, ClientError> {
-        let call = post("/v1/key/verify/", name, to_go_json(request))?;
+        let call = post(routes::KEY_VERIFY, name, to_go_json(request))?;
         Ok(self
             .send_and_parse(&call, RESPONSE_BYTES_MAX, signing::parse_verify_response)
             .await?

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_wire::routes;
 use reqwest::Method;
 use tokio::time::sleep;
 
@@ -54,14 +55,16 @@ impl Client {
             biased;
             result = transport.send(endpoint, call) => result,
             () = Box::pin(self.until_silent(transport, endpoint)), if is_watched => {
-                Err(ClientError::timeout(go_method(&call.method),format!("{}{}", endpoint.text, call.path),"the server has stopped responding".to_owned(),))
+                let url = format!("{}{}", endpoint.text, call.path);
+                let cause = "the server has stopped responding".to_owned();
+                Err(ClientError::timeout(go_method(&call.method), url, cause))
             }
         }
     }
 
     /// Waits until a test of `endpoint` times out, and another server responds.
     async fn until_silent(&self, transport: &Transport, endpoint: &Endpoint) {
-        let test = Call::new(Method::GET, "/version").with_timeout(TEST_TIMEOUT);
+        let test = Call::new(Method::GET, routes::VERSION).with_timeout(TEST_TIMEOUT);
         loop {
             sleep(TEST_INTERVAL).await;
 

@@ -9,16 +9,13 @@ use keswick_base::clock::Timestamp;
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE, replaceable_target};
 use keswick_crypto::at_rest::{SNAPSHOT_HEAD_BYTES, SnapshotHeader};
 use keswick_wire::cluster::{self, SNAPSHOT_CONTENT_TYPE, SnapshotSummary};
+use keswick_wire::routes;
 use reqwest::Method;
 
 use crate::error::ClientError;
 use crate::snapshot_target::{KeptSnapshot, NewSnapshot, existing_snapshot_head};
 use crate::transport::{Call, ServerResponse};
 use crate::{Client, RESPONSE_BYTES_MAX, read};
-
-const SNAPSHOT: &str = "/v1/cluster/snapshot";
-const LOCAL_SNAPSHOT: &str = "/v1/cluster/snapshot/alone";
-const INSPECT: &str = "/v1/cluster/snapshot/inspect";
 
 /// Maximum snapshot file size. Several times what a cluster at its key limit needs.
 pub(crate) const SNAPSHOT_BYTES_MAX: u64 = 16 << 30;
@@ -186,7 +183,7 @@ impl Client {
     async fn request_snapshot_with_fallback(
         &self,
     ) -> Result<(ServerResponse, Option<StaleSnapshot>), ClientError> {
-        let reason = match self.request_snapshot(SNAPSHOT).await {
+        let reason = match self.request_snapshot(routes::CLUSTER_SNAPSHOT).await {
             Err(ClientError::Api {
                 status: 503,
                 message,
@@ -195,7 +192,7 @@ impl Client {
             other => return other.map(|answer| (answer, None)),
         };
 
-        match self.request_snapshot(LOCAL_SNAPSHOT).await {
+        match self.request_snapshot(routes::CLUSTER_SNAPSHOT_ALONE).await {
             Ok(answer) => {
                 let complete_until = answer.last_modified();
                 let old = StaleSnapshot {
@@ -215,7 +212,7 @@ impl Client {
     pub(crate) async fn inspect(&self, head: Vec<u8>) -> Option<SnapshotInfo> {
         let header = SnapshotHeader::read(&mut head.as_slice()).ok()?;
 
-        let call = Call::new(Method::POST, INSPECT).with_body(head);
+        let call = Call::new(Method::POST, routes::CLUSTER_SNAPSHOT_INSPECT).with_body(head);
         let summary = async {
             let answer = self.send(&call).await?;
             read(answer, RESPONSE_BYTES_MAX, cluster::parse_snapshot_summary).await

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_resolver::Resolver;
-use keswick_wire::audit_search::{AUDIT_SEARCH_PATH, AuditQuery, SearchPart};
-use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH, Survey, parse_survey};
+use keswick_wire::audit_search::{AuditQuery, SearchPart};
+use keswick_wire::diagnosis::{Survey, parse_survey};
 use keswick_wire::go_json::to_go_json;
-use keswick_wire::reload::{NOT_APPLIED_STATUS, RELOAD_PATH, ReloadReport, parse_reload_report};
+use keswick_wire::reload::{NOT_APPLIED_STATUS, ReloadReport, parse_reload_report};
+use keswick_wire::routes::{self, DIAGNOSE};
 use reqwest::Method;
 use tokio::sync::watch;
 
@@ -36,7 +37,7 @@ impl Client {
     /// Sends `POST /v1/reload` to all servers concurrently, without retries: after a reload, the
     /// client may no longer be the admin. Returns one result per server, in the configured order.
     pub async fn reload_all(&self) -> Vec<Result<ReloadReport, ClientError>> {
-        let call = Call::new(Method::POST, RELOAD_PATH).with_timeout(RELOAD_TIMEOUT);
+        let call = Call::new(Method::POST, routes::RELOAD).with_timeout(RELOAD_TIMEOUT);
         let requests = self.endpoints.iter().map(|endpoint| async {
             let mut response = self.attempt_with(&self.transport, endpoint, &call).await?;
             if response.status() != NOT_APPLIED_STATUS {
@@ -55,9 +56,9 @@ impl Client {
     /// Returns one result per server, in the configured order.
     pub async fn survey_all(&self, with_files: bool) -> Vec<Result<Survey, ClientError>> {
         let path = if with_files {
-            BUNDLE_PATH
+            routes::DIAGNOSE_BUNDLE
         } else {
-            DIAGNOSE_PATH
+            DIAGNOSE
         };
 
         self.prefetch_addresses().await;
@@ -83,8 +84,7 @@ impl Client {
 
     /// `GET /v1/diagnose`: returns the reports of one server and of the members that it reaches.
     pub async fn survey_any(&self) -> Result<Survey, ClientError> {
-        self.get(DIAGNOSE_PATH, SURVEY_BYTES_MAX, parse_survey)
-            .await
+        self.get(DIAGNOSE, SURVEY_BYTES_MAX, parse_survey).await
     }
 
     /// Starts a search of the audit log of the configured server with this `index`. The caller must
@@ -94,7 +94,7 @@ impl Client {
         index: usize,
         query: &AuditQuery,
     ) -> Result<LogStream<SearchPart>, ClientError> {
-        let mut call = Call::new(Method::POST, AUDIT_SEARCH_PATH).with_body(to_go_json(query));
+        let mut call = Call::new(Method::POST, routes::LOG_SEARCH).with_body(to_go_json(query));
         call.timeout = None;
         let response = self
             .attempt_with(&self.transport, &self.endpoints[index], &call)
@@ -113,7 +113,7 @@ fn late_response(endpoint: &Endpoint) -> ClientError {
     let cause = format!("no response within {SHORT_TIMEOUT:?}");
     ClientError::timeout(
         go_method(&Method::GET),
-        format!("{}{DIAGNOSE_PATH}", endpoint.text),
+        format!("{}{DIAGNOSE}", endpoint.text),
         Resolver::system().explain(&endpoint.dialed_host, cause),
     )
 }

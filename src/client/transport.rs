@@ -11,6 +11,7 @@ use keswick_resolver::HttpResolver;
 use keswick_wire::cluster::is_cluster_only_path;
 use keswick_wire::error::{NO_EFFECT_HEADER, NOT_ALLOWED, ROUTE_NOT_FOUND, error_message};
 use keswick_wire::key::DOTTED_NAMES_HEADER;
+use keswick_wire::routes;
 use reqwest::header::{CONTENT_TYPE, LAST_MODIFIED, LOCATION};
 use reqwest::redirect::Policy;
 use reqwest::{Method, Response, StatusCode, Url};
@@ -39,18 +40,18 @@ const ERROR_BYTES_MAX: usize = 1 << 20;
 
 /// Operations below `/v1/key/` that MinIO KES and the first release don't have.
 const NEWER_KEY_OPERATIONS: [&str; 12] = [
-    "rewrap",
-    "rotate",
-    "schedule",
-    "disable",
-    "enable",
-    "remove",
-    "restore",
-    "purge",
-    "deleted",
-    "create-signing",
-    "sign",
-    "verify",
+    routes::KEY_REWRAP,
+    routes::KEY_ROTATE,
+    routes::KEY_SCHEDULE,
+    routes::KEY_DISABLE,
+    routes::KEY_ENABLE,
+    routes::KEY_REMOVE,
+    routes::KEY_RESTORE,
+    routes::KEY_PURGE,
+    routes::KEY_DELETED,
+    routes::KEY_CREATE_SIGNING,
+    routes::KEY_SIGN,
+    routes::KEY_VERIFY,
 ];
 
 /// Operations below `/v1/key/` that have a body, but change nothing.
@@ -262,11 +263,13 @@ fn redirect_target(
 
 /// Returns the segment of `path` after `/v1/key/`, or `None` for any other path.
 fn key_operation(path: &str) -> Option<&str> {
-    path.strip_prefix("/v1/key/")?.split('/').next()
+    path.strip_prefix(routes::KEY_PREFIX)?.split('/').next()
 }
 
 fn is_newer_key_path(path: &str) -> bool {
-    key_operation(path).is_some_and(|operation| NEWER_KEY_OPERATIONS.contains(&operation))
+    NEWER_KEY_OPERATIONS
+        .iter()
+        .any(|route| path.starts_with(route))
 }
 
 fn refused_redirect(call: &Call, endpoint: &Endpoint, location: &str) -> ClientError {

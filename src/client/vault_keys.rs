@@ -2,6 +2,7 @@
 
 use keswick_base::secret::SecretBytes;
 use keswick_wire::error::KEY_NOT_FOUND;
+use keswick_wire::routes;
 use keswick_wire::transit::{
     BackupRequest, COMPARE_BACKUP_QUERY, COMPARE_SIGNING_BACKUP_QUERY, IMPORT_BACKUP_QUERY,
     TransitQuery,
@@ -19,7 +20,7 @@ impl Client {
         backup: &BackupRequest,
     ) -> Result<(), ClientError> {
         self.send_expecting_success(call(
-            "/v1/key/import/",
+            routes::KEY_IMPORT,
             name,
             IMPORT_BACKUP_QUERY,
             backup.encode(),
@@ -42,7 +43,7 @@ impl Client {
         };
 
         match self
-            .send_expecting_success(call("/v1/key/import/", name, query, backup.encode())?)
+            .send_expecting_success(call(routes::KEY_IMPORT, name, query, backup.encode())?)
             .await
         {
             Err(error) if error.is_api(404, KEY_NOT_FOUND) => Ok(false),
@@ -73,7 +74,7 @@ impl Client {
             context_bytes: context.len().try_into().unwrap_or(u32::MAX),
         };
         let call = call(
-            "/v1/key/decrypt/",
+            routes::KEY_DECRYPT,
             name,
             &query.to_string(),
             request::decrypt(ciphertext, context),

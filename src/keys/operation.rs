@@ -10,6 +10,7 @@ pub use keswick_keystore::command::{
 };
 use keswick_keystore::versions::RemovedKeySummary;
 use keswick_state_machine::KeyEdit;
+use keswick_wire::routes;
 use keswick_wire::signing::SignatureRequest;
 
 use crate::error::KeyError;
@@ -66,27 +67,27 @@ impl Operation {
     /// this KES API path, regardless of the front end.
     pub const fn path(self) -> &'static str {
         match self {
-            Self::Create => "/v1/key/create/",
-            Self::Import => "/v1/key/import/",
-            Self::Describe => "/v1/key/describe/",
-            Self::List => "/v1/key/list/",
-            Self::Delete => "/v1/key/delete/",
-            Self::Generate => "/v1/key/generate/",
-            Self::Encrypt => "/v1/key/encrypt/",
-            Self::Decrypt => "/v1/key/decrypt/",
-            Self::Hmac => "/v1/key/hmac/",
-            Self::Rotate => "/v1/key/rotate/",
-            Self::Rewrap => "/v1/key/rewrap/",
-            Self::Schedule => "/v1/key/schedule/",
-            Self::Disable => "/v1/key/disable/",
-            Self::Enable => "/v1/key/enable/",
-            Self::Remove => "/v1/key/remove/",
-            Self::Restore => "/v1/key/restore/",
-            Self::Purge => "/v1/key/purge/",
-            Self::ListDeleted => "/v1/key/deleted/",
-            Self::Edit => "/v1/key/edit/",
-            Self::Sign => "/v1/key/sign/",
-            Self::Verify => "/v1/key/verify/",
+            Self::Create => routes::KEY_CREATE,
+            Self::Import => routes::KEY_IMPORT,
+            Self::Describe => routes::KEY_DESCRIBE,
+            Self::List => routes::KEY_LIST,
+            Self::Delete => routes::KEY_DELETE,
+            Self::Generate => routes::KEY_GENERATE,
+            Self::Encrypt => routes::KEY_ENCRYPT,
+            Self::Decrypt => routes::KEY_DECRYPT,
+            Self::Hmac => routes::KEY_HMAC,
+            Self::Rotate => routes::KEY_ROTATE,
+            Self::Rewrap => routes::KEY_REWRAP,
+            Self::Schedule => routes::KEY_SCHEDULE,
+            Self::Disable => routes::KEY_DISABLE,
+            Self::Enable => routes::KEY_ENABLE,
+            Self::Remove => routes::KEY_REMOVE,
+            Self::Restore => routes::KEY_RESTORE,
+            Self::Purge => routes::KEY_PURGE,
+            Self::ListDeleted => routes::KEY_DELETED,
+            Self::Edit => routes::KEY_EDIT,
+            Self::Sign => routes::KEY_SIGN,
+            Self::Verify => routes::KEY_VERIFY,
         }
     }
 

@@ -15,6 +15,7 @@ use keswick_cluster::{replicated_policies, replicated_update};
 use keswick_config::Config;
 use keswick_raft::{ClusterError, RaftHandle};
 use keswick_wire::kv::SECRET_RIGHTS_PATH;
+use keswick_wire::routes;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -57,7 +58,7 @@ pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<Poli
 pub(crate) fn grant_key_access(config: &Config) -> bool {
     let mut rules = config.policies.iter().flat_map(|policy| &policy.allow);
     rules.any(|rule| {
-        ["/v1/key/", SECRET_RIGHTS_PATH].iter().any(|path| {
+        [routes::KEY_PREFIX, SECRET_RIGHTS_PATH].iter().any(|path| {
             rule.starts_with(path)
                 || rule
                     .strip_suffix('*')

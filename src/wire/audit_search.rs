@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::released_texts::is_retention_gap;
 
-/// Path of the route that searches the audit log of one server.
-pub const AUDIT_SEARCH_PATH: &str = "/v1/log/search";
-
 /// Value of `policy` in the records of the admin. No policy can have this name.
 pub const ADMIN_POLICY: &str = "(admin)";
 

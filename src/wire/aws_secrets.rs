@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::status::reader;
 
-/// Path of the route.
-pub const AWS_SECRETS_PATH: &str = "/v1/identity/aws-secrets";
-
 /// Start of the optional query that names the expected `aws_kms.clients_key`. Servers that don't
 /// know the query ignore it.
 pub const CLIENTS_KEY_QUERY: &str = "clients_key=";

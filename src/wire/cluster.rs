@@ -10,6 +10,7 @@ use crate::go_json;
 use crate::object::{self, Members, is_field};
 use crate::released_texts;
 use crate::request::InvalidBody;
+use crate::routes;
 use crate::status::reader;
 
 /// Header with which an edge server names the cluster that has its keys. A cluster that stores its
@@ -24,11 +25,11 @@ pub const REQUIRED_ROOT_KEYS_HEADER: &str = "kes-required-root-keys";
 
 /// Path prefixes of the routes that only cluster nodes serve.
 const CLUSTER_ONLY_PATHS: [&str; 5] = [
-    "/v1/cluster/",
-    "/v1/policy/write/",
-    "/v1/policy/assign/",
-    "/v1/policy/delete/",
-    "/v1/identity/delete/",
+    routes::CLUSTER_PREFIX,
+    routes::POLICY_WRITE,
+    routes::POLICY_ASSIGN,
+    routes::POLICY_DELETE,
+    routes::IDENTITY_DELETE,
 ];
 
 /// Content type of the response of `/v1/cluster/snapshot`.

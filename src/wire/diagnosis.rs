@@ -21,12 +21,6 @@ pub use self::secrets::{
 pub use self::snapshots::{BucketEncryption, ScheduledSnapshots, SnapshotFile, SnapshotState};
 use crate::status::{CacheStatus, KeystoreStatus, reader};
 
-/// Path of the route that returns a [`Survey`].
-pub const DIAGNOSE_PATH: &str = "/v1/diagnose";
-
-/// Path of the route that returns a [`Survey`] with the [`BundleFiles`] of each node.
-pub const BUNDLE_PATH: &str = "/v1/diagnose/bundle";
-
 /// How much of a [`NodeReport`] is filled in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReportScope {

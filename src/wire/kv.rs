@@ -7,18 +7,6 @@ use keswick_base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// Route that lists secrets. Its query has `kind`, `prefix` and `continue_at`.
-pub const LIST_SECRETS_PATH: &str = "/v1/cluster/kv/list";
-
-/// Route that restores a removed secret or a destroyed version.
-pub const RESTORE_SECRET_PATH: &str = "/v1/cluster/kv/restore/";
-
-/// Route that purges a removed secret or a destroyed version.
-pub const PURGE_SECRET_PATH: &str = "/v1/cluster/kv/purge/";
-
-/// Route that imports a secret with all its versions.
-pub const IMPORT_SECRET_PATH: &str = "/v1/cluster/kv/import/";
-
 /// Query with which an import only compares.
 pub const DRY_RUN: &str = "dry_run";
 

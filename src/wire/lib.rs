@@ -24,6 +24,7 @@ pub mod released_texts;
 pub mod reload;
 pub mod request;
 pub mod response;
+pub mod routes;
 pub mod signing;
 pub mod status;
 pub mod transit;

@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::status::reader;
 
-/// Path of the route that makes a server read its configuration files again.
-pub const RELOAD_PATH: &str = "/v1/reload";
-
 /// HTTP status of a [`ReloadReport`] whose result is not [`ReloadResult::Applied`].
 pub const NOT_APPLIED_STATUS: u16 = 409;
 

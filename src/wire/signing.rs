@@ -6,10 +6,6 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::object;
 use crate::status::reader;
 
-/// Path of the route that creates a signing key. Older servers would ignore a type in a request to
-/// `/v1/key/create/`, and create an encryption key.
-pub const CREATE_SIGNING_KEY_PATH: &str = "/v1/key/create-signing/";
-
 /// Request body of `/v1/key/create-signing/`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

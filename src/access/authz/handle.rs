@@ -10,8 +10,8 @@ use keswick_base::identity::Identity;
 use keswick_base::tasks::published::Published;
 use keswick_base::text::redaction::redact_name;
 use keswick_wire::audit_search::ADMIN_POLICY;
-use keswick_wire::diagnosis::DIAGNOSE_PATH;
 use keswick_wire::kv::SECRET_RIGHTS_PATH;
+use keswick_wire::routes;
 use tokio::sync::Semaphore;
 
 use super::pattern::Pattern;
@@ -192,7 +192,7 @@ impl Authorizer {
     pub(crate) fn is_monitor(&self, identity: &Identity) -> bool {
         let source = self.cluster.source.get();
         source.is_some_and(|source| source.is_member())
-            && self.authorize(identity, DIAGNOSE_PATH).is_ok()
+            && self.authorize(identity, routes::DIAGNOSE).is_ok()
     }
 
     /// Returns whether `identity` is the admin or has a policy.

@@ -2,6 +2,7 @@
 //! request that no rule allows is denied.
 
 use keswick_wire::kv::{SECRET_RIGHTS_PATH, SecretRight};
+use keswick_wire::routes;
 
 use crate::authz::pattern::Pattern;
 
@@ -101,29 +102,32 @@ impl Policy {
 /// Returns the byte offset in `path` of the key name or list prefix. Returns `None` if the path is
 /// not a key route.
 fn key_name_at(path: &str) -> Option<usize> {
-    const KEYS: &str = "/v1/key/";
-    let operation = path.strip_prefix(KEYS)?.find('/')?;
-    Some(KEYS.len() + operation + 1)
+    let operation = path.strip_prefix(routes::KEY_PREFIX)?.find('/')?;
+    Some(routes::KEY_PREFIX.len() + operation + 1)
 }
 
 /// Operations that an allow rule must name explicitly. Wildcard rules such as `/v1/key/*` don't
 /// grant them, because those rules may predate the operations.
 const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 11] = [
-    b"/v1/key/rotate",
-    b"/v1/key/rewrap",
-    b"/v1/key/schedule",
-    b"/v1/key/disable",
-    b"/v1/key/enable",
-    b"/v1/key/remove",
-    b"/v1/key/restore",
-    b"/v1/key/purge",
-    b"/v1/key/deleted",
-    b"/v1/key/edit",
-    b"/v1/key/sign",
+    without_final_slash(routes::KEY_ROTATE),
+    without_final_slash(routes::KEY_REWRAP),
+    without_final_slash(routes::KEY_SCHEDULE),
+    without_final_slash(routes::KEY_DISABLE),
+    without_final_slash(routes::KEY_ENABLE),
+    without_final_slash(routes::KEY_REMOVE),
+    without_final_slash(routes::KEY_RESTORE),
+    without_final_slash(routes::KEY_PURGE),
+    without_final_slash(routes::KEY_DELETED),
+    without_final_slash(routes::KEY_EDIT),
+    without_final_slash(routes::KEY_SIGN),
 ];
 
+const fn without_final_slash(route: &str) -> &[u8] {
+    route.as_bytes().split_at(route.len() - 1).0
+}
+
 /// The only cluster route that is not the admin's alone. No wildcard grants it.
-const CLUSTER_STATUS: &[u8] = b"/v1/cluster/status";
+const CLUSTER_STATUS: &[u8] = routes::CLUSTER_STATUS.as_bytes();
 
 /// Returns whether any of the given allow rules grants access to `path`.
 ///

@@ -1,6 +1,7 @@
 //! The operations of the KES API, and their properties.
 
-use keswick_wire::kv::{IMPORT_SECRET_PATH, PURGE_SECRET_PATH, RESTORE_SECRET_PATH, SecretRight};
+use keswick_wire::kv::SecretRight;
+use keswick_wire::routes;
 
 /// What a route does. Each operation has one handler.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -74,9 +75,9 @@ impl Operation {
             Self::Key(operation) => operation.key_name_offset(path),
             Self::CreateSigningKey => keswick_keys::Operation::Create.key_name_offset(path),
             Self::Secret(right) => Some(right.path().len()),
-            Self::RestoreSecret => Some(RESTORE_SECRET_PATH.len()),
-            Self::PurgeSecret => Some(PURGE_SECRET_PATH.len()),
-            Self::ImportSecret => Some(IMPORT_SECRET_PATH.len()),
+            Self::RestoreSecret => Some(routes::CLUSTER_KV_RESTORE.len()),
+            Self::PurgeSecret => Some(routes::CLUSTER_KV_PURGE.len()),
+            Self::ImportSecret => Some(routes::CLUSTER_KV_IMPORT.len()),
             _ => None,
         }
     }

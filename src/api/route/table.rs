@@ -5,15 +5,9 @@ use std::time::Duration;
 use keswick_access::Access;
 use keswick_crypto::at_rest::SNAPSHOT_HEAD_BYTES;
 use keswick_telemetry::metrics::MeasuredRoute;
-use keswick_wire::audit_search::AUDIT_SEARCH_PATH;
-use keswick_wire::aws_secrets::AWS_SECRETS_PATH;
 use keswick_wire::cluster::RESTORE_CHUNK_BYTES_MAX;
-use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH};
-use keswick_wire::kv::{
-    IMPORT_SECRET_PATH, LIST_SECRETS_PATH, PURGE_SECRET_PATH, RESTORE_SECRET_PATH, SecretRight,
-};
-use keswick_wire::reload::RELOAD_PATH;
-use keswick_wire::signing::CREATE_SIGNING_KEY_PATH;
+use keswick_wire::kv::SecretRight;
+use keswick_wire::routes;
 
 use super::Operation;
 use crate::limits::{BODY_BYTES_MAX, DECRYPT_BODY_BYTES_MAX};
@@ -199,43 +193,43 @@ pub(crate) static ROUTES: [Route; 81] = [
         ..route(
             Operation::CreateSigningKey,
             "PUT",
-            CREATE_SIGNING_KEY_PATH,
+            routes::KEY_CREATE_SIGNING,
             CHANGE_BYTES_MAX,
         )
     },
     Route {
         access: Access::Public,
-        ..server_route(Operation::Version, "/version", 10, false)
+        ..server_route(Operation::Version, routes::VERSION, 10, false)
     },
     Route {
         access: Access::Public,
-        ..server_route(Operation::Live, "/v1/live", 10, true)
+        ..server_route(Operation::Live, routes::LIVE, 10, true)
     },
-    server_route(Operation::Ready, "/v1/ready", 15, true),
-    server_route(Operation::Status, "/v1/status", 15, true),
-    server_route(Operation::Metrics, "/v1/metrics", 15, true),
-    server_route(Operation::ListRoutes, "/v1/api", 10, true),
-    server_route(Operation::Diagnose, DIAGNOSE_PATH, 15, false),
+    server_route(Operation::Ready, routes::READY, 15, true),
+    server_route(Operation::Status, routes::STATUS, 15, true),
+    server_route(Operation::Metrics, routes::METRICS, 15, true),
+    server_route(Operation::ListRoutes, routes::API, 10, true),
+    server_route(Operation::Diagnose, routes::DIAGNOSE, 15, false),
     Route {
         access: Access::Admin,
-        ..server_route(Operation::SupportBundle, BUNDLE_PATH, 15, false)
+        ..server_route(Operation::SupportBundle, routes::DIAGNOSE_BUNDLE, 15, false)
     },
-    route(Operation::DescribePolicy, "GET", "/v1/policy/describe/", 0),
-    route(Operation::ReadPolicy, "GET", "/v1/policy/read/", 0),
-    route(Operation::ListPolicies, "GET", "/v1/policy/list/", 0),
+    route(Operation::DescribePolicy, "GET", routes::POLICY_DESCRIBE, 0),
+    route(Operation::ReadPolicy, "GET", routes::POLICY_READ, 0),
+    route(Operation::ListPolicies, "GET", routes::POLICY_LIST, 0),
     route(
         Operation::DescribeIdentity,
         "GET",
-        "/v1/identity/describe/",
+        routes::IDENTITY_DESCRIBE,
         0,
     ),
-    route(Operation::ListIdentities, "GET", "/v1/identity/list/", 0),
+    route(Operation::ListIdentities, "GET", routes::IDENTITY_LIST, 0),
     Route {
         access: Access::Identified,
         ..route(
             Operation::DescribeSelf,
             "GET",
-            "/v1/identity/self/describe",
+            routes::IDENTITY_SELF_DESCRIBE,
             0,
         )
     },
@@ -243,85 +237,90 @@ pub(crate) static ROUTES: [Route; 81] = [
         method: "POST",
         access: Access::ConfiguredAdmin,
         body_bytes_max: CHANGE_BYTES_MAX,
-        ..server_route(Operation::ChangeAwsSecrets, AWS_SECRETS_PATH, 60, false)
+        ..server_route(
+            Operation::ChangeAwsSecrets,
+            routes::IDENTITY_AWS_SECRETS,
+            60,
+            false,
+        )
     },
-    server_route(Operation::ErrorLog, "/v1/log/error", 0, false),
-    server_route(Operation::AuditLog, "/v1/log/audit", 0, false),
+    server_route(Operation::ErrorLog, routes::LOG_ERROR, 0, false),
+    server_route(Operation::AuditLog, routes::LOG_AUDIT, 0, false),
     Route {
         method: "POST",
         access: Access::Admin,
         body_bytes_max: CHANGE_BYTES_MAX,
-        ..server_route(Operation::SearchAuditLog, AUDIT_SEARCH_PATH, 15, false)
+        ..server_route(Operation::SearchAuditLog, routes::LOG_SEARCH, 15, false)
     },
     Route {
         method: "PUT",
         access: Access::Admin,
         body_bytes_max: 4096,
-        ..server_route(Operation::LogLevel, "/v1/log/level", 15, false)
+        ..server_route(Operation::LogLevel, routes::LOG_LEVEL, 15, false)
     },
     Route {
         method: "POST",
         access: Access::Admin,
-        ..server_route(Operation::Reload, RELOAD_PATH, 60, false)
+        ..server_route(Operation::Reload, routes::RELOAD, 60, false)
     },
     Route {
         access: Access::Authorized,
-        ..cluster_route(Operation::ClusterStatus, "GET", "/v1/cluster/status", 15)
+        ..cluster_route(Operation::ClusterStatus, "GET", routes::CLUSTER_STATUS, 15)
     },
     cluster_route(
         Operation::BootstrapCluster,
         "POST",
-        "/v1/cluster/bootstrap",
+        routes::CLUSTER_BOOTSTRAP,
         60,
     ),
-    member_route(Operation::JoinCluster, "/v1/cluster/join"),
-    member_route(Operation::PromoteMember, "/v1/cluster/promote/"),
-    member_route(Operation::RemoveMember, "/v1/cluster/remove/"),
-    member_route(Operation::LeaveCluster, "/v1/cluster/leave"),
+    member_route(Operation::JoinCluster, routes::CLUSTER_JOIN),
+    member_route(Operation::PromoteMember, routes::CLUSTER_PROMOTE),
+    member_route(Operation::RemoveMember, routes::CLUSTER_REMOVE),
+    member_route(Operation::LeaveCluster, routes::CLUSTER_LEAVE),
     cluster_route(
         Operation::ReplaceMember,
         "POST",
-        "/v1/cluster/replace/",
+        routes::CLUSTER_REPLACE,
         120,
     ),
     Route {
         access: Access::ConfiguredAdmin,
-        ..member_route(Operation::AddAdmin, "/v1/cluster/admin/add/")
+        ..member_route(Operation::AddAdmin, routes::CLUSTER_ADMIN_ADD)
     },
     cluster_route(
         Operation::EraseDeletedKeys,
         "POST",
-        "/v1/cluster/erase",
+        routes::CLUSTER_ERASE,
         120,
     ),
-    cluster_route(Operation::DemoteMember, "POST", "/v1/cluster/demote/", 120),
+    cluster_route(Operation::DemoteMember, "POST", routes::CLUSTER_DEMOTE, 120),
     cluster_route(
         Operation::TransferLeadership,
         "POST",
-        "/v1/cluster/transfer-leadership/",
+        routes::CLUSTER_TRANSFER_LEADERSHIP,
         120,
     ),
     cluster_route(
         Operation::EndTakeover,
         "POST",
-        "/v1/cluster/end-takeover",
+        routes::CLUSTER_END_TAKEOVER,
         120,
     ),
     cluster_route(
         Operation::AddEssentialKey,
         "POST",
-        "/v1/cluster/essential-key/add/",
+        routes::CLUSTER_ESSENTIAL_KEY_ADD,
         120,
     ),
     member_route(
         Operation::RemoveEssentialKey,
-        "/v1/cluster/essential-key/remove/",
+        routes::CLUSTER_ESSENTIAL_KEY_REMOVE,
     ),
-    cluster_route(Operation::SaveSnapshot, "GET", "/v1/cluster/snapshot", 60),
+    cluster_route(Operation::SaveSnapshot, "GET", routes::CLUSTER_SNAPSHOT, 60),
     cluster_route(
         Operation::SaveSnapshotAlone,
         "GET",
-        "/v1/cluster/snapshot/alone",
+        routes::CLUSTER_SNAPSHOT_ALONE,
         60,
     ),
     Route {
@@ -329,7 +328,7 @@ pub(crate) static ROUTES: [Route; 81] = [
         ..cluster_route(
             Operation::InspectSnapshot,
             "POST",
-            "/v1/cluster/snapshot/inspect",
+            routes::CLUSTER_SNAPSHOT_INSPECT,
             15,
         )
     },
@@ -338,7 +337,7 @@ pub(crate) static ROUTES: [Route; 81] = [
         ..cluster_route(
             Operation::BeginRestore,
             "POST",
-            "/v1/cluster/restore/begin",
+            routes::CLUSTER_RESTORE_BEGIN,
             15,
         )
     },
@@ -347,7 +346,7 @@ pub(crate) static ROUTES: [Route; 81] = [
         ..cluster_route(
             Operation::RestoreData,
             "PUT",
-            "/v1/cluster/restore/data/",
+            routes::CLUSTER_RESTORE_DATA,
             15,
         )
     },
@@ -356,68 +355,83 @@ pub(crate) static ROUTES: [Route; 81] = [
         ..cluster_route(
             Operation::CommitRestore,
             "POST",
-            "/v1/cluster/restore/commit/",
+            routes::CLUSTER_RESTORE_COMMIT,
             30 * 60,
         )
     },
-    cluster_route(Operation::BeginMerge, "POST", "/v1/cluster/merge/begin", 15),
+    cluster_route(
+        Operation::BeginMerge,
+        "POST",
+        routes::CLUSTER_MERGE_BEGIN,
+        15,
+    ),
     cluster_route(
         Operation::CompareMerge,
         "POST",
-        "/v1/cluster/merge/compare/",
+        routes::CLUSTER_MERGE_COMPARE,
         30 * 60,
     ),
     cluster_route(
         Operation::CommitMerge,
         "POST",
-        "/v1/cluster/merge/commit/",
+        routes::CLUSTER_MERGE_COMMIT,
         30 * 60,
     ),
     cluster_route(
         Operation::RotateRootKey,
         "POST",
-        "/v1/cluster/root-key/rotate",
+        routes::CLUSTER_ROOT_KEY_ROTATE,
         30 * 60,
     ),
-    cluster_route(Operation::Migrate, "POST", "/v1/cluster/migrate/", 60),
-    cluster_route(Operation::RaiseLevel, "POST", "/v1/cluster/upgrade", 15),
+    cluster_route(Operation::Migrate, "POST", routes::CLUSTER_MIGRATE, 60),
+    cluster_route(Operation::RaiseLevel, "POST", routes::CLUSTER_UPGRADE, 15),
     // This route needs no permission, because the key share itself is the credential.
     Route {
         access: Access::Identified,
         body_bytes_max: KEY_SHARE_BYTES_MAX,
-        ..cluster_route(Operation::Unseal, "POST", "/v1/cluster/unseal", 15)
+        ..cluster_route(Operation::Unseal, "POST", routes::CLUSTER_UNSEAL, 15)
     },
     policy_route(
         Operation::WritePolicy,
         "POST",
-        "/v1/policy/write/",
+        routes::POLICY_WRITE,
         POLICY_BODY_BYTES_MAX,
     ),
     policy_route(
         Operation::AssignPolicy,
         "POST",
-        "/v1/policy/assign/",
+        routes::POLICY_ASSIGN,
         ASSIGN_BODY_BYTES_MAX,
     ),
-    policy_route(Operation::DeletePolicy, "DELETE", "/v1/policy/delete/", 0),
+    policy_route(Operation::DeletePolicy, "DELETE", routes::POLICY_DELETE, 0),
     policy_route(
         Operation::DeleteIdentity,
         "DELETE",
-        "/v1/identity/delete/",
+        routes::IDENTITY_DELETE,
         0,
     ),
-    cluster_route(Operation::ListSecrets, "GET", LIST_SECRETS_PATH, 15),
+    cluster_route(Operation::ListSecrets, "GET", routes::CLUSTER_KV_LIST, 15),
     Route {
         body_bytes_max: CHANGE_BYTES_MAX,
-        ..cluster_route(Operation::RestoreSecret, "POST", RESTORE_SECRET_PATH, 15)
+        ..cluster_route(
+            Operation::RestoreSecret,
+            "POST",
+            routes::CLUSTER_KV_RESTORE,
+            15,
+        )
     },
     Route {
         body_bytes_max: CHANGE_BYTES_MAX,
-        ..cluster_route(Operation::PurgeSecret, "POST", PURGE_SECRET_PATH, 25)
+        ..cluster_route(Operation::PurgeSecret, "POST", routes::CLUSTER_KV_PURGE, 25)
     },
     Route {
         body_bytes_max: SECRET_IMPORT_BYTES_MAX,
-        ..cluster_route(Operation::ImportSecret, "POST", IMPORT_SECRET_PATH, 15)
+        ..cluster_route(
+            Operation::ImportSecret,
+            "POST",
+            routes::CLUSTER_KV_IMPORT,
+            15,
+        )
     },
     secret_route(SecretRight::Read, "GET"),
     secret_route(SecretRight::List, "LIST"),

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use keswick_access::Access;
 use keswick_login::{Logins, Mount};
+use keswick_wire::routes;
 use keswick_wire::transit::weak;
 
 use super::kv::route::{self as kv, KV_ROUTES, KvMatch, KvOperation, split_mount};
@@ -442,10 +443,10 @@ pub(super) fn transit_route<'a>(call: TransitOperation, name: &str) -> TransitRo
     let path = match operation {
         Operation::Key(operation) => Cow::Owned(operation.path_of(name)),
         Operation::Secret(right) => Cow::Owned([right.path(), name].concat()),
-        Operation::Ready => Cow::Borrowed("/v1/ready"),
+        Operation::Ready => Cow::Borrowed(routes::READY),
         _ => Cow::Borrowed(
             call.own_policy_path()
-                .unwrap_or("/v1/identity/self/describe"),
+                .unwrap_or(routes::IDENTITY_SELF_DESCRIBE),
         ),
     };
 

@@ -15,6 +15,7 @@ use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::KeyEditRequest;
 use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
+use keswick_wire::routes;
 use tokio::time::timeout;
 
 use super::preset::{Preset, default_key, default_key_rule, keys_of, recorded_default_key};
@@ -44,12 +45,12 @@ impl DefaultKeys {
         let user = client.describe_self().await.ok()?;
         let rights = Policy::new(user.allow.0, user.deny.0);
         let may_call = |path: &str| user.admin || rights.allows(path);
-        if !may_call("/v1/policy/list/*") {
+        if !may_call(&format!("{}*", routes::POLICY_LIST)) {
             return None;
         }
 
         let mut names = client.list_policies("*").await.ok()?;
-        names.retain(|name| may_call(&format!("/v1/policy/read/{name}")));
+        names.retain(|name| may_call(&format!("{}{name}", routes::POLICY_READ)));
 
         let requests = names.iter().map(|name| client.get_policy(name));
         let mut policies = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS);

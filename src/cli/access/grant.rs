@@ -13,6 +13,7 @@ use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
 use keswick_wire::kv::SECRET_RIGHTS_PATH;
 use keswick_wire::policy::{Patterns, PolicyResponse};
 use keswick_wire::policy_request::WritePolicyRequest;
+use keswick_wire::routes;
 use serde_json::json;
 
 use super::args::GrantArgs;
@@ -309,7 +310,7 @@ impl Wanted {
     }
 
     fn allows_key(&self, key: &str) -> bool {
-        self.allows(&format!("/v1/key/generate/{key}"))
+        self.allows(&format!("{}{key}", routes::KEY_GENERATE))
     }
 
     fn allows(&self, path: &str) -> bool {
@@ -352,7 +353,7 @@ impl Wanted {
     fn warn_if_probe_key_is_denied(&self) {
         const KEY: &str = "rustfs-internal-kms-probe";
 
-        if self.preset == Preset::RustFs && !self.allows(&format!("/v1/key/create/{KEY}")) {
+        if self.preset == Preset::RustFs && !self.allows(&format!("{}{KEY}", routes::KEY_CREATE)) {
             let warning = format!("the health check of RustFS needs '{KEY}'; add it to '--keys'");
             print_labeled_error("WARNING:", &warning);
         }
@@ -381,12 +382,12 @@ impl Wanted {
     async fn warn_of_wrong_purposes(&self, client: &Client) {
         let purposes = [
             (
-                "/v1/key/generate/",
+                routes::KEY_GENERATE,
                 false,
                 "a signing key, which needs '--preset sign'",
             ),
             (
-                "/v1/key/sign/",
+                routes::KEY_SIGN,
                 true,
                 "an encryption key, which cannot sign",
             ),
@@ -418,7 +419,7 @@ fn check_patterns_are_known(
     kv: &[&str],
 ) -> Result<(), &'static str> {
     let has_rules = |path| policy.allow.0.iter().any(|rule| rule.starts_with(path));
-    let loses_keys = keys.is_empty() && has_rules("/v1/key/");
+    let loses_keys = keys.is_empty() && has_rules(routes::KEY_PREFIX);
     let loses_secrets = kv.is_empty() && has_rules(SECRET_RIGHTS_PATH) && !policy.kv_rules_inactive;
 
     match loses_keys || loses_secrets {

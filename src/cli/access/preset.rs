@@ -6,13 +6,12 @@ use keswick_base::name::is_valid_key_name;
 use keswick_base::text::quoting::quote;
 use keswick_base::text::user_input;
 use keswick_wire::policy::{Patterns, PolicyResponse};
+use keswick_wire::routes;
 
 use super::secrets;
 
 /// The route with which a sidecar checks the nodes. The preset `encrypt` may include it.
-pub(super) const SIDECAR_RULE: &str = "/v1/status";
-
-const LIST_ROUTE: &str = "/v1/key/list/";
+pub(super) const SIDECAR_RULE: &str = routes::STATUS;
 
 /// The kind of application, which decides what it may do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -102,35 +101,58 @@ impl Preset {
 
     /// Returns the paths that the application may request for the `keys` and the KV `secrets`.
     pub(super) fn allowed_paths(self, keys: &[&str], secrets: &[&str]) -> Patterns {
+        let list_all = format!("{}*", routes::KEY_LIST);
         let (operations, others): (&[&str], &[&str]) = match self {
-            Self::Encrypt => (&["generate", "encrypt", "decrypt"], &[]),
-            Self::Sign => (&["sign", "verify", "describe"], &[]),
+            Self::Encrypt => (
+                &[
+                    routes::KEY_GENERATE,
+                    routes::KEY_ENCRYPT,
+                    routes::KEY_DECRYPT,
+                ],
+                &[],
+            ),
+            Self::Sign => (
+                &[routes::KEY_SIGN, routes::KEY_VERIFY, routes::KEY_DESCRIBE],
+                &[],
+            ),
             Self::RustFs => (
-                &["create", "describe", "list", "encrypt", "decrypt", "rotate"],
+                &[
+                    routes::KEY_CREATE,
+                    routes::KEY_DESCRIBE,
+                    routes::KEY_LIST,
+                    routes::KEY_ENCRYPT,
+                    routes::KEY_DECRYPT,
+                    routes::KEY_ROTATE,
+                ],
                 &[],
             ),
             Self::Admin => (&[], &[]),
             Self::Monitor => (
                 &[],
                 &[
-                    "/v1/status",
-                    "/v1/ready",
-                    "/v1/metrics",
-                    "/v1/api",
-                    "/v1/diagnose",
-                    "/v1/cluster/status",
+                    routes::STATUS,
+                    routes::READY,
+                    routes::METRICS,
+                    routes::API,
+                    routes::DIAGNOSE,
+                    routes::CLUSTER_STATUS,
                 ],
             ),
             Self::ObjectStore => (
-                &["create", "generate", "decrypt", "describe", "hmac"],
-                &["/v1/key/list/*", "/v1/status", "/v1/metrics", "/v1/api"],
+                &[
+                    routes::KEY_CREATE,
+                    routes::KEY_GENERATE,
+                    routes::KEY_DECRYPT,
+                    routes::KEY_DESCRIBE,
+                    routes::KEY_HMAC,
+                ],
+                &[&list_all, routes::STATUS, routes::METRICS, routes::API],
             ),
         };
 
-        let for_keys = operations.iter().flat_map(|operation| {
-            keys.iter()
-                .map(move |key| format!("/v1/key/{operation}/{key}"))
-        });
+        let for_keys = operations
+            .iter()
+            .flat_map(|operation| keys.iter().map(move |key| format!("{operation}{key}")));
         Patterns(
             for_keys
                 .chain(secrets::rules(secrets))
@@ -152,7 +174,7 @@ pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
         Vec::from_iter(patterns.filter(|pattern| is_valid_pattern(pattern)))
     };
 
-    let found = ["/v1/key/generate/", "/v1/key/sign/", "/v1/key/rotate/"].map(keys_for);
+    let found = [routes::KEY_GENERATE, routes::KEY_SIGN, routes::KEY_ROTATE].map(keys_for);
     found
         .into_iter()
         .find(|keys| !keys.is_empty())
@@ -192,7 +214,7 @@ pub(super) fn default_key(pattern: &str) -> String {
 /// Returns the rule that records `key` as an object store's default key. It grants nothing, because
 /// the preset allows every listing.
 pub(super) fn default_key_rule(key: &str) -> String {
-    format!("{LIST_ROUTE}{key}")
+    format!("{}{key}", routes::KEY_LIST)
 }
 
 /// Returns the key of the [`default_key_rule`] among `rules`, or `None` if they record no key.
@@ -200,7 +222,7 @@ pub(super) fn recorded_default_key(rules: &Patterns) -> Option<&str> {
     let listed = rules
         .0
         .iter()
-        .filter_map(|rule| rule.strip_prefix(LIST_ROUTE));
+        .filter_map(|rule| rule.strip_prefix(routes::KEY_LIST));
     match Vec::from_iter(listed)[..] {
         ["*", key] if is_valid_key_name(key) => Some(key),
         _ => None,

@@ -13,6 +13,7 @@ use keswick_base::text::duration::GoDuration;
 use keswick_base::text::redaction::has_key_prefix;
 use keswick_wire::audit_search::admin_of_policy;
 use keswick_wire::kv::SecretRight;
+use keswick_wire::routes;
 
 pub(super) fn parse_key(text: &str) -> Result<String, &'static str> {
     let text = text.trim_start_matches('/');
@@ -58,7 +59,7 @@ pub(super) fn parse_operation(text: &str) -> Result<String, String> {
             .iter()
             .map(|route| operation_of(route.policy_path))
             // Requests to these routes are not recorded.
-            .filter(|operation| !["/version", "live"].contains(operation))
+            .filter(|operation| ![routes::VERSION, "live"].contains(operation))
             .chain(SecretRight::ALL.map(|right| operation_of(right.path())))
             .chain(["auth", "hash", "random"]),
     );

@@ -23,7 +23,7 @@ use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_state_machine::{
     KeyLocation, KeyUse, LastUse, Op, RECORDING_START, RemovedStage, RequestId, State, VersionStage,
 };
-use keswick_wire::kv::PURGE_SECRET_PATH;
+use keswick_wire::routes;
 use tokio::time::Instant;
 
 use crate::error::failed;
@@ -386,7 +386,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 forget(name);
                 tracing::info!(key = %name, version, "key rotated as scheduled");
                 let change = OwnChange {
-                    route: "/v1/key/rotate/",
+                    route: routes::KEY_ROTATE,
                     key: name,
                     version: Some(version),
                     cause: "schedule",
@@ -433,8 +433,8 @@ fn expiry(key: &str, version: Option<u32>) -> OwnChange<'_> {
     let name = StoredName::decode(key);
     OwnChange {
         route: match name {
-            StoredName::Key(_) => "/v1/key/purge/",
-            StoredName::Secret(_) => PURGE_SECRET_PATH,
+            StoredName::Key(_) => routes::KEY_PURGE,
+            StoredName::Secret(_) => routes::CLUSTER_KV_PURGE,
         },
         key: name.for_clients(),
         version,

@@ -9,6 +9,7 @@ use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::command::{Change, KeyCommand, KeyOrigin};
 use keswick_keystore::replacement::is_empty;
 use keswick_keystore::{KeyStore, StoreError};
+use keswick_wire::routes;
 
 /// A predefined key does not exist and could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -147,7 +148,7 @@ pub async fn ensure_keys(
                 }
 
                 let change = OwnChange {
-                    route: "/v1/key/create/",
+                    route: routes::KEY_CREATE,
                     key: name.as_str(),
                     version: None,
                     cause: "configuration",

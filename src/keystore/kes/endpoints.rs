@@ -13,6 +13,7 @@ use keswick_base::phase::Phase;
 use keswick_base::tasks::task;
 use keswick_http_client::{RemoteResponse, Request};
 use keswick_wire::cluster::CLUSTER_ID_HEADER;
+use keswick_wire::routes;
 use keswick_wire::status::parse_status;
 
 use super::{KesStore, STORE};
@@ -41,24 +42,24 @@ impl KesStore {
 
     /// Returns the readiness check for the servers of the central cluster.
     pub(super) fn readiness_request(&self) -> Result<Request, StoreError> {
-        self.for_cluster(self.health_check("/v1/ready"))
+        self.for_cluster(self.health_check(routes::READY))
     }
 
     /// Returns the readiness check to which the servers of all clusters respond with their ID.
     pub(super) fn request_for_cluster_id(&self) -> Result<Request, StoreError> {
-        with_cluster_id(self.health_check("/v1/ready"), None)
+        with_cluster_id(self.health_check(routes::READY), None)
     }
 
     /// Returns the check that also passes at a central server that only decrypts
     /// (`cluster.without_quorum`).
     pub(super) fn decrypt_readiness_request(&self) -> Result<Request, StoreError> {
-        self.for_cluster(self.health_check("/v1/ready?decrypt"))
+        self.for_cluster(self.health_check(&format!("{}?decrypt", routes::READY)))
     }
 
     /// Returns a request for `path`, or for the status if this server may not call `path`.
     fn health_check(&self, path: &str) -> Request {
         let path = if self.shared.is_sidecar {
-            "/v1/status"
+            routes::STATUS
         } else {
             path
         };

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use keswick_base::clock::Timestamp;
 use keswick_wire::audit_search::{AuditQuery, RecordPeriod, SearchPart};
 use keswick_wire::released_texts::DELETED_FILES;
+use keswick_wire::routes;
 use memchr::memmem::Finder;
 use serde_json::Value;
 
@@ -85,8 +86,8 @@ impl Continuity {
             b"request" if MEMBER_REMOVAL.find(start.rest).is_some() && *self.since <= *time => {
                 let record = record();
                 let name = record["path"].as_str().and_then(|path| {
-                    path.strip_prefix("/v1/cluster/remove/")
-                        .or(path.strip_prefix("/v1/cluster/replace/"))
+                    path.strip_prefix(routes::CLUSTER_REMOVE)
+                        .or(path.strip_prefix(routes::CLUSTER_REPLACE))
                 });
                 if let Some(name) = name.filter(|_| record["outcome"] == "allowed") {
                     push(&mut self.removed_members, name.to_owned());
@@ -209,7 +210,8 @@ impl Continuity {
         }
     }
 
-    /// Describes what is missing after the last line, or returns `None` if the period lacks nothing.
+    /// Describes what is missing after the last line, or returns `None` if the period lacks
+    /// nothing.
     fn gap_at_end(&self, head: Option<u64>) -> Option<String> {
         let is_empty = self.next_seq == 0;
         let ends_before_head = head.is_some_and(|head| head >= self.next_seq);

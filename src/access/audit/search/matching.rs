@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use keswick_wire::audit_search::{
     ADMIN_POLICY, Activity, ActivityCount, AuditQuery, RecordPeriod, SearchPart, admin_of_policy,
 };
-use keswick_wire::kv::{IMPORT_SECRET_PATH, PURGE_SECRET_PATH, RESTORE_SECRET_PATH, SecretRight};
+use keswick_wire::kv::SecretRight;
+use keswick_wire::routes;
 use memchr::memmem::Finder;
 use serde_json::Value;
 
@@ -20,15 +21,15 @@ const IDENTITY_PREFIX_MIN: usize = 8;
 /// Returns the name of the operation with the request path `path`.
 pub fn operation_of(path: &str) -> &str {
     let mut secret_routes = SecretRight::ALL.map(SecretRight::path).into_iter().chain([
-        RESTORE_SECRET_PATH,
-        PURGE_SECRET_PATH,
-        IMPORT_SECRET_PATH,
+        routes::CLUSTER_KV_RESTORE,
+        routes::CLUSTER_KV_PURGE,
+        routes::CLUSTER_KV_IMPORT,
     ]);
     let path = secret_routes
         .find(|route| path.starts_with(route))
         .unwrap_or(path);
 
-    match path.strip_prefix("/v1/key/") {
+    match path.strip_prefix(routes::KEY_PREFIX) {
         Some(rest) => rest.split('/').next().unwrap_or(rest),
         None => path
             .strip_prefix("/v1/")

@@ -11,7 +11,7 @@ use keswick_base::limits::BATCH_BYTES_MAX;
 use keswick_base::stored_name::StoredName;
 use keswick_raft::{ClusterError, ProposeError, request_id};
 use keswick_state_machine::{Outcome, Proposal, Rejection, RestoreId, State};
-use keswick_wire::kv::IMPORT_SECRET_PATH;
+use keswick_wire::routes;
 
 use super::loss::loss_since;
 use super::merge_plan::{MergeConflict, Plan, Step, Usage, plan};
@@ -267,8 +267,8 @@ fn merge_of(key: &str) -> OwnChange<'_> {
     let name = StoredName::decode(key);
     OwnChange {
         route: match name {
-            StoredName::Key(_) => "/v1/key/import/",
-            StoredName::Secret(_) => IMPORT_SECRET_PATH,
+            StoredName::Key(_) => routes::KEY_IMPORT,
+            StoredName::Secret(_) => routes::CLUSTER_KV_IMPORT,
         },
         key: name.for_clients(),
         version: None,
