@@ -1,0 +1,77 @@
+//! Makes the planned changes: first at the server, then in the files.
+
+use keswick_client::ClientError;
+
+use super::Grant;
+use super::plan::Plan;
+use crate::access::default_keys;
+use crate::failure::{Failure, OrFailure};
+
+/// What a grant has done.
+pub(super) struct Outcome {
+    /// Whether the identity has its rights. A server without a cluster can't be given new ones.
+    pub(super) is_granted: bool,
+    /// The changes in words.
+    pub(super) changes: Vec<String>,
+}
+
+impl Grant<'_> {
+    pub(super) async fn execute(&self, plan: &Plan) -> Result<Outcome, Failure> {
+        let default_key = plan.wanted.default_key.as_deref();
+        let protections = match default_key.filter(|_| self.args.protect) {
+            Some(key) => default_keys::protect(self.client, key).await?,
+            None => Vec::new(),
+        };
+
+        // Change the server before writing the files. An API key in a file that has no access was
+        // then revoked, and was not left behind by an interrupted command.
+        let (is_granted, mut changes) = match self.change_server(plan).await {
+            Err(ClientError::NotClustered) => (false, Vec::new()),
+            changes => (true, changes.or_failure(&self.context)?),
+        };
+        changes.extend(protections);
+        changes.extend(self.write_files(plan).await?);
+
+        if let Some(key) = default_key.filter(|key| is_granted && plan.wanted.allows_key(key)) {
+            let is_given = self.args.default_key.is_some();
+            let recorded = default_keys::record(self.client, self.name, key, is_given).await;
+            let context = "failed to record the default key; repeat the command: ";
+            changes.extend(recorded.or_failure(context)?);
+        }
+
+        Ok(Outcome {
+            is_granted,
+            changes,
+        })
+    }
+
+    /// Writes and assigns the policy where needed, and returns the changes.
+    async fn change_server(&self, plan: &Plan) -> Result<Vec<String>, ClientError> {
+        let mut changes = plan.rule_changes.clone();
+        if !changes.is_empty() {
+            self.client
+                .write_policy(self.name, &plan.wanted.rules)
+                .await?;
+        }
+
+        if !plan.is_assigned {
+            self.client.assign_policy(self.name, self.identity).await?;
+            changes.push("gave the identity access".to_owned());
+        }
+        Ok(changes)
+    }
+
+    /// Writes the credentials, and returns the changes. Takes the assignment of a new API key back
+    /// if that key can't be stored.
+    async fn write_files(&self, plan: &Plan) -> Result<Vec<String>, Failure> {
+        let credentials = &plan.credentials;
+        let default_key = plan.wanted.default_key.as_deref();
+        let written = credentials.write(self.name, default_key, &plan.servers, self.args);
+
+        if written.is_err() && credentials.is_new && !self.directory.join("apikey").exists() {
+            // Ignore the error: the API key is lost, so the assignment gives no client access.
+            let _ = self.client.delete_identity(self.identity).await;
+        }
+        written
+    }
+}

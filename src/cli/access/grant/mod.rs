@@ -1,0 +1,106 @@
+//! `kes access grant`: a [`plan`], its [`execution`], and its [`report`].
+//!
+//! A repeated command changes only what its flags ask for, and the servers and trusted
+//! certificates.
+
+mod execution;
+mod plan;
+mod report;
+mod wanted;
+
+use std::path::{Path, PathBuf};
+
+use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::quote;
+use keswick_client::Client;
+
+use super::args::GrantArgs;
+use super::credentials::Credentials;
+use super::preset::{self, Preset};
+use super::{admins, application, secrets};
+use crate::args::positional::Arguments;
+use crate::failure::{Failure, OrFailure};
+use crate::loaded_directory::connect_to_all;
+
+const COMMAND: &str = "kes access grant";
+
+/// The access that the user has requested for one identity.
+struct Grant<'a> {
+    args: &'a GrantArgs,
+    client: &'a Client,
+    /// Name of the application and of its policy.
+    name: &'a str,
+    identity: &'a str,
+    /// Directory of the credentials.
+    directory: &'a Path,
+    /// Patterns of `--keys`.
+    keys: Vec<&'a str>,
+    /// Patterns of `--kv`.
+    kv: Vec<&'a str>,
+    /// Start of all error messages.
+    context: String,
+}
+
+/// Runs `kes access grant`.
+pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
+    let name = application(&mut Arguments::new(COMMAND, &args.rest))?;
+    let keys = preset::key_patterns(&args.keys).map_err(usage)?;
+    let kv = secrets::patterns(&args.kv).map_err(usage)?;
+
+    let directory = &args.out.clone().unwrap_or_else(|| usual_directory(name));
+    let credentials = Credentials::read_or_generate(directory, args)?;
+    let names_rights = !keys.is_empty() || !kv.is_empty() || args.preset.is_some();
+    if credentials.is_new && !names_rights && args.out.is_none() {
+        return Err(usage(format!(
+            "there are no credentials in '{name}-access'; use '--keys' for a new application, or \
+             '--out' for another directory"
+        )));
+    }
+
+    let client = &connect_to_all(&args.connection).await?.client;
+    let context = format!("failed to give {} access: ", quote(name));
+    let admin = admins::identity_of(client, name)
+        .await
+        .or_failure(&context)?;
+    if admin.is_some() || args.preset == Some(Preset::Admin) {
+        let admin = admin.as_deref();
+        return admins::grant(args, client, name, admin, &credentials, directory).await;
+    }
+
+    if !kv.is_empty() {
+        let mounts = client.kv_mounts().await.or_failure(&context)?;
+        secrets::warn_of_mistakes(&kv, &mounts);
+    }
+
+    let identity = credentials.key.identity();
+    let grant = Grant {
+        args,
+        client,
+        name,
+        identity: identity.as_str(),
+        directory,
+        keys,
+        kv,
+        context,
+    };
+    let plan = grant.plan(credentials).await?;
+    let outcome = grant.execute(&plan).await?;
+    grant.report(&plan, &outcome).await
+}
+
+/// Returns where the credentials of the application `name` are, unless `--out` is given.
+fn usual_directory(name: &str) -> PathBuf {
+    format!("{name}-access").into()
+}
+
+fn usage(message: impl Into<String>) -> Failure {
+    Failure::usage(COMMAND, message)
+}
+
+/// Returns the `items` as indented lines.
+fn indented<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
+    items
+        .into_iter()
+        .map(|item| format!("    {}\n", escape_for_display(item)))
+        .collect()
+}

@@ -1,0 +1,167 @@
+//! Decides what a grant changes, or refuses it. Nothing here changes a server or a file.
+
+use keswick_base::text::quoting::quote;
+use keswick_client::ClientError;
+use keswick_deployment::environment_file::WrittenEnvironment;
+use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
+use keswick_wire::policy::PolicyResponse;
+use keswick_wire::policy_request::WritePolicyRequest;
+
+use super::wanted::Wanted;
+use super::{Grant, indented, usage, usual_directory};
+use crate::access::credentials::{Credentials, read_environment};
+use crate::access::preset::SIDECAR_RULE;
+use crate::access::trust::Servers;
+use crate::failure::{Failure, OrFailure};
+
+/// What the application gets, and how that differs from what it has.
+pub(super) struct Plan {
+    pub(super) wanted: Wanted,
+    pub(super) credentials: Credentials,
+    pub(super) servers: Servers,
+    /// Whether a policy of the application's name exists.
+    pub(super) has_policy: bool,
+    /// The changes of the policy in words. If there are none, the policy is not written.
+    pub(super) rule_changes: Vec<String>,
+    /// Whether the identity has the policy already.
+    pub(super) is_assigned: bool,
+}
+
+impl Grant<'_> {
+    /// Compares the flags with the server, and with the existing or generated `credentials`.
+    pub(super) async fn plan(&self, mut credentials: Credentials) -> Result<Plan, Failure> {
+        let servers = Servers::find(self.client, self.args, self.directory).await?;
+        let policy = match self.client.get_policy(self.name).await {
+            Err(error) if error.is_api(404, POLICY_NOT_FOUND) => None,
+            policy => Some(policy.or_failure(&self.context)?),
+        };
+
+        // A further identity of the application gets the settings of the first one, if those are at
+        // hand.
+        let usual_directory = usual_directory(self.name);
+        let usual = policy
+            .as_ref()
+            .and_then(|_| read_environment(&usual_directory).ok()?);
+        if credentials.is_new && usual.is_some() {
+            credentials.inherit_from(&usual_directory, self.args)?;
+        }
+
+        let environment = credentials.environment.as_ref().or(usual.as_ref());
+        let mut wanted = self.wanted(policy.as_ref(), environment)?;
+        if credentials.sidecar.is_some() {
+            wanted.add_sidecar().map_err(usage)?;
+        }
+
+        let rule_changes = self.rule_changes(policy.as_ref(), &wanted.rules)?;
+        let is_assigned = !credentials.is_new && self.is_assigned().await?;
+        if self.args.protect && wanted.default_key.is_none() {
+            return Err(usage("'--protect' needs the preset 'object-store'"));
+        }
+
+        Ok(Plan {
+            wanted,
+            credentials,
+            servers,
+            has_policy: policy.is_some(),
+            rule_changes,
+            is_assigned,
+        })
+    }
+
+    fn wanted(
+        &self,
+        policy: Option<&PolicyResponse>,
+        environment: Option<&WrittenEnvironment>,
+    ) -> Result<Wanted, Failure> {
+        let keys = self.keys.clone();
+        let kv = self.kv.clone();
+        let mut wanted =
+            Wanted::new(self.args.preset, keys, kv, policy, environment).map_err(usage)?;
+
+        if let Some(key) = &self.args.default_key {
+            wanted.set_default_key(key).map_err(usage)?;
+        }
+        Ok(wanted)
+    }
+
+    /// Describes how `rules` differ from the existing `policy`. Fails if they would replace other
+    /// rules, unless `--force` is given.
+    fn rule_changes(
+        &self,
+        policy: Option<&PolicyResponse>,
+        rules: &WritePolicyRequest,
+    ) -> Result<Vec<String>, Failure> {
+        let Some(policy) = policy else {
+            return Ok(vec!["created the policy".to_owned()]);
+        };
+
+        let differences = [
+            ("new rule", &rules.allow, &policy.allow),
+            ("removed rule", &policy.allow, &rules.allow),
+            ("removed 'deny' rule", &policy.deny, &rules.deny),
+        ];
+        let mut changes = Vec::from_iter(differences.iter().flat_map(|(kind, one, other)| {
+            one.0
+                .difference(&other.0)
+                .map(move |rule| format!("{kind} {rule}"))
+        }));
+
+        if policy.kv_rules_inactive && !self.args.kv.is_empty() {
+            changes.push("activated the KV rules, for all identities of the policy".to_owned());
+        }
+
+        let adds_only_sidecar = (self.args.sidecar || self.args.sidecar_port.is_some())
+            && changes.len() == 1
+            && rules.allow.0.difference(&policy.allow.0).eq([SIDECAR_RULE]);
+        match changes.is_empty() || adds_only_sidecar || self.args.force {
+            true => Ok(changes),
+            false => Err(self.refused(&format!(
+                "a policy of this name has other rules; see 'kes policy show {}'. Use '--force' to \
+                 replace them, with these changes:\n{}",
+                self.name,
+                indented(&changes).trim_end()
+            ))),
+        }
+    }
+
+    /// Returns whether the identity in the directory has the policy. Fails if it has other rights,
+    /// or may have been revoked.
+    async fn is_assigned(&self) -> Result<bool, Failure> {
+        let directory = self.directory.display();
+        match self.client.describe_identity(self.identity).await {
+            Ok(known) if known.policy == self.name => Ok(true),
+            Ok(known) => {
+                let owner = if known.policy.is_empty() {
+                    "the admin"
+                } else {
+                    &quote(&known.policy)
+                };
+                Err(self.refused(&format!(
+                    "'{directory}' has the credentials of {owner}; choose another directory with \
+                     '--out'"
+                )))
+            }
+            Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => {
+                // A server without a cluster gets no assignment from this command, so nothing can
+                // be revived there.
+                match self.args.reuse
+                    || matches!(
+                        self.client.cluster_status().await,
+                        Err(ClientError::NotClustered)
+                    ) {
+                    true => Ok(false),
+                    false => Err(self.refused(&format!(
+                        "the API key in '{directory}' was revoked, or is for another cluster. For \
+                         a new API key, delete the directory or choose another one with '--out'. \
+                         To give this one access, use '--reuse'"
+                    ))),
+                }
+            }
+            Err(error) => Err(error).or_failure(&self.context),
+        }
+    }
+
+    fn refused(&self, problem: &str) -> Failure {
+        Failure::Refused(format!("{}{problem}", self.context))
+    }
+}

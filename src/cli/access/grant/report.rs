@@ -1,0 +1,228 @@
+//! Prints the result of a grant, and warns of rights that won't serve the application.
+
+use keswick_base::text::quoting::{quote, shell_word};
+use keswick_client::Client;
+use keswick_crypto::signing::SigningKeyType;
+use keswick_deployment::environment_file::DEFAULT_KEY;
+use keswick_wire::policy_request::WritePolicyRequest;
+use keswick_wire::routes;
+use serde_json::json;
+
+use super::execution::Outcome;
+use super::plan::Plan;
+use super::wanted::Wanted;
+use super::{Grant, indented};
+use crate::access::preset::Preset;
+use crate::access::{default_keys, login_roles_of, sidecar};
+use crate::connect::dev_trust;
+use crate::failure::Failure;
+use crate::terminal::output::{Output, print_labeled_error};
+
+impl Grant<'_> {
+    /// Prints the warnings and the result. Fails if the identity has no access yet.
+    pub(super) async fn report(&self, plan: &Plan, outcome: &Outcome) -> Result<(), Failure> {
+        self.warn_of_keys(&plan.wanted).await;
+        let roles = self.name_login_roles(plan).await;
+
+        let output = Output::detect();
+        let directory = self.directory.to_string_lossy();
+        if self.args.json {
+            let report = json!({
+                "policy": self.name,
+                "identity": self.identity,
+                "allow": plan.wanted.rules.allow.0,
+                "directory": directory,
+                "granted": outcome.is_granted,
+                "changes": outcome.changes,
+                "login_roles": roles,
+            });
+            output.print_json(&report, true)?;
+        } else if outcome.is_granted {
+            let is_first_identity = plan.credentials.is_new && !plan.has_policy;
+            let changes = (!is_first_identity).then_some(&outcome.changes[..]);
+            output.print(&self.summary(&plan.wanted, changes))?;
+
+            if plan.credentials.sidecar.is_some() {
+                let is_further_identity = plan.credentials.is_new && plan.has_policy;
+                output.print(&sidecar::next_steps(&directory, is_further_identity))?;
+            }
+        } else {
+            output.print(&self.configuration(&plan.wanted.rules))?;
+        }
+
+        match outcome.is_granted {
+            true => Ok(()),
+            false => Err(no_access(&directory)),
+        }
+    }
+
+    async fn warn_of_keys(&self, wanted: &Wanted) {
+        if let Some(key) = &wanted.default_key
+            && (self.args.default_key.is_some() || self.args.reuse)
+        {
+            default_keys::warn_if_missing(self.client, key).await;
+        }
+
+        wanted.warn_if_default_key_is_denied();
+        wanted.warn_if_default_key_is_overridden();
+        wanted.warn_if_probe_key_is_denied();
+        wanted.warn_of_wrong_purposes(self.client).await;
+    }
+
+    /// Prints and returns the login roles that have the policy too.
+    async fn name_login_roles(&self, plan: &Plan) -> Vec<String> {
+        let roles = login_roles_of(self.client, self.name).await;
+        if !roles.is_empty() {
+            let label = match plan.rule_changes.is_empty() {
+                true => "NOTE:",
+                false => "WARNING:",
+            };
+            let message = format!(
+                "these login roles, and their unexpired tokens, also have this policy: {}",
+                roles.join(", ")
+            );
+            print_labeled_error(label, &message);
+        }
+        roles
+    }
+
+    /// Returns the result for people. `changes` is `None` for a new application.
+    fn summary(&self, wanted: &Wanted, changes: Option<&[String]>) -> String {
+        let changes = match changes {
+            None => "",
+            Some([]) => "Nothing has changed.\n",
+            Some(changes) if wanted.default_key.is_some() => &format!(
+                "Changes; restart the object store if its files or its access have changed:\n\n\
+                 {}\n",
+                indented(changes)
+            ),
+            Some(changes) => &format!(
+                "Changes; restart the application if its files have changed:\n\n{}\n",
+                indented(changes)
+            ),
+        };
+
+        let denied = (!wanted.rules.deny.is_empty())
+            .then(|| format!("It denies:\n\n{}\n", indented(&wanted.rules.deny.0)));
+        let default_key = wanted.default_key.as_ref().map(|key| {
+            format!(
+                "MinIO's default key is '{key}'.\n\
+                 Give each bucket its own encryption rule, so that it never gets plain \
+                 text:\n\n    \
+                 mc encrypt set sse-kms {key} ALIAS/BUCKET\n\n"
+            )
+        });
+
+        format!(
+            "Identity {} has the policy {}, which allows:\n\n{}\n\
+             {}{changes}Keep its credentials secret. A service reads them from 'service.env'. Load \
+             them into a shell with:\n\n    . {}\n",
+            self.identity,
+            quote(self.name),
+            indented(&wanted.rules.allow.0),
+            String::from_iter(denied.into_iter().chain(default_key)),
+            shell_word(&self.directory.join("env").to_string_lossy())
+        )
+    }
+
+    /// Returns the policy as a section of a server's configuration.
+    fn configuration(&self, rules: &WritePolicyRequest) -> String {
+        let allow = String::from_iter(rules.allow.0.iter().map(|path| format!("    - {path}\n")));
+        format!(
+            "policy:\n  {}:\n    allow:\n{allow}    identities:\n    - {}\n",
+            self.name,
+            quote(self.identity)
+        )
+    }
+}
+
+/// Explains why the credentials in `directory` have no access at a server without a cluster.
+fn no_access(directory: &str) -> Failure {
+    if dev_trust::has_used_development_key() {
+        let message = "the development server admits only its admin; for a server with policies, \
+                       run 'kes init'";
+        return Failure::Refused(message.to_owned());
+    }
+
+    Failure::Refused(format!(
+        "the credentials are in '{directory}', but have no access yet: a server without a cluster \
+         has its policies in its configuration. Add this policy there, and run 'kes reload'"
+    ))
+}
+
+impl Wanted {
+    fn warn_if_default_key_is_denied(&self) {
+        if let Some(key) = &self.default_key
+            && !self.allows_key(key)
+        {
+            print_labeled_error(
+                "WARNING:",
+                &format!(
+                    "the policy does not allow MinIO's default key '{key}'. If MinIO has ever run \
+                     with that key, add the key to '--keys', and restart MinIO, whose settings \
+                     need it. Only a new MinIO can have another '--default-key'"
+                ),
+            );
+        }
+    }
+
+    fn warn_if_probe_key_is_denied(&self) {
+        const KEY: &str = "rustfs-internal-kms-probe";
+
+        if self.preset == Preset::RustFs && !self.allows(&format!("{}{KEY}", routes::KEY_CREATE)) {
+            let warning = format!("the health check of RustFS needs '{KEY}'; add it to '--keys'");
+            print_labeled_error("WARNING:", &warning);
+        }
+    }
+
+    /// Warns if this shell has another default key. `env` keeps that one, but `service.env`
+    /// doesn't.
+    fn warn_if_default_key_is_overridden(&self) {
+        let own = std::env::var(DEFAULT_KEY).unwrap_or_default();
+        if let Some(key) = self
+            .default_key
+            .as_ref()
+            .filter(|key| !own.is_empty() && **key != own)
+        {
+            let warning = format!(
+                "this shell has {DEFAULT_KEY}={own}, but 'service.env' and '--protect' use \
+                 '{key}'. If MinIO runs with '{own}', repeat this command with \
+                 '--default-key {own}'"
+            );
+            print_labeled_error("WARNING:", &warning);
+        }
+    }
+
+    /// Warns if the rules allow encrypting with a signing key, or signing with an encryption key.
+    /// Skips patterns and missing keys.
+    async fn warn_of_wrong_purposes(&self, client: &Client) {
+        let purposes = [
+            (
+                routes::KEY_GENERATE,
+                false,
+                "a signing key, which needs '--preset sign'",
+            ),
+            (
+                routes::KEY_SIGN,
+                true,
+                "an encryption key, which cannot sign",
+            ),
+        ];
+
+        for (route, signs, problem) in purposes {
+            let names = self
+                .rules
+                .allow
+                .0
+                .iter()
+                .filter_map(|rule| rule.strip_prefix(route));
+            for name in names.filter(|name| !name.contains('*')) {
+                if let Ok(key) = client.describe_key_with_versions(name).await
+                    && SigningKeyType::parse(&key.algorithm).is_some() != signs
+                {
+                    print_labeled_error("WARNING:", &format!("{} is {problem}", quote(name)));
+                }
+            }
+        }
+    }
+}

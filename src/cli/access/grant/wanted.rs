@@ -1,0 +1,166 @@
+//! Derives an application's rules and default key from the flags, its policy and its files.
+
+use keswick_access::authz::policy::Policy;
+use keswick_deployment::environment_file::WrittenEnvironment;
+use keswick_wire::kv::SECRET_RIGHTS_PATH;
+use keswick_wire::policy::{Patterns, PolicyResponse};
+use keswick_wire::policy_request::WritePolicyRequest;
+use keswick_wire::routes;
+
+use crate::access::preset::{self, Preset, SIDECAR_RULE};
+use crate::access::{secrets, sidecar};
+
+/// What the application has after the command.
+pub(super) struct Wanted {
+    /// The preset of the rules. An unchanged custom policy counts as `encrypt`.
+    pub(super) preset: Preset,
+    pub(super) rules: WritePolicyRequest,
+    /// MinIO's default key, or `None` if the application is no object store.
+    pub(super) default_key: Option<String>,
+}
+
+impl Wanted {
+    /// Completes the `given` preset, `keys` and `kv` patterns from the existing `policy` and
+    /// `environment`, or returns a usage error.
+    pub(super) fn new<'a>(
+        given: Option<Preset>,
+        mut keys: Vec<&'a str>,
+        mut kv: Vec<&'a str>,
+        policy: Option<&'a PolicyResponse>,
+        environment: Option<&WrittenEnvironment>,
+    ) -> Result<Self, &'static str> {
+        let object_store = environment
+            .filter(|file| file.is_for_object_store())
+            .map(|_| Preset::ObjectStore);
+        let unchanged = policy.filter(|_| given.is_none() && keys.is_empty() && kv.is_empty());
+        let preset = match (
+            given.or(policy.and_then(Preset::of)).or(object_store),
+            policy,
+        ) {
+            (Some(preset), _) => preset,
+            (None, Some(custom)) if unchanged.is_none() => Preset::underlying(custom)?,
+            (None, _) => Preset::Encrypt,
+        };
+
+        if keys.is_empty() && preset != Preset::Monitor {
+            keys = policy.map(preset::keys_of).unwrap_or_default();
+        }
+
+        // Only '--kv' activates rules that no admin has confirmed.
+        if kv.is_empty() && preset != Preset::Monitor {
+            let active = policy.filter(|policy| !policy.kv_rules_inactive);
+            kv = active.map(secrets::patterns_of).unwrap_or_default();
+        }
+
+        if let Some(policy) = policy.filter(|_| given.is_none() && unchanged.is_none()) {
+            check_patterns_are_known(policy, &keys, &kv)?;
+        }
+
+        let is_only_for_kv = !kv.is_empty() && preset == Preset::Encrypt;
+        let (mut allow, deny) = match (unchanged, preset, keys.is_empty() && !is_only_for_kv) {
+            (Some(policy), ..) => (policy.allow.clone(), policy.deny.clone()),
+            (None, Preset::Monitor, false) => {
+                return Err(
+                    "the preset 'monitor' uses no keys; leave out '--keys', or choose another \
+                     '--preset'",
+                );
+            }
+            (None, Preset::Encrypt | Preset::Sign | Preset::ObjectStore | Preset::RustFs, true) => {
+                return Err(
+                    "no keys specified; use '--keys' with the application's '--preset', or \
+                     '--preset admin' or '--preset monitor'",
+                );
+            }
+            (None, Preset::RustFs, _) if kv.is_empty() => {
+                return Err("RustFS also needs secrets, usually --kv 'secret/rustfs/*'");
+            }
+            (None, ..) => (preset.allowed_paths(&keys, &kv), Patterns::default()),
+        };
+
+        // Another identity of the application may have a sidecar.
+        if let Some(policy) = policy.filter(|policy| Preset::of(policy) == Some(preset)) {
+            allow.0.extend(policy.allow.0.get(SIDECAR_RULE).cloned());
+        }
+
+        let recorded = policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
+        if preset == Preset::ObjectStore {
+            allow.0.extend(recorded.map(preset::default_key_rule));
+        }
+
+        // Only '--preset' removes the variables of MinIO, whatever has happened to the policy.
+        let default_key =
+            (given.or(object_store).unwrap_or(preset) == Preset::ObjectStore).then(|| {
+                let kept = environment.and_then(WrittenEnvironment::default_key);
+                kept.or(recorded).map_or_else(
+                    || preset::default_key(keys.first().unwrap_or(&"*")),
+                    str::to_owned,
+                )
+            });
+
+        Ok(Self {
+            preset,
+            rules: WritePolicyRequest { allow, deny },
+            default_key,
+        })
+    }
+
+    /// Makes `key` MinIO's default key, or returns a usage error.
+    pub(super) fn set_default_key(&mut self, key: &str) -> Result<(), String> {
+        if self.default_key.is_none() {
+            return Err("'--default-key' needs the preset 'object-store'".to_owned());
+        }
+        if !self.allows_key(key) {
+            return Err(format!(
+                "the policy does not allow the default key '{key}'; add it to '--keys'"
+            ));
+        }
+
+        self.default_key = Some(key.to_owned());
+        Ok(())
+    }
+
+    pub(super) fn allows_key(&self, key: &str) -> bool {
+        self.allows(&format!("{}{key}", routes::KEY_GENERATE))
+    }
+
+    pub(super) fn allows(&self, path: &str) -> bool {
+        Policy::new(self.rules.allow.0.clone(), self.rules.deny.0.clone()).allows(path)
+    }
+
+    /// Adds the rule that a sidecar needs, or returns a usage error if none can serve the
+    /// application.
+    pub(super) fn add_sidecar(&mut self) -> Result<(), &'static str> {
+        let has_secrets = self
+            .rules
+            .allow
+            .0
+            .iter()
+            .any(|rule| rule.starts_with(SECRET_RIGHTS_PATH));
+        if self.default_key.is_none() && (self.preset != Preset::Encrypt || has_secrets) {
+            return Err(
+                "a sidecar needs the preset 'object-store' or 'encrypt', or a custom policy, and \
+                 serves no KV; '--no-sidecar' removes an existing one",
+            );
+        }
+        sidecar::allow_health_check(&mut self.rules)
+    }
+}
+
+/// Returns a usage error if the edited `policy` has rules for keys or for secrets, but the patterns
+/// `keys` or `kv` that would keep them are unknown.
+fn check_patterns_are_known(
+    policy: &PolicyResponse,
+    keys: &[&str],
+    kv: &[&str],
+) -> Result<(), &'static str> {
+    let has_rules = |path| policy.allow.0.iter().any(|rule| rule.starts_with(path));
+    let loses_keys = keys.is_empty() && has_rules(routes::KEY_PREFIX);
+    let loses_secrets = kv.is_empty() && has_rules(SECRET_RIGHTS_PATH) && !policy.kv_rules_inactive;
+
+    match loses_keys || loses_secrets {
+        true => {
+            Err("the policy has custom rules; name its '--preset', with all '--keys' and '--kv'")
+        }
+        false => Ok(()),
+    }
+}
