@@ -1,5 +1,5 @@
 //! Injects network, disk and node faults into a three-node cluster under load, with a proxy for each directed pair of
-//! nodes. The clients' history is checked after each round (`harness::history`). The nodes are real processes. Power
+//! nodes. The clients' history is checked after each round (`harness::models::history`). The nodes are real processes. Power
 //! cuts and larger clusters are left to the simulation.
 //!
 //! `KES_FAULT_SEED=n KES_FAULT_ROUNDS=k cargo test --test cluster faults:: -- --ignored` replays the rounds of a seed:

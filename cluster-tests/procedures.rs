@@ -15,9 +15,9 @@ use std::sync::Mutex;
 
 use self::definition::Procedure;
 use self::operator::{Mistake, Operator};
-use crate::harness::prerequisite::assert_isolated;
-use crate::harness::rng::Rng;
-use crate::harness::seed::fault_seed;
+use crate::harness::machine::prerequisite::assert_isolated;
+use crate::harness::random::rng::Rng;
+use crate::harness::random::seed::fault_seed;
 
 /// Cases that are played by default: each kind of mistake, in the procedures that most easily lose keys.
 const FIXED_CASES: &[&str] = &[

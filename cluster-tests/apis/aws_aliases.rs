@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 use crate::apis::aws_requests::expect;
-use crate::harness::api_settings::AWS_KMS_API;
-use crate::harness::certs::identity;
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::certs::identity;
 use crate::harness::clients::keys::rotate;
 use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::Cluster;
+use crate::harness::server::api_settings::AWS_KMS_API;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 
 const KEY: &str = "predefined-key";

@@ -4,13 +4,13 @@ use std::time::SystemTime;
 
 use serde_json::{Value, json};
 
-use crate::harness::api_settings::AWS_KMS_API;
 use crate::harness::clients::aws::AwsClient;
 use crate::harness::clients::keys::{assert_decrypts, encrypt, rotate};
 use crate::harness::clients::requests::send_ok;
 use crate::harness::http::ClientSettings;
+use crate::harness::server::api_settings::AWS_KMS_API;
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::single_node::single_node_config;
 
 /// The response promises that the key can be restored until a date. A server that can't restore keys must therefore
 /// reject the deletion.

@@ -5,13 +5,13 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::harness::api_settings::AWS_KMS_API;
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::keys::rotate;
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::api_settings::AWS_KMS_API;
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::services::moto::Moto;
-use crate::harness::single_node::single_node_config;
 use crate::harness::wait::WAIT_TIMEOUT;
 
 /// Returns the AWS credentials of the admin, as `KEY=value` lines.

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use crate::apis::aws_aliases::start;
 use crate::apis::aws_requests::expect;
-use crate::harness::api_settings::{AWS_KMS_API, TRANSIT_API};
-use crate::harness::certs::api_key;
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::certs::api_key;
 use crate::harness::clients::transit::Client;
+use crate::harness::server::api_settings::{AWS_KMS_API, TRANSIT_API};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 
 const KEY: &str = "predefined-key";

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::harness::clients::aws::AwsClient;
-use crate::harness::cluster_setups::cluster_with_all_apis;
+use crate::harness::cluster::setups::cluster_with_all_apis;
 
 const KEY: &str = "predefined-key";
 

@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::api_settings::AWS_KMS_API;
-use crate::harness::audit_log::{AUDIT, records_of};
-use crate::harness::certs::api_key;
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::certs::api_key;
 use crate::harness::clients::requests::send;
 use crate::harness::cluster::Cluster;
-use crate::harness::edge::edge_config;
 use crate::harness::http::ClientSettings;
+use crate::harness::inspection::audit_log::{AUDIT, records_of};
+use crate::harness::server::api_settings::AWS_KMS_API;
+use crate::harness::server::edge::edge_config;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

@@ -13,12 +13,12 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-use crate::harness::certs::{api_key, client_pem};
+use crate::harness::clients::certs::{api_key, client_pem};
 use crate::harness::clients::keys::rotate;
 use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::Cluster;
-use crate::harness::reload::renew_server_certificate;
 use crate::harness::server::TestDirectory;
+use crate::harness::server::reload::renew_server_certificate;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::apis::transit::single_node_server;
 use crate::apis::transit_keys::cluster_and_edge;
 use crate::harness::clients::aws::AwsClient;
-use crate::harness::cluster_setups::cluster_with_all_apis;
+use crate::harness::cluster::setups::cluster_with_all_apis;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::TestDirectory;
 use crate::harness::wait::WAIT_TIMEOUT;

@@ -7,15 +7,15 @@ use keswick_test_services::bao::Bao;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::api_settings::TRANSIT_API;
-use crate::harness::certs::{api_key, encode_base64, identity};
+use crate::harness::clients::certs::{api_key, encode_base64, identity};
 use crate::harness::clients::keys::rotate;
 use crate::harness::clients::requests::send_ok;
 use crate::harness::clients::transit::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::ClientSettings;
+use crate::harness::server::api_settings::TRANSIT_API;
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory, free_port};
-use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 /// Timeouts of routes that let an unoptimized server on a busy machine finish the largest requests.

@@ -4,7 +4,7 @@ use keswick_test_services::bao::Bao;
 use serde_json::{Value, json};
 
 use crate::apis::transit_keys::cluster_and_edge;
-use crate::harness::certs::{api_key, encode_base64, identity};
+use crate::harness::clients::certs::{api_key, encode_base64, identity};
 use crate::harness::clients::keys::rotate;
 use crate::harness::clients::requests::send_ok;
 use crate::harness::clients::transit::Client;

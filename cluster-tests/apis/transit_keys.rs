@@ -3,13 +3,13 @@
 use serde_json::{Value, json};
 
 use crate::apis::transit::single_node_server;
-use crate::harness::api_settings::TRANSIT_API;
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt, rotate};
 use crate::harness::clients::requests::{send, send_ok};
 use crate::harness::clients::transit::Client;
-use crate::harness::edge::{EDGE, central, edge_config};
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::api_settings::TRANSIT_API;
+use crate::harness::server::edge::{EDGE, central, edge_config};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 
 /// Starts a cluster of one node, and waits for its final feature level.

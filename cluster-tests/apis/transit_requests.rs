@@ -6,12 +6,12 @@ use tokio::time::Instant;
 
 use crate::apis::transit::single_node_server;
 use crate::apis::transit_keys::edge_with_transit;
-use crate::harness::certs::{api_key, encode_base64, identity};
+use crate::harness::clients::certs::{api_key, encode_base64, identity};
 use crate::harness::clients::requests::post;
 use crate::harness::clients::transit::Client;
-use crate::harness::diagnose::until_finding;
-use crate::harness::edge::central;
+use crate::harness::command::diagnose::until_finding;
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::edge::central;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 

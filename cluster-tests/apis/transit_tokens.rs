@@ -5,13 +5,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::apis::transit::single_node_server;
-use crate::harness::api_settings::TRANSIT_API;
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::requests::send_ok;
 use crate::harness::clients::transit::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::Request;
 use crate::harness::server::TestDirectory;
+use crate::harness::server::api_settings::TRANSIT_API;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 const LOOKUP: &str = "auth/token/lookup-self";

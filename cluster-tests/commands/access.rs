@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::new_cluster::{DIRECTORY, NewCluster, finish};
-use crate::harness::pty::Terminal;
+use crate::harness::command::pty::Terminal;
 
 const GRANT: &str = "kes access grant --keys 'app-*' app";
 const DENIED: &str = "not authorized";

@@ -1,7 +1,7 @@
 //! Tests a repeated `kes access grant`, the preset `monitor`, and what the commands say about login roles.
 
 use super::new_cluster::{NewCluster, finish};
-use crate::harness::pty::Terminal;
+use crate::harness::command::pty::Terminal;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 #[track_caller]

@@ -1,7 +1,7 @@
 //! Tests the commands that guard the default key of an object store.
 
 use super::new_cluster::{NewCluster, finish};
-use crate::harness::pty::Terminal;
+use crate::harness::command::pty::Terminal;
 
 const GRANT: &str = "kes access grant minio --keys 'minio*' --preset object-store";
 const WARNING: &str = "is the default key of the object store";

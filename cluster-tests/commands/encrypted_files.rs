@@ -7,7 +7,7 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::new_cluster::{NewCluster, finish};
-use crate::harness::pty::Terminal;
+use crate::harness::command::pty::Terminal;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 /// Size of a chunk of the age format, without and with its tag.

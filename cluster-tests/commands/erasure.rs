@@ -6,11 +6,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
 use super::new_cluster::{DIRECTORY, NewCluster};
-use crate::harness::api_settings::KV_API;
 use crate::harness::clients::kv::KvClient;
 use crate::harness::clients::transit::Client;
-use crate::harness::files::files_below;
+use crate::harness::inspection::files::files_below;
 use crate::harness::server::Server;
+use crate::harness::server::api_settings::KV_API;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 /// Start of a record that is encrypted with the first root key. See `reference/formats.md`.

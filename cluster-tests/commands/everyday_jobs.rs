@@ -1,7 +1,7 @@
 //! Tests the commands in scripts, and the examples of the help texts.
 
 use super::new_cluster::NewCluster;
-use crate::harness::prerequisite::faketime_library;
+use crate::harness::machine::prerequisite::faketime_library;
 
 /// Defines a shell function that runs the examples of a command in their order.
 const EXAMPLES: &str = r#"examples() { lines=$(kes "$@" --help | sed -n 's/^    \$ //p'); [ -n "$lines" ]; eval "$lines"; }"#;

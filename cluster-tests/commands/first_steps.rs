@@ -3,7 +3,7 @@
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::new_cluster::{DIRECTORY, NewCluster, finish, until_exit};
-use crate::harness::pty::Terminal;
+use crate::harness::command::pty::Terminal;
 use crate::harness::server::{TestDirectory, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

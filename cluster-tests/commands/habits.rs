@@ -4,7 +4,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::new_cluster::{NewCluster, finish};
-use crate::harness::pty::Terminal;
+use crate::harness::command::pty::Terminal;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 fn at_terminal(cluster: &NewCluster, script: &str) -> String {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::server::{Server, output_within};
 use crate::harness::wait::WAIT_TIMEOUT;
 

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::new_cluster::{DIRECTORY, NewCluster, finish};
+use crate::harness::command::pty::Terminal;
 use crate::harness::http::ClientSettings;
-use crate::harness::pty::Terminal;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 

@@ -3,8 +3,8 @@
 use regex_lite::Regex;
 
 use super::new_cluster::NewCluster;
-use crate::harness::rng::Rng;
-use crate::harness::seed::fault_seed;
+use crate::harness::random::rng::Rng;
+use crate::harness::random::seed::fault_seed;
 use crate::harness::server::{Server, output_within};
 use crate::harness::wait::WAIT_TIMEOUT;
 

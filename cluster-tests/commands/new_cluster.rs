@@ -3,9 +3,9 @@
 use std::process::Command;
 use std::sync::Arc;
 
-use crate::harness::cluster_limit::ClusterPermit;
+use crate::harness::cluster::limit::ClusterPermit;
+use crate::harness::command::pty::Terminal;
 use crate::harness::ports::free_ports;
-use crate::harness::pty::Terminal;
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

@@ -10,9 +10,9 @@ use serde_json::Value;
 use tokio::io::AsyncReadExt as _;
 use tokio_rustls::TlsAcceptor;
 
-use crate::harness::certs::{Credentials, server_pem};
+use crate::harness::clients::certs::{Credentials, server_pem};
+use crate::harness::command::pty::Terminal;
 use crate::harness::http::ClientSettings;
-use crate::harness::pty::Terminal;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, poll, wait_for};
 

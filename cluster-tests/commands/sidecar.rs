@@ -3,10 +3,10 @@
 use rustix::process::Signal;
 
 use super::new_cluster::NewCluster;
-use crate::harness::certs::{Credentials, identity};
+use crate::harness::clients::certs::{Credentials, identity};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::machine::proxy::{LinkMode, Network};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::harness::server::{Server, free_port};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::harness::clients::keys::hmac;
+use crate::harness::cluster::root_keys::load_root_keys;
+use crate::harness::cluster::setups::cluster_with_sealed_member;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::cluster_setups::cluster_with_sealed_member;
 use crate::harness::http::Request;
-use crate::harness::rng::Rng;
-use crate::harness::root_keys::load_root_keys;
+use crate::harness::random::rng::Rng;
 use crate::harness::server::free_port;
-use crate::harness::single_node::generate_root_key;
+use crate::harness::server::single_node::generate_root_key;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 use crate::harness::workload::Load;
 

@@ -1,8 +1,8 @@
 //! Tests the first moments of a cluster: the addresses that it stores, and the requests that a script sends immediately.
 
-use crate::harness::api_settings::AWS_KMS_API;
 use crate::harness::clients::aws::AwsClient;
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::server::api_settings::AWS_KMS_API;
 use crate::harness::server::free_port;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::harness::canary::CANARY;
-use crate::harness::certs::{api_key, decode_base64};
+use crate::harness::clients::certs::{api_key, decode_base64};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
-use crate::harness::files::{contains_bytes, files_below};
+use crate::harness::command::output::json_of;
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::output::json_of;
+use crate::harness::inspection::canary::CANARY;
+use crate::harness::inspection::files::{contains_bytes, files_below};
+use crate::harness::inspection::stored_secrets::{encrypted_record_samples, files_with};
+use crate::harness::server::single_node::{generate_root_key, single_node_config};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within};
-use crate::harness::single_node::{generate_root_key, single_node_config};
-use crate::harness::stored_secrets::{encrypted_record_samples, files_with};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 async fn import_canary(dial: &ClientSettings) {

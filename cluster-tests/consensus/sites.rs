@@ -1,10 +1,10 @@
 //! Tests a cluster with two sites: the planned switch, a takeover, and the return of the first site.
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt};
+use crate::harness::cluster::setups::add_second_site;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::cluster_setups::add_second_site;
-use crate::harness::diagnose::until_finding;
+use crate::harness::command::diagnose::until_finding;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 async fn start() -> Cluster {

@@ -6,14 +6,14 @@ use std::thread::JoinHandle;
 use rustix::fs::{Mode, OFlags, open};
 
 use super::sites::{assert_takeover_refused, take_over, voters};
-use crate::harness::api_settings::KV_API;
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::clients::keys::{assert_decrypts, encrypt};
 use crate::harness::clients::kv::KvClient;
+use crate::harness::cluster::setups::add_second_site;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::cluster_setups::add_second_site;
-use crate::harness::diagnose::until_finding;
+use crate::harness::command::diagnose::until_finding;
 use crate::harness::server::Server;
+use crate::harness::server::api_settings::KV_API;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 /// Starts the voter `node1` with the key `app`, and `learners` nodes at a second site.

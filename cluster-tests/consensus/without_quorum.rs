@@ -2,17 +2,17 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::api_settings::OTHER_APIS;
-use crate::harness::audit_log::{AUDIT, records_of};
-use crate::harness::certs::{api_key, identity};
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt};
 use crate::harness::clients::requests::{post, send, send_ok};
+use crate::harness::cluster::setups::DECRYPT_WITHOUT_QUORUM;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::cluster_setups::DECRYPT_WITHOUT_QUORUM;
-use crate::harness::diagnose::until_finding;
-use crate::harness::edge::edge_config;
+use crate::harness::command::diagnose::until_finding;
 use crate::harness::http::ClientSettings;
+use crate::harness::inspection::audit_log::{AUDIT, records_of};
+use crate::harness::server::api_settings::OTHER_APIS;
+use crate::harness::server::edge::edge_config;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

@@ -7,10 +7,10 @@ use serde_json::Value;
 use crate::durability::disk::create_on;
 use crate::harness::clients::keys::hmac;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::files::files_below;
+use crate::harness::inspection::files::files_below;
 use crate::harness::machine::volume::DiskCopy;
-use crate::harness::rng::Rng;
-use crate::harness::seed::{fault_seed, number_from_env};
+use crate::harness::random::rng::Rng;
+use crate::harness::random::seed::{fault_seed, number_from_env};
 
 /// Number of keys. A debug build makes a Raft snapshot after 500 log entries.
 const KEYS: usize = 520;

@@ -10,10 +10,10 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::harness::http::{ClientSettings, Connection, Request};
-use crate::harness::json::strings;
-use crate::harness::seed::number_from_env;
+use crate::harness::inspection::json::strings;
+use crate::harness::random::seed::number_from_env;
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
-use crate::harness::single_node::single_node_config;
 use crate::harness::wait::Wait;
 
 const ROUNDS: u64 = 6;

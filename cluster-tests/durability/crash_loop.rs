@@ -7,9 +7,9 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::history::{Call, CallResponse, History, OperationCounts};
-use crate::harness::rng::Rng;
-use crate::harness::seed::{fault_seed, number_from_env};
+use crate::harness::models::history::{Call, CallResponse, History, OperationCounts};
+use crate::harness::random::rng::Rng;
+use crate::harness::random::seed::{fault_seed, number_from_env};
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::harness::workload::{Client, Load};
 

@@ -1,7 +1,7 @@
 //! Tests nodes whose data directory disappears while they run.
 
 use crate::harness::cluster::Cluster;
-use crate::harness::diagnose::until_finding;
+use crate::harness::command::diagnose::until_finding;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,8 +10,8 @@ use crate::harness::clients::keys::hmac;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Connection, Request};
 use crate::harness::machine::volume::{UnmountedVolume, copy_directory};
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory, free_port};
-use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, poll};
 
 async fn create(connection: &mut Connection, name: &str) -> Result<u16, String> {

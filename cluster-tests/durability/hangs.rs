@@ -3,14 +3,14 @@
 use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::Signal;
 
-use crate::harness::api_settings::TRANSIT_API;
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::diagnose::{printed, until_finding};
-use crate::harness::edge::edge_config;
+use crate::harness::command::diagnose::{printed, until_finding};
 use crate::harness::machine::faulty_disk::{DiskFault, preload_library};
 use crate::harness::machine::proxy::{LinkMode, Network};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
+use crate::harness::server::api_settings::TRANSIT_API;
+use crate::harness::server::edge::edge_config;
 use crate::harness::server::{Server, TestDirectory, free_port};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 

@@ -9,8 +9,8 @@ use tempfile::TempDir;
 
 use crate::durability::disk::{create_on, replace_data};
 use crate::harness::clients::keys::hmac;
+use crate::harness::cluster::setups::DECRYPT_WITHOUT_QUORUM;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::cluster_setups::DECRYPT_WITHOUT_QUORUM;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::machine::volume::copy_directory;

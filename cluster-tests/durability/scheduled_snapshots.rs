@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::harness::clients::keys::{assert_decrypts, encrypt};
 use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::diagnose::until_finding;
+use crate::harness::command::diagnose::until_finding;
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

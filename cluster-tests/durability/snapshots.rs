@@ -9,15 +9,15 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::canary::CANARY;
-use crate::harness::certs::{api_key, decode_base64};
+use crate::harness::clients::certs::{api_key, decode_base64};
+use crate::harness::cluster::root_keys::install_root_keys;
 use crate::harness::cluster::{Cluster, FEATURE_LEVEL};
-use crate::harness::files::{contains_bytes, named_files_below};
+use crate::harness::command::output::json_of;
 use crate::harness::http::{ClientSettings, Connection, Request, Response};
-use crate::harness::output::json_of;
-use crate::harness::root_keys::install_root_keys;
+use crate::harness::inspection::canary::CANARY;
+use crate::harness::inspection::files::{contains_bytes, named_files_below};
+use crate::harness::server::single_node::{generate_root_key, single_node_config};
 use crate::harness::server::{Server, TestDirectory, output_within};
-use crate::harness::single_node::{generate_root_key, single_node_config};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 
 /// Maximum size of one chunk of an upload.

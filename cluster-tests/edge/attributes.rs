@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::api_settings::AWS_KMS_API;
-use crate::harness::certs::{api_key, identity};
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::requests::send;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::edge::edge_config;
 use crate::harness::http::ClientSettings;
 use crate::harness::server::Server;
+use crate::harness::server::api_settings::AWS_KMS_API;
+use crate::harness::server::edge::edge_config;
 
 /// Starts a central server with the key `target`. The identity `unknown` may do everything but describe keys.
 async fn central_server() -> Cluster {

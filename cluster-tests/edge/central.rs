@@ -7,14 +7,16 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::load::BackgroundClient;
 use crate::harness::cluster::Cluster;
-use crate::harness::edge::{EDGE, central, central_config, edge_config, edge_of, restart_central};
 use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::server::edge::{
+    EDGE, central, central_config, edge_config, edge_of, restart_central,
+};
+use crate::harness::server::single_node::single_node_config;
+use crate::harness::server::startup::startup_error;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
-use crate::harness::single_node::single_node_config;
-use crate::harness::startup::startup_error;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Time within which requests must be served again after the central server returns.

@@ -2,14 +2,14 @@
 
 use serde_json::Value;
 
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt};
 use crate::harness::clients::requests::{send, send_ok, status_as, until_status};
-use crate::harness::edge::{EDGE, central, central_config, edge_config};
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::reload::reload_refused;
+use crate::harness::server::edge::{EDGE, central, central_config, edge_config};
+use crate::harness::server::reload::reload_refused;
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::single_node::single_node_config;
 
 /// Starts a cluster of one node at which the edge server has its documented rights, except for the optional listing.
 fn start_cluster() -> Server {

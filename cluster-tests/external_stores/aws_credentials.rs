@@ -6,8 +6,8 @@ use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer};
 use serde_json::json;
 
 use super::openbao::config;
+use crate::harness::server::startup::startup_error;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within};
-use crate::harness::startup::startup_error;
 use crate::harness::wait::WAIT_TIMEOUT;
 
 const KEYS: &str = "aws_access_key_id=AKID\r\naws_secret_access_key=secret\r\n";

@@ -9,8 +9,8 @@ use tokio::task::JoinSet;
 
 use crate::harness::clients::requests::request_with_retries;
 use crate::harness::cluster::Cluster;
-use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::documented::keystore_block;
 
 /// Number of races that run concurrently, one per key name.
 const CONCURRENT_RACES: usize = 25;

@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use super::openbao::{assert_recovers, config, create, send_request};
-use crate::harness::audit_log::requests;
-use crate::harness::certs::{hex, server_tls};
-use crate::harness::documented::keystore_block;
+use crate::harness::clients::certs::{hex, server_tls};
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::inspection::audit_log::requests;
+use crate::harness::server::documented::keystore_block;
+use crate::harness::server::startup::startup_error;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::otlp::{Receiver, Span};
-use crate::harness::startup::startup_error;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 
 /// A faked keystore service and its configuration.

@@ -12,8 +12,8 @@ use rustix::process::Signal;
 
 use self::site::{Keystore, Site};
 use crate::harness::machine::proxy::LinkMode;
-use crate::harness::rng::Rng;
-use crate::harness::seed::{fault_seed, number_from_env};
+use crate::harness::random::rng::Rng;
+use crate::harness::random::seed::{fault_seed, number_from_env};
 use crate::harness::wait::pace;
 
 /// Number of mishaps and migrations in a round.

@@ -12,11 +12,11 @@ use super::openbao::{
     RECOVERY, assert_recovers, config, create, create_cached_key, create_uncached_keys,
     send_request, witness,
 };
-use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::documented::keystore_block;
+use crate::harness::server::startup::startup_error;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::moto::Moto;
-use crate::harness::startup::startup_error;
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
 /// Returns the documented configuration, pointed at `moto`.
@@ -57,7 +57,8 @@ async fn stored_keys_are_compatible_with_minio_kes() {
     let mut valid = 0;
     for (number, vector) in vectors.iter().enumerate() {
         let stored = vector["file_base64"].as_str().expect("base64");
-        let Ok(text) = String::from_utf8(crate::harness::certs::decode_base64(stored)) else {
+        let Ok(text) = String::from_utf8(crate::harness::clients::certs::decode_base64(stored))
+        else {
             continue;
         };
         if text.is_empty() {

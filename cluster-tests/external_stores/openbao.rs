@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::harness::clients::load::BackgroundClient;
-use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::server::documented::keystore_block;
+use crate::harness::server::startup::{check_config, startup_error};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
-use crate::harness::startup::{check_config, startup_error};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 
 /// Time within which requests must be served again after the keystore returns.
@@ -294,7 +294,8 @@ async fn stored_keys_are_compatible_with_minio_kes() {
     let mut valid = 0;
     for (number, vector) in vectors.iter().enumerate() {
         let stored = vector["file_base64"].as_str().expect("base64");
-        let Ok(text) = String::from_utf8(crate::harness::certs::decode_base64(stored)) else {
+        let Ok(text) = String::from_utf8(crate::harness::clients::certs::decode_base64(stored))
+        else {
             continue;
         };
         let name = format!("vector-{number}");

@@ -3,7 +3,7 @@
 use keswick_test_services::bao::Bao;
 
 use super::openbao::{assert_recovers, create_uncached_keys, set_up, usual_role, witness};
-use crate::harness::certs::{client_pem, server_pem};
+use crate::harness::clients::certs::{client_pem, server_pem};
 use crate::harness::clients::load::BLOCKED_THRESHOLD;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::WAIT_TIMEOUT;

@@ -10,16 +10,16 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::openbao::{config, documented_block, documented_store};
-use crate::harness::access::{Access, CallOutcome, Endpoints};
-use crate::harness::cluster_limit::ClusterPermit;
-use crate::harness::history::{Call, CallResponse, OperationCounts};
+use crate::harness::cluster::limit::ClusterPermit;
 use crate::harness::http::{ClientSettings, Request, Response};
-use crate::harness::http_access::{NodeHttpConnections, interpret_response, request};
-use crate::harness::rng::Rng;
-use crate::harness::seed::{fault_seed, number_from_env};
+use crate::harness::models::history::{Call, CallResponse, OperationCounts};
+use crate::harness::random::rng::Rng;
+use crate::harness::random::seed::{fault_seed, number_from_env};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 use crate::harness::workload::Load;
+use crate::harness::workload::access::{Access, CallOutcome, Endpoints};
+use crate::harness::workload::http_access::{NodeHttpConnections, interpret_response, request};
 
 /// Number of times the active node is killed, unless `KES_MISHAP_ROUNDS` overrides it.
 const ROUNDS: u64 = 2;

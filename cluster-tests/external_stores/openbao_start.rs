@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::openbao::{create, send_request, set_up, usual_role};
 use crate::harness::cluster::Cluster;
+use crate::harness::server::startup::{assert_serves, assert_waits_for, startup_error};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
-use crate::harness::startup::{assert_serves, assert_waits_for, startup_error};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Returns the section `keystore` of a configuration that ends with it.

@@ -13,14 +13,14 @@ use serde_json::{Value, json};
 
 use crate::harness::clients::keys::{assert_decrypts, encrypt, use_key};
 use crate::harness::clients::requests::send_ok;
+use crate::harness::cluster::root_keys::{PLAIN_ROOT_KEY, rotate_root_key};
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::inspection::stored_secrets::{contains_root_key, has_root_key};
 use crate::harness::machine::tap::RecordingRelay;
-use crate::harness::root_keys::{PLAIN_ROOT_KEY, rotate_root_key};
 use crate::harness::server::TestDirectory;
 use crate::harness::services::moto::Moto;
 use crate::harness::services::otlp::Receiver;
 use crate::harness::services::soft_hsm::SoftHsm;
-use crate::harness::stored_secrets::{contains_root_key, has_root_key};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 /// An unseal service and the configuration that nodes need for it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::test_cluster::TestCluster;
 use crate::harness::machine::faulty_disk::DiskFault;
 use crate::harness::machine::proxy::LinkMode;
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 
 const MEAN: Duration = Duration::from_millis(75);
 const JITTER: Duration = Duration::from_millis(50);

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::access::Endpoints as _;
-use crate::harness::certs::{decode_base64, encode_base64};
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::certs::{decode_base64, encode_base64};
 use crate::harness::clients::keys::version_of;
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::http_access::NodeHttpConnections;
-use crate::harness::key_group::KeyGroup;
-use crate::harness::key_model::{RestoreMode, SettingChange, Step, VersionChange};
+use crate::harness::models::key_group::KeyGroup;
+use crate::harness::models::key_model::{RestoreMode, SettingChange, Step, VersionChange};
+use crate::harness::workload::access::Endpoints as _;
+use crate::harness::workload::http_access::NodeHttpConnections;
 
 /// Request timeout. A change waits several seconds for members that don't respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

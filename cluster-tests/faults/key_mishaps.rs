@@ -7,11 +7,11 @@ use super::key_owner::{KeyOwner, PAUSE};
 use super::operator::OperatedCluster;
 use super::rounds::heal;
 use super::test_cluster::NODES;
-use crate::harness::key_group::ChangeResult;
-use crate::harness::key_model::{RestoreMode, SettingChange, Step, VersionChange};
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::machine::volume::DiskCopy;
-use crate::harness::rng::Rng;
+use crate::harness::models::key_group::ChangeResult;
+use crate::harness::models::key_model::{RestoreMode, SettingChange, Step, VersionChange};
+use crate::harness::random::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Number of random changes between the last backup and the loss of the disks.

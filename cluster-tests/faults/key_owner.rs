@@ -17,9 +17,9 @@ use crate::harness::clients::aws::AwsClient;
 use crate::harness::clients::keys::version_of;
 use crate::harness::clients::requests::send;
 use crate::harness::http::ClientSettings;
-use crate::harness::key_group::{ChangeResult, KeyGroup};
-use crate::harness::key_model::{NAMES, Origin, RestoreMode, Step};
-use crate::harness::rng::Rng;
+use crate::harness::models::key_group::{ChangeResult, KeyGroup};
+use crate::harness::models::key_model::{NAMES, Origin, RestoreMode, Step};
+use crate::harness::random::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 
 /// Delay between two changes, and before a request is repeated.

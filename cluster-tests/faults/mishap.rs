@@ -1,7 +1,7 @@
 //! Mishaps: operational accidents that affect the disks or the membership of a three-node cluster.
 
 use super::test_cluster::NODES;
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 
 /// An accident that affects disks or membership. Nodes are identified by index.
 #[derive(Clone, Debug)]

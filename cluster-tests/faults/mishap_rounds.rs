@@ -5,7 +5,7 @@
 //! *current*, even if its node was down.
 //!
 //! * While at least one member has a current disk, the usual guarantees hold: acknowledged changes persist, and one
-//!   order of operations explains all responses (`crate::harness::history`). A node with an old disk may serve stale
+//!   order of operations explains all responses (`crate::harness::models::history`). A node with an old disk may serve stale
 //!   reads again, like a node that has not responded yet.
 //! * If all disks are old, everything that was acknowledged before the first copy began persists. Later changes may be
 //!   undone, but an existing key is always the one that was created under its name.
@@ -21,9 +21,9 @@ use super::operator::{OperatedCluster, RoundStatistics};
 use super::rounds::{FAULT_DURATION_MILLIS, heal};
 use super::test_cluster::{Keystore, MembershipCommand, NODES};
 use crate::harness::cluster::FEATURE_LEVEL;
-use crate::harness::history::{Call, CallResponse};
 use crate::harness::machine::volume::{DiskCopy, UnmountedVolume};
-use crate::harness::rng::Rng;
+use crate::harness::models::history::{Call, CallResponse};
+use crate::harness::random::rng::Rng;
 use crate::harness::server::free_port;
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::harness::workload::Client;

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::key_owner::{KeyOwner, OwnerStatistics, RunningKeyOwner};
 use super::test_cluster::{Keystore, MembershipCommand, TestCluster};
-use crate::harness::history::{Call, CallResponse, OperationCounts};
-use crate::harness::rng::Rng;
+use crate::harness::models::history::{Call, CallResponse, OperationCounts};
+use crate::harness::random::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 use crate::harness::workload::{Client, Load, Outcome};
 

@@ -8,10 +8,10 @@ use super::mishap_rounds;
 use super::operator::RoundStatistics;
 use super::secret_load::SecretLoad;
 use super::test_cluster::{Keystore, NODES, TestCluster};
-use crate::harness::history::{Call, CallResponse, OperationCounts};
 use crate::harness::machine::proxy::LinkMode;
-use crate::harness::rng::Rng;
-use crate::harness::seed::{fault_seed, number_from_env};
+use crate::harness::models::history::{Call, CallResponse, OperationCounts};
+use crate::harness::random::rng::Rng;
+use crate::harness::random::seed::{fault_seed, number_from_env};
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::harness::workload::{Client, Load};
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::test_cluster::{Keystore, NODES, TestCluster};
-use crate::harness::access::{Access, CallOutcome, Endpoints};
-use crate::harness::history::{Call, CallResponse};
 use crate::harness::machine::faulty_disk::DiskFault;
 use crate::harness::machine::proxy::LinkMode;
-use crate::harness::rng::Rng;
+use crate::harness::models::history::{Call, CallResponse};
+use crate::harness::random::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
+use crate::harness::workload::access::{Access, CallOutcome, Endpoints};
 
 const DONE: CallOutcome<CallResponse> = CallOutcome::Answer(CallResponse::Done);
 

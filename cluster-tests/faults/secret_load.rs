@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use crate::harness::access::Endpoints as _;
 use crate::harness::http::{ClientSettings, Request, Response};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
+use crate::harness::workload::access::Endpoints as _;
 
 /// Number of clients at each node. A client keeps its node, so that a failed node doesn't stop the requests at the others.
 const CLIENTS_PER_NODE: usize = 2;

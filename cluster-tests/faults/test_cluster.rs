@@ -7,13 +7,13 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::harness::api_settings::{AWS_KMS_API, KV_API};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::ClientSettings;
 use crate::harness::machine::faulty_disk::{self, DiskFault};
 use crate::harness::machine::proxy::Network;
 use crate::harness::machine::volume::DiskCopy;
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
+use crate::harness::server::api_settings::{AWS_KMS_API, KV_API};
 use crate::harness::server::free_port;
 use crate::harness::wait::WAIT_TIMEOUT;
 

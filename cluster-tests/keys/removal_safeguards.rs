@@ -6,18 +6,18 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::audit_log::{AUDIT, records_of};
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt, rotate};
 use crate::harness::clients::requests::{send, send_ok, until_status};
 use crate::harness::cluster::Cluster;
+use crate::harness::command::output::succeeded;
+use crate::harness::command::pty::Terminal;
 use crate::harness::http::ClientSettings;
+use crate::harness::inspection::audit_log::{AUDIT, records_of};
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::machine::volume::DiskCopy;
-use crate::harness::output::succeeded;
-use crate::harness::pty::Terminal;
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 /// Creates the key `k`. Rotates it to wait for the feature level at which removed keys are kept.

@@ -7,16 +7,16 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt, rotate};
 use crate::harness::clients::requests::{send, send_ok, until_status};
 use crate::harness::cluster::Cluster;
+use crate::harness::command::output::succeeded;
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::inspection::stored_secrets::{encrypted_record_samples, files_with};
 use crate::harness::machine::proxy::LinkMode;
-use crate::harness::output::succeeded;
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::single_node::single_node_config;
-use crate::harness::stored_secrets::{encrypted_record_samples, files_with};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, until};
 use crate::keys::rotation::hmac;
 

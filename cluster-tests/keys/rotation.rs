@@ -8,14 +8,14 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::harness::certs::{api_key, decode_base64, identity};
+use crate::harness::clients::certs::{api_key, decode_base64, identity};
 use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt, rotate, version_of};
 use crate::harness::clients::requests::{send, send_ok};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::edge::{EDGE, central_config, edge_config};
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::edge::{EDGE, central_config, edge_config};
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 
 const PAUSE: Duration = Duration::from_millis(20);

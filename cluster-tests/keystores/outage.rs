@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::clients::load::BackgroundClient;
 use crate::harness::clients::requests::metric;
 use crate::harness::http::{ClientSettings, Request};

@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use crate::harness::clients::keys::hmac;
 use crate::harness::clients::requests::{request_with_retries, until_status};
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::command::output::succeeded;
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::output::succeeded;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 const NAMES: usize = 60;

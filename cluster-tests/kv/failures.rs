@@ -4,12 +4,12 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::{REQUESTS, start};
-use crate::harness::api_settings::KV_API;
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::clients::kv::KvClient;
 use crate::harness::clients::transit::Client;
 use crate::harness::cluster::Node;
-use crate::harness::cluster_setups::{DECRYPT_WITHOUT_QUORUM, cluster_with_sealed_member};
+use crate::harness::cluster::setups::{DECRYPT_WITHOUT_QUORUM, cluster_with_sealed_member};
+use crate::harness::server::api_settings::KV_API;
 
 const OTHER_REQUESTS: [&str; 13] = [
     "POST auth/kubernetes/login",

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{assert_kes, start};
 use crate::harness::clients::kv::KvClient;
-use crate::harness::cluster_setups::found_again;
+use crate::harness::cluster::setups::found_again;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,10 +3,10 @@
 use serde_json::Value;
 
 use super::{assert_kes, start};
-use crate::harness::api_settings::KV_API;
 use crate::harness::clients::kv::KvClient;
-use crate::harness::cluster_setups::found_again;
-use crate::harness::root_keys::rotate_single_node_root_key;
+use crate::harness::cluster::root_keys::rotate_single_node_root_key;
+use crate::harness::cluster::setups::found_again;
+use crate::harness::server::api_settings::KV_API;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_admin_restores_and_purges_secrets_which_are_never_listed_as_keys() {

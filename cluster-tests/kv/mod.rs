@@ -6,8 +6,8 @@ mod lifecycle;
 mod requests;
 mod rights;
 
-use crate::harness::api_settings::KV_API;
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::server::api_settings::KV_API;
 
 /// One request for each route, for the secret `a`.
 const REQUESTS: [&str; 9] = [

@@ -4,11 +4,11 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::{REQUESTS, assert_kes, start};
-use crate::harness::api_settings::{KV_API, TRANSIT_API};
 use crate::harness::clients::kv::KvClient;
-use crate::harness::cluster_setups::found_again;
-use crate::harness::diagnose::until_finding;
+use crate::harness::cluster::setups::found_again;
+use crate::harness::command::diagnose::until_finding;
 use crate::harness::http::Request;
+use crate::harness::server::api_settings::{KV_API, TRANSIT_API};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn versions_are_written_deleted_and_destroyed_as_in_vault() {

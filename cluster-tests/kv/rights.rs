@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 
 use super::{REQUESTS, assert_kes, start};
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::kv::KvClient;
 use crate::harness::clients::requests::post;
-use crate::harness::files::{contains_bytes, files_below};
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::inspection::files::{contains_bytes, files_below};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_wildcard_gives_or_gains_a_right() {

@@ -8,7 +8,7 @@ use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 use serde_json::{Value, json};
 
 use super::{ROLE, check, claims, encrypt, log_in, start, token_of};
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::issuer::IssuerKey;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::harness::audit_log::config_with_audit_log;
 use crate::harness::clients::transit::Client;
 use crate::harness::http::Response;
+use crate::harness::inspection::audit_log::config_with_audit_log;
+use crate::harness::server::single_node::generate_root_key;
 use crate::harness::server::{Server, TestDirectory, output_within};
-use crate::harness::single_node::generate_root_key;
 use crate::harness::wait::WAIT_TIMEOUT;
 
 /// Settings of a mount whose keys are in `issuer.pem`.

@@ -5,13 +5,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{PEM_ISSUER, ROLE, check, claims, client, encrypt, log_in, section, start, token_of};
-use crate::harness::certs::identity;
+use crate::harness::clients::certs::identity;
 use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::TestDirectory;
+use crate::harness::server::single_node::generate_root_key;
 use crate::harness::services::issuer::IssuerKey;
-use crate::harness::single_node::generate_root_key;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

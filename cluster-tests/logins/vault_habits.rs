@@ -6,7 +6,7 @@ use keswick_test_services::server::{FakeResponse, FakeServer};
 use serde_json::{Value, json};
 
 use super::{PEM_ISSUER, ROLE, check, claims, client, log_in, start, token_of};
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::issuer::IssuerKey;
 

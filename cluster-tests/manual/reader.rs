@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::files::named_files_below;
-use crate::harness::prerequisite::assert_isolated;
+use crate::harness::inspection::files::named_files_below;
+use crate::harness::machine::prerequisite::assert_isolated;
 use crate::harness::server::{TestDirectory, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

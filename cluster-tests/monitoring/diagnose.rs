@@ -7,16 +7,16 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::audit_log::config_with_audit_log;
-use crate::harness::canary::{import, use_key_and_collect_secrets};
-use crate::harness::certs::{api_key, identity, server_pem_with_lifetime};
+use crate::harness::clients::certs::{api_key, identity, server_pem_with_lifetime};
 use crate::harness::clients::keys::rotate;
 use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::Cluster;
-use crate::harness::diagnose::{findings, kes, printed, until_finding};
+use crate::harness::command::diagnose::{findings, kes, printed, until_finding};
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::inspection::audit_log::config_with_audit_log;
+use crate::harness::inspection::canary::{import, use_key_and_collect_secrets};
+use crate::harness::server::single_node::generate_root_key;
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
-use crate::harness::single_node::generate_root_key;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 /// Findings that a busy test machine can cause.

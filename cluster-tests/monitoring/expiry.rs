@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::harness::audit_log::config_with_audit_log;
-use crate::harness::certs::{api_key, client_pem, client_pem_for_days, identity};
+use crate::harness::clients::certs::{api_key, client_pem, client_pem_for_days, identity};
 use crate::harness::cluster::Cluster;
-use crate::harness::diagnose::until_finding;
-use crate::harness::edge::{EDGE, central, edge_config};
+use crate::harness::command::diagnose::until_finding;
+use crate::harness::inspection::audit_log::config_with_audit_log;
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
-use crate::harness::prerequisite::faketime_library;
+use crate::harness::machine::prerequisite::faketime_library;
+use crate::harness::server::edge::{EDGE, central, edge_config};
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::wait::WAIT_TIMEOUT;
 

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::clients::requests::metric;
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::command::pty::Terminal;
 use crate::harness::http::{ClientSettings, Connection, ConnectionEnd, Request, Response};
-use crate::harness::pty::Terminal;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 

@@ -165,7 +165,7 @@ async fn log_levels_change_per_module_by_reload_and_temporarily_by_command() {
         assert_eq!(answer.status, 403);
     };
     let kes = |args: &[&str]| {
-        let admin = crate::harness::certs::api_key("admin");
+        let admin = crate::harness::clients::certs::api_key("admin");
         let done = run.kes(server.port, &admin, args);
         assert!(done.status.success(), "{done:?}");
         String::from_utf8_lossy(&done.stdout).into_owned()

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, Request};
 use crate::harness::server::{Server, recorded_config};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::net::TcpListener;
 
-use crate::harness::certs::server_tls;
+use crate::harness::clients::certs::server_tls;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};

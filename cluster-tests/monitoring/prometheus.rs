@@ -15,16 +15,18 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::harness::audit_log::config_with_audit_log;
-use crate::harness::certs::{api_key, client_pem, client_pem_for_days, server_pem_with_lifetime};
-use crate::harness::cluster::{Cluster, Node};
-use crate::harness::cluster_setups::{
+use crate::harness::clients::certs::{
+    api_key, client_pem, client_pem_for_days, server_pem_with_lifetime,
+};
+use crate::harness::cluster::setups::{
     DECRYPT_WITHOUT_QUORUM, add_second_site, cluster_with_sealed_member,
 };
-use crate::harness::diagnose::until_finding;
-use crate::harness::edge::edge_config;
+use crate::harness::cluster::{Cluster, Node};
+use crate::harness::command::diagnose::until_finding;
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::prerequisite::{faketime_library, required_path};
+use crate::harness::inspection::audit_log::config_with_audit_log;
+use crate::harness::machine::prerequisite::{faketime_library, required_path};
+use crate::harness::server::edge::edge_config;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::prometheus::Prometheus;
 use crate::harness::wait::{Wait, pace};

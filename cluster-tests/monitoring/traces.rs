@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::net::TcpSocket;
 
-use crate::harness::certs::{api_key, server_pem, server_tls};
+use crate::harness::clients::certs::{api_key, server_pem, server_tls};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::edge::{EDGE, central_config, edge_config};
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::edge::{EDGE, central_config, edge_config};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::services::otlp::{Receiver, Span};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};

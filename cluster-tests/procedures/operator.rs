@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::definition::{Continuation, Procedure, Step};
 use super::site::{Site, SiteError};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Bounds for the time between the beginning of an action and its interruption, in milliseconds. Some actions take only

@@ -11,11 +11,11 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
+use crate::harness::cluster::root_keys::service_settings;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::edge::central;
 use crate::harness::http::{Request, Response};
-use crate::harness::root_keys::service_settings;
+use crate::harness::server::edge::central;
 use crate::harness::server::{Server, TestDirectory, free_port};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, poll};
 

@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::openapi::{JSON_LINES, describe, entries, operations, resolve};
-use crate::harness::api_settings::KV_API;
-use crate::harness::certs::{encode_base64, identity};
+use crate::harness::clients::certs::{encode_base64, identity};
 use crate::harness::clients::kv::KvClient;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Request, Response};
+use crate::harness::server::api_settings::KV_API;
 use crate::harness::server::free_port;
 use crate::harness::wait::WAIT_TIMEOUT;
 

@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use crate::harness::clients::keys::{assert_decrypts, encrypt, use_key};
 use crate::harness::clients::requests::send_ok;
+use crate::harness::cluster::root_keys::{PLAIN_ROOT_KEY, rotate_root_key, service_settings};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::edge::{central, restart_central};
-use crate::harness::root_keys::{PLAIN_ROOT_KEY, rotate_root_key, service_settings};
+use crate::harness::inspection::stored_secrets::has_root_key;
 use crate::harness::server::Server;
-use crate::harness::stored_secrets::has_root_key;
+use crate::harness::server::edge::{central, restart_central};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 /// Returns the root key settings with `services` as unseal services.

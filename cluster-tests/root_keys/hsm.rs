@@ -6,8 +6,8 @@ use serde_json::Value;
 use crate::harness::clients::keys::{assert_decrypts, encrypt};
 use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::Cluster;
+use crate::harness::inspection::stored_secrets::has_root_key;
 use crate::harness::services::soft_hsm::SoftHsm;
-use crate::harness::stored_secrets::has_root_key;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs SoftHSM (KES_TEST_SOFTHSM)"]

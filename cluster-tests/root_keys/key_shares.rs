@@ -10,17 +10,17 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt, use_key};
 use crate::harness::clients::requests::{request_with_retries, send_ok};
+use crate::harness::cluster::root_keys::rotate_root_key;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::files::{contains_bytes, files_below};
 use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::inspection::files::{contains_bytes, files_below};
+use crate::harness::inspection::stored_secrets::has_root_key;
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
-use crate::harness::root_keys::rotate_root_key;
+use crate::harness::server::single_node::generate_root_key;
 use crate::harness::server::{Server, TestDirectory, output_within};
-use crate::harness::single_node::generate_root_key;
-use crate::harness::stored_secrets::has_root_key;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 use crate::root_keys::join_secrets::{new_secret, use_join_secret};
 

@@ -1,10 +1,10 @@
 //! Tests that commands and running nodes say what opens a root key, and which step of a rotation is next.
 
+use crate::harness::cluster::root_keys::PLAIN_ROOT_KEY;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::diagnose::until_finding;
-use crate::harness::edge::central;
-use crate::harness::root_keys::PLAIN_ROOT_KEY;
+use crate::harness::command::diagnose::until_finding;
 use crate::harness::server::TestDirectory;
+use crate::harness::server::edge::central;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 use crate::root_keys::auto_unseal::services;
 use crate::root_keys::key_shares::{kes, split, unseal};

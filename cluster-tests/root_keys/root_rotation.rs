@@ -6,10 +6,10 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::harness::cluster::Cluster;
+use crate::harness::cluster::root_keys::install_root_keys;
 use crate::harness::machine::proxy::LinkMode;
-use crate::harness::root_keys::install_root_keys;
 use crate::harness::server::free_port;
-use crate::harness::single_node::generate_root_key;
+use crate::harness::server::single_node::generate_root_key;
 
 const ROTATE: [&str; 4] = ["cluster", "root-key", "rotate", "-k"];
 

@@ -7,15 +7,15 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::harness::api_settings::OTHER_APIS;
-use crate::harness::audit_log::{AUDIT, records_of};
-use crate::harness::certs::{api_key, client_pem, encode_base64, identity};
+use crate::harness::clients::certs::{api_key, client_pem, encode_base64, identity};
 use crate::harness::clients::keys::rotate;
 use crate::harness::clients::requests::{post, send_ok, status_of};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::inspection::audit_log::{AUDIT, records_of};
+use crate::harness::server::api_settings::OTHER_APIS;
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
-use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
 /// Starts a cluster of one node with all APIs and an audit log. Returns it with the settings of its admin.

@@ -8,12 +8,12 @@ use keswick_api::{FrontEnd, ListedRoute, all_routes};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::harness::api_settings::{AWS_KMS_API, KV_API};
-use crate::harness::certs::{api_key, encode_base64, identity};
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::certs::{api_key, encode_base64, identity};
 use crate::harness::clients::requests::{post, send_ok};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::server::api_settings::{AWS_KMS_API, KV_API};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Test identity whose rights are stored in the cluster.

@@ -14,11 +14,11 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::harness::audit_log::requests;
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::http::{ClientSettings, Connection, Request};
+use crate::harness::inspection::audit_log::requests;
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
-use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 
 /// Returns the recorded `http.yml` configuration with an audit log added.

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::harness::audit_log::{config_with_audit_log, requests_in};
 use crate::harness::clients::requests::request_with_retries;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::inspection::audit_log::{config_with_audit_log, requests_in};
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::harness::canary::{CANARY, Secret, base64, import, use_key_and_collect_secrets};
-use crate::harness::certs::decode_base64;
+use crate::harness::clients::certs::decode_base64;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::files::{contains_bytes, files_below};
 use crate::harness::http::Request;
+use crate::harness::inspection::canary::{
+    CANARY, Secret, base64, import, use_key_and_collect_secrets,
+};
+use crate::harness::inspection::files::{contains_bytes, files_below};
 use crate::harness::machine::tap::RecordingRelay;
 use crate::harness::server::free_port;
 use crate::harness::services::otlp::Receiver;

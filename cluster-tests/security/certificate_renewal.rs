@@ -1,12 +1,12 @@
 //! Tests that servers use renewed certificates without a signal.
 
-use crate::harness::certs::{api_key, client_pem};
+use crate::harness::clients::certs::{api_key, client_pem};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::cluster::Cluster;
-use crate::harness::cluster_setups::cluster_with_all_apis;
-use crate::harness::edge::{EDGE, central, edge_config, restart_central};
+use crate::harness::cluster::setups::cluster_with_all_apis;
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::reload::renew_server_certificate;
+use crate::harness::server::edge::{EDGE, central, edge_config, restart_central};
+use crate::harness::server::reload::renew_server_certificate;
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 use crate::security::lock_outs::{services_of, unseal_with};

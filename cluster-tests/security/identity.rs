@@ -10,7 +10,7 @@ use rcgen::{
 use rustls::AlertDescription;
 use rustls::pki_types::CertificateDer;
 
-use crate::harness::certs::{
+use crate::harness::clients::certs::{
     CertificateVariant, Credentials, api_key, certificate, client_pem, identity, key_of_api_key,
 };
 use crate::harness::http::{ClientSettings, ConnectionEnd, Request};

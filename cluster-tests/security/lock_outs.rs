@@ -4,13 +4,13 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::keys::rotate;
+use crate::harness::cluster::root_keys::PLAIN_ROOT_KEY;
+use crate::harness::cluster::setups::cluster_with_all_apis;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::cluster_setups::cluster_with_all_apis;
-use crate::harness::root_keys::PLAIN_ROOT_KEY;
+use crate::harness::server::startup::check_config;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
-use crate::harness::startup::check_config;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 const CYCLE: &str = "this service cannot start without root key";

@@ -7,12 +7,12 @@ use std::time::Duration;
 use rcgen::{KeyPair, PKCS_ED25519};
 use serde_json::{Value, json};
 
-use crate::harness::certs::{Credentials, api_key, identity, identity_of_key};
+use crate::harness::clients::certs::{Credentials, api_key, identity, identity_of_key};
 use crate::harness::cluster::Cluster;
+use crate::harness::command::pty::Terminal;
 use crate::harness::http::{ClientSettings, Connection, Request, Response};
-use crate::harness::pty::Terminal;
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 /// A client that doesn't appear in the configuration.

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustix::process::Signal;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use crate::harness::certs::server_tls;
+use crate::harness::clients::certs::server_tls;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};

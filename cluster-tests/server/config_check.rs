@@ -1,8 +1,8 @@
 //! Tests `kes server --check`, which reports configuration errors without starting a server or changing anything.
 
+use crate::harness::server::single_node::single_node_config;
+use crate::harness::server::startup::check_config;
 use crate::harness::server::{TestDirectory, recorded_config};
-use crate::harness::single_node::single_node_config;
-use crate::harness::startup::check_config;
 
 #[test]
 fn checking_a_configuration_changes_nothing() {

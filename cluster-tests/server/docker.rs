@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

@@ -1,7 +1,7 @@
 //! Tests the responses on which it depends whether MinIO encrypts its objects.
 
-use crate::harness::edge::{central, edge_of};
 use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::server::edge::{central, edge_of};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 
 /// The text by which the Go SDK recognizes a denial.

@@ -8,15 +8,15 @@ use std::path::Path;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
-use crate::harness::audit_log::AUDIT;
-use crate::harness::certs::{api_key, expired_server_pem, identity, server_pem};
+use crate::harness::clients::certs::{api_key, expired_server_pem, identity, server_pem};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::clients::requests::status_as;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, Request};
-use crate::harness::reload::reload_refused;
+use crate::harness::inspection::audit_log::AUDIT;
+use crate::harness::server::reload::reload_refused;
+use crate::harness::server::single_node::single_node_config;
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
-use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Returns `config` with a policy that lets the identity `unknown` read the status.

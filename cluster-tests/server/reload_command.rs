@@ -7,11 +7,11 @@ use futures_util::stream::FuturesUnordered;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::audit_log::AUDIT;
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::requests::status_as;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::inspection::audit_log::AUDIT;
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

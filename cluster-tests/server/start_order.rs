@@ -4,13 +4,13 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::cluster::Cluster;
-use crate::harness::edge::{EDGE, central, edge_config, restart_central};
+use crate::harness::cluster::root_keys::{PLAIN_ROOT_KEY, service_settings};
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
-use crate::harness::root_keys::{PLAIN_ROOT_KEY, service_settings};
+use crate::harness::server::edge::{EDGE, central, edge_config, restart_central};
+use crate::harness::server::startup::{assert_serves, assert_waits_for};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
-use crate::harness::startup::{assert_serves, assert_waits_for};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,13 +10,13 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::harness::api_settings::OTHER_APIS;
-use crate::harness::audit_log::config_with_audit_log;
-use crate::harness::certs::client_pem;
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::certs::client_pem;
 use crate::harness::clients::frames::{GO_AWAY, RawH2};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, ConnectionEnd, Request};
+use crate::harness::inspection::audit_log::config_with_audit_log;
+use crate::harness::server::api_settings::OTHER_APIS;
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, poll, wait_for};
 

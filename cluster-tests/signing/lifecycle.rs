@@ -3,12 +3,12 @@
 use serde_json::json;
 
 use super::{is_valid, sign};
-use crate::harness::api_settings::TRANSIT_API;
 use crate::harness::clients::transit::{assert_fails, post};
+use crate::harness::cluster::root_keys::rotate_root_key;
+use crate::harness::cluster::setups::{cluster_with_transit, found_again};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::cluster_setups::{cluster_with_transit, found_again};
-use crate::harness::root_keys::rotate_root_key;
-use crate::harness::single_node::generate_root_key;
+use crate::harness::server::api_settings::TRANSIT_API;
+use crate::harness::server::single_node::generate_root_key;
 
 fn run_key_commands(node: &Node, lines: &[&str]) {
     for line in lines {

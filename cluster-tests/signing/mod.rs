@@ -6,7 +6,7 @@ mod requests;
 use serde_json::{Value, json};
 
 use crate::harness::clients::transit::post;
-use crate::harness::json::with;
+use crate::harness::inspection::json::with;
 
 /// Signs with `key` through the transit API. Returns a request that verifies the signature.
 async fn sign(port: u16, key: &str) -> Value {

@@ -3,16 +3,16 @@
 use serde_json::{Value, json};
 
 use super::{is_valid, sign};
-use crate::harness::api_settings::AWS_KMS_API;
-use crate::harness::certs::{api_key, identity};
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::requests::{send, send_ok};
 use crate::harness::clients::transit::{Client, assert_fails, post};
 use crate::harness::cluster::Cluster;
-use crate::harness::cluster_setups::cluster_with_transit;
-use crate::harness::edge::start_edge_server;
+use crate::harness::cluster::setups::cluster_with_transit;
 use crate::harness::http::ClientSettings;
-use crate::harness::json::with;
+use crate::harness::inspection::json::with;
+use crate::harness::server::api_settings::AWS_KMS_API;
+use crate::harness::server::edge::start_edge_server;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transit_reports_the_same_errors_at_a_node_and_at_an_edge_server() {

@@ -8,8 +8,8 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::{KeyStore as _, StoreError};
 
-use crate::harness::history::{self, Call, CallResponse, Event, NODES_MAX};
-use crate::harness::rng::Rng;
+use crate::harness::models::history::{self, Call, CallResponse, Event, NODES_MAX};
+use crate::harness::random::rng::Rng;
 use crate::invariants::Invariant;
 use crate::node::{Node, Server};
 use crate::plan::Setup;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::clients::Clients;
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::invariants::{Invariant, Observer};
 use crate::node::{Exit, Node, Server, Status};
 use crate::plan::{NEW_RELEASE, OLD_RELEASE, Setup};

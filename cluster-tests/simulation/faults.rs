@@ -4,7 +4,7 @@ use keswick_state_machine::level::FINAL_REJECTIONS_LEVEL;
 use keswick_storage::DiskOperation;
 
 use crate::cluster::Cluster;
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::operator::Operator;
 use crate::plan::Fault;
 use crate::trace;

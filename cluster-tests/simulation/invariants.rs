@@ -49,7 +49,7 @@ pub(crate) enum Invariant {
     NoEndlessLoop,
     /// A client gets a result or "unavailable", and every key that it reads was created under that name.
     ResponsesAreValid,
-    /// One order of the requests explains all responses for a name (`harness::history`). This covers lost keys, swapped
+    /// One order of the requests explains all responses for a name (`harness::models::history`). This covers lost keys, swapped
     /// keys and a false "not found".
     Linearizable,
     /// A node serves a deleted key for at most `cluster.stale_reads`. Data that is encrypted later may be lost.

@@ -14,9 +14,9 @@ use keswick_keystore::{KeyStore as _, StoreError, VersionedStore as _};
 
 use self::model::{NAMES, Step};
 use crate::cluster::Cluster;
-use crate::harness::key_group::{ChangeResult, KeyGroup};
-use crate::harness::key_model as model;
-use crate::harness::rng::Rng;
+use crate::harness::models::key_group::{ChangeResult, KeyGroup};
+use crate::harness::models::key_model as model;
+use crate::harness::random::rng::Rng;
 use crate::invariants::Invariant;
 use crate::operator::{Operator, repeat};
 use crate::plan::{Fault, OLD_RELEASE};

@@ -42,11 +42,15 @@ mod world;
 )]
 #[path = "../harness"]
 mod harness {
-    pub(crate) mod history;
-    pub(crate) mod key_group;
-    #[path = "../../src/cluster/in_memory/tests/model.rs"]
-    pub(crate) mod key_model;
-    pub(crate) mod rng;
+    pub(crate) mod models {
+        pub(crate) mod history;
+        pub(crate) mod key_group;
+        #[path = "../../../src/cluster/in_memory/tests/model.rs"]
+        pub(crate) mod key_model;
+    }
+    pub(crate) mod random {
+        pub(crate) mod rng;
+    }
 }
 
 use std::process::ExitCode;

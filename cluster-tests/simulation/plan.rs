@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use keswick_state_machine::level::TEST_ONLY_LEVEL;
 
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::world::timeline::{Millis, SECOND};
 
 /// Feature level of the release with which each run begins.

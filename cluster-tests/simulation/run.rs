@@ -7,8 +7,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::cluster::Cluster;
-use crate::harness::history::Call;
-use crate::harness::rng::Rng;
+use crate::harness::models::history::Call;
+use crate::harness::random::rng::Rng;
 use crate::invariants::Invariant;
 use crate::operator::Operator;
 use crate::plan::{Plan, StepKind};

@@ -1,7 +1,7 @@
 //! A scenario in which all links or all disks are as slow as the default settings must tolerate.
 
 use crate::cluster::{Cluster, NEVER};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::invariants::Invariant;
 use crate::operator::expect_service;
 use crate::report::fail;

@@ -9,9 +9,9 @@ use serde_json::Value;
 
 use super::http::EarlierResponses;
 use super::{mismatch_message, normalize};
-use crate::harness::certs::decode_base64;
+use crate::harness::clients::certs::decode_base64;
 use crate::harness::http::{ConnectionEnd, Response};
-use crate::harness::json::strings;
+use crate::harness::inspection::json::strings;
 
 /// Headers that must match the recording, if it has them. Not compared: `connection: close` after a large body, which
 /// is up to the server, and `transfer-encoding`, which depends on the size.

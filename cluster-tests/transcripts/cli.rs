@@ -12,11 +12,11 @@ use serde_json::Value;
 use super::cli_checks::{self, ActualOutput};
 use super::http::{prepare, recorded_server_settings, remove};
 use super::{Report, parse_recorded_cases};
-use crate::harness::certs::{IDS, api_key};
+use crate::harness::clients::certs::{IDS, api_key};
+use crate::harness::command::pty::Terminal;
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::json::strings;
+use crate::harness::inspection::json::strings;
 use crate::harness::ports::probe;
-use crate::harness::pty::Terminal;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, poll};
 

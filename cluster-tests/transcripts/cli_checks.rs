@@ -13,8 +13,8 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::X509Version;
 
 use super::{mismatch_message, normalize};
-use crate::harness::certs::{hex, identity_of_key, key_of_api_key};
-use crate::harness::json::strings;
+use crate::harness::clients::certs::{hex, identity_of_key, key_of_api_key};
+use crate::harness::inspection::json::strings;
 
 /// The actual result of a command. On a terminal, all output is in `stdout`.
 pub(super) struct ActualOutput {

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::checks;
 use super::http::{Replay, field, remove};
-use crate::harness::certs::client_pem;
+use crate::harness::clients::certs::client_pem;
 use crate::harness::http::Request;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";

@@ -10,10 +10,10 @@ use tokio::time::Instant;
 use super::checks::{self, ActualResponse};
 use super::exchange::{ServerSetupSteps, request_of};
 use super::{Report, parse_recorded_cases, tls};
-use crate::harness::certs::{Credentials, api_key};
-use crate::harness::edge::edge_config;
+use crate::harness::clients::certs::{Credentials, api_key};
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, ConnectionEnd, Request};
-use crate::harness::json::strings;
+use crate::harness::inspection::json::strings;
+use crate::harness::server::edge::edge_config;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 use crate::harness::wait::WAIT_TIMEOUT;
 

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use regex_lite::{Captures, Regex};
 
-use crate::harness::certs::decode_base64;
+use crate::harness::clients::certs::decode_base64;
 
 /// Creation times that come from the recorded key files. They are compared literally.
 const FIXED_TIMES: [&str; 3] = [

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::mismatch_message;
 use crate::harness::http::{ClientSettings, ConnectionEnd};
-use crate::harness::json::strings;
+use crate::harness::inspection::json::strings;
 
 /// Compares one handshake with its recording.
 pub(super) async fn compare(port: u16, case: &Value) -> Result<(), String> {

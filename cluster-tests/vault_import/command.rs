@@ -3,13 +3,13 @@
 use keswick_test_services::bao::Bao;
 use serde_json::{Value, json};
 
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::requests::send_ok;
 use crate::harness::clients::transit::{Client, assert_fails, post};
 use crate::harness::cluster::Node;
-use crate::harness::cluster_setups::{cluster_with_transit, found_again};
-use crate::harness::edge::start_edge_server;
-use crate::harness::json::with;
+use crate::harness::cluster::setups::{cluster_with_transit, found_again};
+use crate::harness::inspection::json::with;
+use crate::harness::server::edge::start_edge_server;
 
 fn start_source(node: &Node) -> Bao {
     let bao = Bao::start(&node.run);

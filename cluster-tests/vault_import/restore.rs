@@ -2,15 +2,15 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::api_settings::TRANSIT_API;
-use crate::harness::certs::{api_key, decode_base64, encode_base64, identity};
+use crate::harness::clients::certs::{api_key, decode_base64, encode_base64, identity};
 use crate::harness::clients::requests::{send, send_ok};
 use crate::harness::clients::transit::{Client, assert_fails, post};
-use crate::harness::cluster_setups::{cluster_with_transit, found_again};
-use crate::harness::edge::start_edge_server;
-use crate::harness::json::with;
-use crate::harness::root_keys::install_root_keys;
-use crate::harness::single_node::generate_root_key;
+use crate::harness::cluster::root_keys::install_root_keys;
+use crate::harness::cluster::setups::{cluster_with_transit, found_again};
+use crate::harness::inspection::json::with;
+use crate::harness::server::api_settings::TRANSIT_API;
+use crate::harness::server::edge::start_edge_server;
+use crate::harness::server::single_node::generate_root_key;
 
 /// Returns the recorded keys by name. Each has a `backup`, and `items` that are requests to decrypt with their plaintext.
 fn vectors() -> serde_json::Map<String, Value> {

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 
 const CLIENTS: usize = 3;

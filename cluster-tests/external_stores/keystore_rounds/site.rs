@@ -11,7 +11,7 @@ use super::clients::Clients;
 use crate::external_stores::openbao::{config, documented_block, documented_store, usual_role};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::machine::proxy::Network;
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::harness::server::{TestDirectory, free_port, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, poll, wait_for};
 

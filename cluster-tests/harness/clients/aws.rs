@@ -7,7 +7,7 @@ use aws_sigv4::http_request::{SignableBody, SignableRequest, SigningSettings, si
 use aws_sigv4::sign::v4;
 use serde_json::{Value, json};
 
-use crate::harness::certs::{encode_base64, identity};
+use crate::harness::clients::certs::{encode_base64, identity};
 use crate::harness::http::{ClientSettings, Request, Response};
 
 /// An identity and its secret.

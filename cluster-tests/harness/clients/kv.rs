@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::transit::Client;
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::cluster::Node;
 
 /// Stores texts in the field `v` of secrets.

@@ -8,10 +8,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::harness::access::Endpoints as _;
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::http_access::NodeHttpConnections;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
+use crate::harness::workload::access::Endpoints as _;
+use crate::harness::workload::http_access::NodeHttpConnections;
 
 /// Returns the number of keys to create before the migration: `KES_MIGRATION_KEYS`, or 100.
 fn initial_key_count() -> usize {

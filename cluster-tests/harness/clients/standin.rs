@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
-use crate::harness::certs::server_pem;
+use crate::harness::clients::certs::server_pem;
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, ConnectionEnd, Request};
 
 /// Starts a server that handles connections sequentially and replies to each request head with the next entry of

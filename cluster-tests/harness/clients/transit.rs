@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::wait::WAIT_TIMEOUT;
 

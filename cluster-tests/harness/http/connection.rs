@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::client::TlsStream;
 
 use super::{ConnectionEnd, Request, Response};
-use crate::harness::certs::RESPONSE_TIMEOUT;
+use crate::harness::clients::certs::RESPONSE_TIMEOUT;
 
 /// An HTTP/1.1 connection.
 pub(crate) struct Connection {

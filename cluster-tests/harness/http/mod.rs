@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
-use super::certs::{Credentials, RESPONSE_TIMEOUT};
+use super::clients::certs::{Credentials, RESPONSE_TIMEOUT};
 pub(crate) use connection::{ChunkedLineBuffer, Connection};
 use tls::{AcceptAnyServer, FixedClientCertificate};
 

@@ -47,7 +47,7 @@ impl DiskFault {
 /// Compiles the library, and preloads it into all programs that start in the directories `runs` from now on.
 pub(crate) fn preload_library(runs: &[&TestDirectory]) {
     let library = runs[0].path("faulty_disk.so");
-    runs[0].write("faulty_disk.c", include_str!("../faulty_disk.c"));
+    runs[0].write("faulty_disk.c", include_str!("faulty_disk.c"));
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "faulty_disk.c", "-o"]);
     let compiled = output_within(

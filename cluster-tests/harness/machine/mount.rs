@@ -5,7 +5,7 @@ use std::process::Command;
 
 use rustix::process::geteuid;
 
-use crate::harness::prerequisite::assert_isolated;
+use crate::harness::machine::prerequisite::assert_isolated;
 use crate::harness::server::output_within;
 use crate::harness::wait::WAIT_TIMEOUT;
 

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::harness::wait::until;
 
 const CHUNK_BYTES: usize = 16 << 10;
@@ -251,7 +251,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::harness::rng::Rng;
+    use crate::harness::random::rng::Rng;
 
     const SHORT: Duration = Duration::from_millis(100);
     const LONG: Duration = Duration::from_secs(20);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::prerequisite::required_path;
+use crate::harness::machine::prerequisite::required_path;
 use crate::harness::server::free_port;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

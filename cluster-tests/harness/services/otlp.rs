@@ -253,7 +253,7 @@ impl Receiver {
                 service: own("service.name"),
                 name: span.name.clone(),
                 kind: span.kind,
-                trace: crate::harness::certs::hex(&span.trace_id),
+                trace: crate::harness::clients::certs::hex(&span.trace_id),
                 id: span.span_id.clone(),
                 parent: span.parent_span_id.clone(),
                 attributes: attribute_strings(&span.attributes),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::harness::prerequisite::required_path;
+use crate::harness::machine::prerequisite::required_path;
 use crate::harness::server::{TestDirectory, free_port};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

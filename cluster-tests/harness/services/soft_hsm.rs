@@ -4,8 +4,8 @@ use std::process::Command;
 use std::sync::Arc;
 
 use crate::harness::cluster::Node;
-use crate::harness::prerequisite::required_path;
-use crate::harness::root_keys::PLAIN_ROOT_KEY;
+use crate::harness::cluster::root_keys::PLAIN_ROOT_KEY;
+use crate::harness::machine::prerequisite::required_path;
 use crate::harness::server::{TestDirectory, output_within};
 use crate::harness::wait::WAIT_TIMEOUT;
 

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use super::{Operator, PROCEDURE_LIMIT, log_result, outcome, releases, repeat};
 use crate::cluster::Cluster;
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::node::name_of;
 use crate::trace;
 use crate::world::files::DiskImage;

@@ -2,7 +2,7 @@
 
 use super::{Operator, log_result};
 use crate::cluster::Cluster;
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::plan::{NEW_RELEASE, OLD_RELEASE};
 use crate::trace;
 use crate::world::timeline::now;

@@ -10,7 +10,7 @@ use keswick_state_machine::KeyRecord;
 use super::{Operator, PROCEDURE_LIMIT, log_result, outcome, repeat};
 use crate::clients::VALUE_PREFIX;
 use crate::cluster::Cluster;
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::invariants::Invariant;
 use crate::node::root_key;
 use crate::report::fail;

@@ -6,7 +6,7 @@ use super::{
     STEP_LIMIT, copy_disk, leader_and_term, old_disk, quiesce, recover, remove_replaced_database,
 };
 use crate::cluster::{Cluster, NEVER};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::invariants::Invariant;
 use crate::node::{Server, name_of};
 use crate::operator::{Operator, check_service, expect_service, repeat};

@@ -13,7 +13,7 @@ use keswick_storage::{DataDirCopy, LogId, Storage};
 
 use crate::cluster::{Cluster, NEVER};
 use crate::faults::compact_log;
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::invariants::Invariant;
 use crate::node::{JOIN_SECRET, Server, name_of};
 use crate::operator::{Operator, check_service, expect_service, repeat};

@@ -11,7 +11,7 @@ use super::members::{interrupt, restart_some};
 use super::takeover_steps::{prepare, start};
 use super::{STEP_LIMIT, create, quiesce};
 use crate::cluster::{Cluster, NEVER};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::invariants::Invariant;
 use crate::node::{Server, name_of};
 use crate::operator::{Operator, expect_service, repeat};

@@ -6,7 +6,7 @@ use keswick_keystore::{KeyStore as _, StoreError, VersionedStore as _};
 
 use super::{STEP_LIMIT, create, quiesce};
 use crate::cluster::{Cluster, NEVER};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::invariants::Invariant;
 use crate::node::name_of;
 use crate::operator::{Operator, expect_service, repeat};

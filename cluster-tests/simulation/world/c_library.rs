@@ -20,7 +20,7 @@ use rustix::io::Errno;
 use rustix::time::{ClockId, Timespec};
 
 use super::disk;
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 
 const CLOCK_REALTIME: c_int = 0;
 

@@ -17,7 +17,7 @@ use keswick_storage::{
 use super::engine::JournalEngine;
 use super::files::{DiskImage, Files};
 use super::timeline::{self, Millis, ProcessId};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 use crate::trace;
 
 /// The moment at which the power fails.

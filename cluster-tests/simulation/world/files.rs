@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::FileType;
 
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 
 /// Files up to this size may be overwritten in place. Larger files are only appended to.
 const SMALL_FILE_BYTES: usize = 512;

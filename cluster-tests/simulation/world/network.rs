@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::ops::Range;
 
 use super::timeline::{self, Millis, SECOND};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 
 /// Behaviour of the link from one machine to another.
 #[derive(Clone, Debug)]

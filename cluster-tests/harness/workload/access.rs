@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use super::history::{Call, CallResponse};
+use crate::harness::models::history::{Call, CallResponse};
 
 /// Outcome of a request to a node.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,5 +1,9 @@
 //! Clients that create, import, delete and read keys on all nodes during faults, and record the responses.
 
+pub(crate) mod access;
+pub(crate) mod http_access;
+pub(crate) mod policy_register;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
@@ -7,11 +11,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::access::{Access, CallOutcome, Endpoints};
-use super::history::{Call, CallResponse, History};
-use super::policy_register::PolicyUnderTest;
-use super::rng::Rng;
-use super::wait::{Wait, pace};
+use crate::harness::models::history::{Call, CallResponse, History};
+use crate::harness::random::rng::Rng;
+use crate::harness::wait::{Wait, pace};
+use crate::harness::workload::access::{Access, CallOutcome, Endpoints};
+use crate::harness::workload::policy_register::PolicyUnderTest;
 
 /// Request timeout, after which a client moves on to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

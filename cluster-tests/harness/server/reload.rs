@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::harness::certs::server_pem;
+use crate::harness::clients::certs::server_pem;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, poll};
 

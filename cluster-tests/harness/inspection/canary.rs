@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::certs::{decode_base64, hex};
+use crate::harness::clients::certs::{decode_base64, hex};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::files::contains_bytes;
 use crate::harness::http::Request;
+use crate::harness::inspection::files::contains_bytes;
 
 /// Key material that is imported.
 pub(crate) const CANARY: &str = "Q2FuYXJ5IGtleSBieXRlcywgZWFzeSB0byBmaW5kISE=";

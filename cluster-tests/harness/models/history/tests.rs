@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use super::{Call, CallResponse, Event, History, check};
-use crate::harness::rng::Rng;
+use crate::harness::random::rng::Rng;
 
 use Call::{Create, Delete, Import, LastRead, Read};
 use CallResponse::{Absent, Done, Exists, ExistsOrCached, Gone, Unknown};

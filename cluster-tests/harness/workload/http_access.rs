@@ -6,10 +6,10 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::access::{Access, CallOutcome, Endpoints};
-use super::certs::encode_base64;
-use super::history::{Call, CallResponse};
-use super::http::{ClientSettings, Connection, Request, Response};
+use crate::harness::clients::certs::encode_base64;
+use crate::harness::http::{ClientSettings, Connection, Request, Response};
+use crate::harness::models::history::{Call, CallResponse};
+use crate::harness::workload::access::{Access, CallOutcome, Endpoints};
 
 /// Keeps one connection open to each node.
 pub(crate) struct NodeHttpConnections {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::harness::api_settings::TRANSIT_API;
-use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::cluster::Node;
-use crate::harness::documented::KEYSTORES;
+use crate::harness::server::api_settings::TRANSIT_API;
+use crate::harness::server::documented::KEYSTORES;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 
 /// Test identity that no policy in the recorded configuration mentions.

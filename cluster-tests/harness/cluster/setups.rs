@@ -1,8 +1,8 @@
 //! Clusters with a special configuration or state.
 
-use crate::harness::api_settings::{OTHER_APIS, TRANSIT_API};
+use crate::harness::cluster::root_keys::rotate_single_node_root_key;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::root_keys::rotate_single_node_root_key;
+use crate::harness::server::api_settings::{OTHER_APIS, TRANSIT_API};
 use crate::harness::server::free_port;
 
 pub(crate) const DECRYPT_WITHOUT_QUORUM: &str = "without_quorum: decrypt";

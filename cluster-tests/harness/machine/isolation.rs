@@ -9,8 +9,8 @@ use std::process::Output;
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
+use crate::harness::machine::prerequisite::assert_isolated;
 use crate::harness::ports::{free_port, probe};
-use crate::harness::prerequisite::assert_isolated;
 use crate::harness::server::{TestDirectory, output_within};
 use crate::harness::wait::WAIT_TIMEOUT;
 
@@ -102,7 +102,7 @@ fn a_command_has_its_own_mounts_and_keeps_its_user() {
 fn a_script_that_fails_or_is_interrupted_cleans_up_and_leaves_no_process() {
     for (end, code) in [("exit 3", 3), ("kill $PPID; sleep 100", 143)] {
         let run = TestDirectory::new();
-        run.write("checks.sh", include_str!("../rigs/common/checks.sh"));
+        run.write("checks.sh", include_str!("../../rigs/common/checks.sh"));
         let script = format!(
             "set -e; . ./checks.sh; trap 'retry 1 true; touch cleaned' EXIT; \
              setsid sleep 100 &>/dev/null & echo $! >daemon; {end}"

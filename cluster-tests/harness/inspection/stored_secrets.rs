@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::harness::cluster::Node;
-use crate::harness::files::{contains_bytes, files_below};
+use crate::harness::inspection::files::{contains_bytes, files_below};
 use crate::harness::server::TestDirectory;
 
 /// Finds the log entries of the key `name` in `content`. Returns a 32-byte sample of each record that is encrypted with

@@ -1,5 +1,12 @@
 //! Runs the `kes` binary under test: working directories, servers and commands.
 
+pub(crate) mod api_settings;
+pub(crate) mod documented;
+pub(crate) mod edge;
+pub(crate) mod reload;
+pub(crate) mod single_node;
+pub(crate) mod startup;
+
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -12,9 +19,9 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 use tempfile::TempDir;
 
-use super::certs;
-pub(crate) use super::ports::free_port;
-use super::wait::{WAIT_TIMEOUT, Wait, poll, wait_for};
+use crate::harness::clients::certs;
+pub(crate) use crate::harness::ports::free_port;
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, poll, wait_for};
 
 /// Environment variables that point cloud credential discovery at a closed port instead of this machine's metadata
 /// service.
@@ -464,16 +471,16 @@ impl Drop for Server {
 /// Returns the configuration file `name` from `data/configs`.
 pub(crate) fn recorded_config(name: &str) -> &'static str {
     match name {
-        "cli.yml" => include_str!("../data/configs/cli.yml"),
-        "extra-lost.yml" => include_str!("../data/configs/extra-lost.yml"),
-        "extra-proxy.yml" => include_str!("../data/configs/extra-proxy.yml"),
-        "extra-unused.yml" => include_str!("../data/configs/extra-unused.yml"),
-        "extra-vectors.yml" => include_str!("../data/configs/extra-vectors.yml"),
-        "http-auth.yml" => include_str!("../data/configs/http-auth.yml"),
-        "http-gone.yml" => include_str!("../data/configs/http-gone.yml"),
-        "http-skip.yml" => include_str!("../data/configs/http-skip.yml"),
-        "http.yml" => include_str!("../data/configs/http.yml"),
-        "page.yml" => include_str!("../data/configs/page.yml"),
+        "cli.yml" => include_str!("../../data/configs/cli.yml"),
+        "extra-lost.yml" => include_str!("../../data/configs/extra-lost.yml"),
+        "extra-proxy.yml" => include_str!("../../data/configs/extra-proxy.yml"),
+        "extra-unused.yml" => include_str!("../../data/configs/extra-unused.yml"),
+        "extra-vectors.yml" => include_str!("../../data/configs/extra-vectors.yml"),
+        "http-auth.yml" => include_str!("../../data/configs/http-auth.yml"),
+        "http-gone.yml" => include_str!("../../data/configs/http-gone.yml"),
+        "http-skip.yml" => include_str!("../../data/configs/http-skip.yml"),
+        "http.yml" => include_str!("../../data/configs/http.yml"),
+        "page.yml" => include_str!("../../data/configs/page.yml"),
         _ => panic!("no recorded configuration {name}"),
     }
 }

@@ -4,7 +4,7 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::server::Server;
 use crate::harness::wait::{WAIT_TIMEOUT, poll};
 

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 
 /// The identities of `data/ids.json`: name → `{api_key, identity}`.
 pub(crate) static IDS: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(include_str!("../data/ids.json")).expect("ids.json"));
+    LazyLock::new(|| serde_json::from_str(include_str!("../../data/ids.json")).expect("ids.json"));
 
 /// A client's certificate chain and the private key of its first certificate.
 #[derive(Debug)]

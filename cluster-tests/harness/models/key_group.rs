@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use proptest::strategy::{Strategy as _, ValueTree as _};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
-use super::key_model::{self, Model, NAMES, Origin, RestoreMode, Step, StepResult, VersionChange};
-use super::rng::Rng;
+use crate::harness::models::key_model::{
+    self, Model, NAMES, Origin, RestoreMode, Step, StepResult, VersionChange,
+};
+use crate::harness::random::rng::Rng;
 
 /// Number of changes after which a group gets no more. Later changes would mostly hit the limits of a name.
 const CHANGES_MAX: usize = 30;

@@ -1,5 +1,9 @@
 //! A cluster of real processes.
 
+pub(crate) mod limit;
+pub(crate) mod root_keys;
+pub(crate) mod setups;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,16 +12,16 @@ use keswick_test_services::cluster_config;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::certs::api_key;
-use super::cluster_limit::ClusterPermit;
-use super::http::{ClientSettings, Request, Response};
-use super::machine::proxy::Network;
-use super::machine::tap::RecordingRelay;
-use super::rng::Rng;
-use super::server::{Server, TestDirectory, free_port, output_within, recorded_config};
-use super::single_node::generate_root_key;
-use super::wait::{WAIT_TIMEOUT, Wait};
+use crate::harness::clients::certs::api_key;
+use crate::harness::cluster::limit::ClusterPermit;
+use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::machine::proxy::Network;
+use crate::harness::machine::tap::RecordingRelay;
+use crate::harness::random::rng::Rng;
+use crate::harness::server::single_node::generate_root_key;
+use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
 use crate::harness::wait::wait_for;
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// The feature level of this program.
 pub(crate) const FEATURE_LEVEL: u32 = 6;

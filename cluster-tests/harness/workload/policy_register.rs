@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::access::Access;
-use super::wait::Wait;
-use super::workload::Client;
+use crate::harness::wait::Wait;
+use crate::harness::workload::Client;
+use crate::harness::workload::access::Access;
 
 /// A policy under test. Each write sets a different, numbered rule.
 pub(crate) struct PolicyUnderTest {

@@ -1,6 +1,7 @@
 //! Extracts examples from the documentation, so that tests use them verbatim.
 
-pub(super) const KEYSTORES: &str = include_str!("../../src/docs/deploy/keystores.md");
+pub(in crate::harness) const KEYSTORES: &str =
+    include_str!("../../../src/docs/deploy/keystores.md");
 
 /// Returns the first `language` code block in the section of `deploy/keystores.md` whose heading starts with `heading`.
 pub(crate) fn keystore_block(heading: &str, language: &str) -> &'static str {

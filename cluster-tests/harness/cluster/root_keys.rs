@@ -1,10 +1,10 @@
 //! Configures, installs and rotates the root keys of a cluster.
 
-use crate::harness::certs::api_key;
+use crate::harness::clients::certs::api_key;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::edge::EDGE;
 use crate::harness::server::Server;
-use crate::harness::single_node::generate_root_key;
+use crate::harness::server::edge::EDGE;
+use crate::harness::server::single_node::generate_root_key;
 
 /// Root key setting without an unseal service.
 pub(crate) const PLAIN_ROOT_KEY: &str = "    file: {RUN}/root.key\n";

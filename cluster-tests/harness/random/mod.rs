@@ -1,0 +1,4 @@
+//! Reproducible randomness.
+
+pub(crate) mod rng;
+pub(crate) mod seed;
