@@ -56,7 +56,13 @@ const NEWER_KEY_OPERATIONS: [&str; 12] = [
 
 /// Operations below `/v1/key/` that have a body, but change nothing.
 const KEY_USES: [&str; 7] = [
-    "generate", "encrypt", "decrypt", "rewrap", "hmac", "sign", "verify",
+    routes::KEY_GENERATE,
+    routes::KEY_ENCRYPT,
+    routes::KEY_DECRYPT,
+    routes::KEY_REWRAP,
+    routes::KEY_HMAC,
+    routes::KEY_SIGN,
+    routes::KEY_VERIFY,
 ];
 
 /// A request that is not yet bound to a server.
@@ -91,8 +97,7 @@ impl Call {
 
     /// Returns whether the request may change the state of a server.
     pub(crate) fn is_change(&self) -> bool {
-        let is_use =
-            key_operation(&self.path).is_some_and(|operation| KEY_USES.contains(&operation));
+        let is_use = KEY_USES.iter().any(|route| self.path.starts_with(route));
         self.method != Method::GET && !is_use
     }
 
@@ -259,11 +264,6 @@ fn redirect_target(
         Some(to) => Ok(Some(to)),
         None => Err(refused_redirect(call, endpoint, location)),
     }
-}
-
-/// Returns the segment of `path` after `/v1/key/`, or `None` for any other path.
-fn key_operation(path: &str) -> Option<&str> {
-    path.strip_prefix(routes::KEY_PREFIX)?.split('/').next()
 }
 
 fn is_newer_key_path(path: &str) -> bool {

@@ -21,6 +21,7 @@ pub const STATUS: &str = "/v1/status";
 pub const VERSION: &str = "/version";
 
 // Keys
+/// Older servers would ignore a type in a request to [`KEY_CREATE`], and create an encryption key.
 pub const KEY_CREATE_SIGNING: &str = "/v1/key/create-signing/";
 pub const KEY_CREATE: &str = "/v1/key/create/";
 pub const KEY_DECRYPT: &str = "/v1/key/decrypt/";
@@ -75,6 +76,7 @@ pub const CLUSTER_ESSENTIAL_KEY_ADD: &str = "/v1/cluster/essential-key/add/";
 pub const CLUSTER_ESSENTIAL_KEY_REMOVE: &str = "/v1/cluster/essential-key/remove/";
 pub const CLUSTER_JOIN: &str = "/v1/cluster/join";
 pub const CLUSTER_KV_IMPORT: &str = "/v1/cluster/kv/import/";
+/// The query has `kind`, `prefix` and `continue_at`.
 pub const CLUSTER_KV_LIST: &str = "/v1/cluster/kv/list";
 pub const CLUSTER_KV_PURGE: &str = "/v1/cluster/kv/purge/";
 pub const CLUSTER_KV_RESTORE: &str = "/v1/cluster/kv/restore/";
