@@ -63,7 +63,7 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
         "" => format!("the cluster's health is '{health}'"),
         problem => format!("the cluster's health is '{health}': {problem}"),
     };
-    if status.health != ClusterHealth::NotMember {
+    if status.health != ClusterHealth::NotAMember {
         return Err(NotYet::Pending(state));
     }
 

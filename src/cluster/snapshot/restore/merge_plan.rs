@@ -16,6 +16,7 @@
 //! | in use | current, or added to the current key |
 //! | material | the confidential bytes of a version |
 //! | secret | a KV secret |
+//! | takeover | a second site runs the cluster, which accepts new keys only from a merge |
 
 mod cases;
 mod conflict;
@@ -40,17 +41,18 @@ use crate::root_key::seals::{RecordSealer, SealError};
 #[derive(Default, Debug)]
 pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
-    /// Whether the cluster has deleted a source that is in use, or a readable version of a secret.
+    /// Whether a source in use, or a readable version of a secret, stays removed or purged. A name
+    /// that the cluster has used again is a conflict instead.
     pub(super) is_deleted: bool,
     pub(crate) conflicts: BTreeSet<MergeConflict>,
     /// Whether a key in use has material that the cluster neither has nor remembers to have
-    /// deleted.
+    /// deleted. If both sides have the key, its usage in the cluster counts.
     pub(crate) has_unknown_material: bool,
     /// Whether a key that is removed, in the snapshot or in the cluster, has material that only the
     /// snapshot knows.
     pub(crate) has_unknown_removed_material: bool,
-    /// Whether a key in use has attributes or added keys in the snapshot that it never had in the
-    /// cluster.
+    /// Whether a key in use has attributes only in the snapshot, or an added key that the cluster
+    /// has but has not added.
     pub(crate) has_unknown_settings: bool,
 }
 

@@ -98,7 +98,7 @@ pub(super) fn counterpart_of_key<'a>(
     let by_name = sides.cluster.current().filter(|_| source.is_current());
 
     // Prefer the current key to a removed one. A key that was migrated out of the cluster and back
-    // has a new ID, and its former ID may belong to a removed copy.
+    // has a new ID, and its former ID may belong to a removed copy. An added key is no such copy.
     let added = by_id.filter(|entry| entry.owner().is_some());
     for candidate in [added.or(by_name), by_id].into_iter().flatten() {
         if is_same_key(sides, source, candidate)? {
@@ -112,7 +112,8 @@ pub(super) fn counterpart_of_key<'a>(
     })
 }
 
-/// Returns each of the added keys `sources` with its case. They belong to the cluster's key `owner`.
+/// Returns each of the added keys `sources` with its case. They belong to the cluster's key
+/// `owner`.
 pub(super) fn added_cases<'a>(
     sides: &'a Sides<'a>,
     sources: impl Iterator<Item = &'a Entry>,

@@ -90,8 +90,8 @@ impl Planner<'_> {
             .retain(|(number, _)| !diverged.contains(number));
         self.merge_attributes_and_versions(&rest, counterpart, usage)?;
 
-        let diverged = sides.versions_as_added_key(source, &diverged)?;
-        let added = Vec::from_iter(sides.snapshot.added_to(source.id()).chain(&diverged));
+        let diverged_key = sides.versions_as_added_key(source, &diverged)?;
+        let added = Vec::from_iter(sides.snapshot.added_to(source.id()).chain(&diverged_key));
         let missing = self.merge_added(&added, counterpart.owner_or_id(), usage)?;
         self.store(missing, usage);
         Ok(())
@@ -127,7 +127,7 @@ impl Planner<'_> {
                     missing.push(self.sides.copy_as_added(source, owner)?);
                 }
                 AddedCase::NoCapacity => {
-                    self.plan.leave_out_material(MergeConflict::TooMany, usage)
+                    self.plan.leave_out_material(MergeConflict::TooMany, usage);
                 }
             }
         }
@@ -165,7 +165,8 @@ impl Planner<'_> {
             return None;
         };
 
-        // The first version must be able to encrypt, which one from Vault is not.
+        // The first version must be able to encrypt, which one from Vault is not. It is among
+        // `versions` only if it is disabled, removed or erased.
         let is_first_enabled = key
             .versions
             .iter()

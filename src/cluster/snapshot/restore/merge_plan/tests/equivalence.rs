@@ -20,7 +20,7 @@ fn opened(mut op: Op, state: &State, name: &str) -> Op {
     match &mut op {
         Op::CreateKey { record, .. } => open(1, &mut record.versions[0].sealed),
         Op::AddVersion { number, record, .. } | Op::MergeVersion { number, record, .. } => {
-            open(*number, &mut record.sealed)
+            open(*number, &mut record.sealed);
         }
         Op::MergeKeys { keys, .. } => {
             for key in keys {
@@ -37,7 +37,7 @@ fn opened(mut op: Op, state: &State, name: &str) -> Op {
                     .any(|(number, version)| *number == 1 && version.stage == VersionStage::Erased)
                     && let Ok(version) = KeyVersion::decode(first)
                 {
-                    *first = Sealed::from(version.hmac.unwrap().bytes().expose().to_vec());
+                    *first = Sealed::from(version.hmac.unwrap().bytes().to_vec());
                 }
                 for (number, version) in &mut key.versions {
                     open(*number, &mut version.sealed);
@@ -66,7 +66,7 @@ fn both_planners_give_the_same_plans() {
         if round % 10 == 1 {
             cluster = histories.empty_cluster();
         }
-        if round % 200 == 2 {
+        if round % 40 == 2 {
             histories.perform_all(
                 &mut cluster,
                 &[Action::Remove, Action::Create].repeat(KEY_REMOVED_MAX),
@@ -152,4 +152,57 @@ fn both_planners_give_the_same_plans() {
 
     println!("{seen:#?}");
     assert_eq!(seen.len(), 9 + 9 + 6);
+}
+
+#[test]
+fn five_merges() {
+    for case in 1..=5 {
+        let name = if case < 4 { "k" } else { "/m/s" };
+        let value = |json| {
+            SecretValue {
+                origin: [0; 16],
+                json,
+            }
+            .encode()
+        };
+        let mut s = TestCluster::new(1, 6);
+        if case < 4 {
+            s.create(name);
+        } else {
+            s.create_of_kind(name, KeyKind::Secret, &value("1"));
+        }
+        let mut c = s.fork();
+        match case {
+            1 => {
+                s.rotate(name);
+                s.rotate(name);
+                c.rotate(name);
+            }
+            2 => {
+                s.rotate(name);
+                c.remove(name);
+                c.create(name);
+            }
+            3 => {
+                let id = s.remove(name);
+                s.create(name);
+                s.add(name, id);
+                c.remove(name);
+            }
+            _ => {
+                s.add_version(name, &value("2"));
+                s.add_version(name, &value("3"));
+                if case == 4 {
+                    c.withdraw_version(name, 1, 1);
+                } else {
+                    c.add_version(name, &value("x"));
+                }
+            }
+        }
+        let mut plan = c.plan(&s, name);
+        for step in plan.steps.drain(..) {
+            println!("{:?} {:.70}", step.usage, format!("{:?}", step.op));
+        }
+        println!("{case} {plan:?}");
+    }
 }
