@@ -168,3 +168,30 @@ fn a_new_cluster_raises_no_alarm() {
     let (_cluster, single) = NewCluster::running();
     single.until_logged(&["level=INFO msg=\"the keystore is new"]);
 }
+
+#[test]
+fn tables_fit_a_terminal_of_80_columns_without_cutting_a_name() {
+    let (cluster, _server) = NewCluster::init_with(1, &["--audit"]).start_single_node();
+    let name = "n".repeat(60);
+    cluster.succeeds(&format!(
+        "kes key create {name} {name}2; kes key rm {name}2; kes access grant --keys {name} {name}"
+    ));
+
+    for (command, text) in [
+        ("access grant --help", "--default-key"),
+        (
+            "status -s $KES_SERVER,${KES_SERVER/127.0.0.1/localhost}",
+            "leader",
+        ),
+        ("cluster status", "leader"),
+        ("audit search", &name),
+        ("access ls", &name),
+        ("identity ls --long", &name),
+        ("key ls --long", &name),
+        ("key ls --deleted", &name),
+    ] {
+        let shown = at_terminal(&cluster, &format!("stty cols 80; NO_COLOR=1 kes {command}"));
+        let fits = shown.lines().all(|line| line.chars().count() <= 80);
+        assert!(fits && shown.contains(text), "{command}: {shown}");
+    }
+}

@@ -137,7 +137,8 @@ impl Failure {
     pub(crate) fn report(self) -> ExitCode {
         match self {
             Self::Help(command) => {
-                return match Output::detect().print(&usage::help(&command)) {
+                let output = Output::detect();
+                return match output.print(&output.wrap_help(&usage::help(&command))) {
                     Err(Self::Output(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
                         Self::Output(error).report()
                     }
@@ -145,7 +146,7 @@ impl Failure {
                 };
             }
             Self::Incomplete(command) => {
-                print_stderr(&usage::help(&command));
+                print_stderr(&Output::detect().wrap_help(&usage::help(&command)));
                 return ExitCode::from(EXIT_HELP);
             }
             Self::LeftOut => {

@@ -47,7 +47,8 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
         return output.print_json(&applications, true);
     }
 
-    let header = ["Application", "Preset", "Keys", "Identities", "Login roles"].map(str::to_owned);
+    let names = ["Application", "Preset", "Keys", "Identities", "Login roles"];
+    let header = names.map(str::to_owned);
     let list = |items: &[String]| {
         if items.is_empty() {
             "-".to_owned()
@@ -81,10 +82,11 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
     };
 
     let lines = String::from_iter(rows.iter().map(|row| line(row) + "\n"));
-    output.print(&format!(
+    let table = format!(
         "{}\n{lines}",
         output.paint(Style::UNDERLINE, &line(&header))
-    ))
+    );
+    output.print(&output.fit_table(table, names, &rows))
 }
 
 /// Reads all policies.

@@ -56,10 +56,7 @@ pub(crate) fn help(command: &str) -> String {
     }
 
     let template = "Usage:\n    {usage}\n\n{about}\n\n{all-args}{after-help}\n";
-    let help = selected
-        .help_template(template)
-        .term_width(100)
-        .render_help();
+    let help = selected.help_template(template).render_help();
     format!(
         "{}\n",
         headings::group_commands(command, help.to_string().trim_end())

@@ -16,7 +16,7 @@ use super::filters::is_without_key;
 use super::searched_log::{SearchedLog, at_servers, in_files};
 use crate::connect;
 use crate::failure::Failure;
-use crate::terminal::output::{Output, print_note, print_stderr, table};
+use crate::terminal::output::{Output, print_note, print_stderr};
 
 /// Maximum number of rows in the summary.
 const ROWS_MAX: usize = 20_000;
@@ -118,15 +118,17 @@ fn report_logs(logs: &[SearchedLog]) -> Result<(), Failure> {
         ..
     } in logs
     {
-        let period =
-            (!first.is_empty()).then(|| format!("Log:  {name}: covers {first}Z to {last}Z"));
-        let notes = notes.iter().map(|note| format!("Note: {name}: {note}"));
-        for line in period
-            .into_iter()
-            .chain(notes)
-            .chain(gaps.iter().map(|gap| format!("Gap:  {name}: {gap}")))
-        {
-            print_stderr(&format!("{}\n", escape_for_display(&line)));
+        let period = (!first.is_empty()).then(|| format!("covers {first}Z to {last}Z"));
+        let kinds = [
+            ("Log:  ", period.as_slice()),
+            ("Note: ", notes),
+            ("Gap:  ", gaps),
+        ];
+        for (label, lines) in kinds {
+            for line in lines {
+                let text = format!("{name}: {line}");
+                print_stderr(&Output::detect().wrap(label, &escape_for_display(&text)));
+            }
         }
     }
 
@@ -221,7 +223,8 @@ async fn print_summary(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> R
         ]
     });
 
-    Output::detect().print(&table(
+    let output = Output::detect();
+    output.print(&output.table(
         [
             "Client",
             "Identity",

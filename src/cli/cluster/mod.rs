@@ -544,7 +544,7 @@ fn rows(output: &Output, rows: &[(&str, String)]) -> String {
             super::terminal::output::Style::FAINT,
             &format!("{label:<width$}"),
         );
-        format!("  {label} {value}\n")
+        output.wrap(&format!("  {label} "), value)
     };
     rows.iter().map(row).collect()
 }

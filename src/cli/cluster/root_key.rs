@@ -7,7 +7,6 @@ use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_client::Client;
 use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
-use keswick_deployment::directory;
 use keswick_deployment::directory::comparison::{Comparison, Subject};
 use keswick_node::{KeyProtection, NodeError, OpenedRootKey, RootKeyFile, RootKeySettings};
 use zeroize::Zeroizing;
@@ -260,10 +259,12 @@ mod tests {
     const PIPE: Output = Output {
         terminal: false,
         palette: ColorSupport::None,
+        width: None,
     };
     const TERMINAL: Output = Output {
         terminal: true,
         palette: ColorSupport::None,
+        width: None,
     };
 
     fn key() -> SecretString {

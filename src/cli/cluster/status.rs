@@ -339,7 +339,7 @@ fn member_table(output: &Output, status: &ClusterStatus) -> String {
             None => format!("{line}\n"),
         });
     }
-    text
+    output.fit_table(text, HEADER, &lines)
 }
 
 fn number_or_unknown(number: Option<u64>) -> String {

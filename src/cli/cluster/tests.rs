@@ -12,10 +12,12 @@ use crate::terminal::output::ColorSupport;
 const PIPE: Output = Output {
     terminal: false,
     palette: ColorSupport::None,
+    width: None,
 };
 const TERMINAL: Output = Output {
     terminal: true,
     palette: ColorSupport::Ansi256,
+    width: None,
 };
 
 const STATUS: &str = "{\"cluster_id\":\"c1\",\"node\":\"n1\",\"leader\":\"n1\",\"term\":7,\"health\":\"degraded\",\"applied\":41,\"committed\":42,\"keys\":3,\"policies\":2,\"identities\":1,\"keys_elsewhere\":false,\"pending\":0,\"root_key\":{\"epoch\":2,\"key_id\":\"ab12\",\"rotating\":true},\"members\":[{\"name\":\"node-2\",\"id\":\"1f\",\"address\":\"n2:7374\",\"api\":\"\",\"role\":\"learner\",\"voter\":false,\"applied\":9,\"lag\":33,\"reachable\":false,\"disk_full\":false,\"version\":\"\"},{\"name\":\"n1\",\"id\":\"2f\",\"address\":\"n1.example.org:7374\",\"api\":\"https://n1.example.org:7373\",\"role\":\"leader\",\"voter\":true,\"applied\":42,\"lag\":0,\"reachable\":true,\"disk_full\":false,\"version\":\"v\"}]}\n";

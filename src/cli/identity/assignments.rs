@@ -56,28 +56,21 @@ pub(crate) async fn describe(
 
 /// Formats a table of identities and their policies.
 pub(super) fn table(output: &Output, assignments: &[Assignment]) -> String {
-    let header = format!("{:<64}  Policy", "Identity");
-    let rows = assignments.iter().map(
-        |Assignment {
-             identity,
-             description,
-         }| {
-            let policy = if description.admin && description.policy.is_empty() {
-                "(admin)"
-            } else {
-                &description.policy
-            };
-            format!(
-                "{:<64}  {}\n",
-                escape_for_display(identity),
-                escape_for_display(policy)
-            )
-        },
-    );
+    const HEADER: [&str; 2] = ["Identity", "Policy"];
 
-    format!(
-        "{}\n{}",
-        output.paint(Style::UNDERLINE, &header),
-        String::from_iter(rows)
-    )
+    let rows = Vec::from_iter(assignments.iter().map(|assignment| {
+        let policy = match assignment.description.policy.as_str() {
+            "" if assignment.description.admin => "(admin)",
+            policy => policy,
+        };
+        [assignment.identity.as_str(), policy].map(|cell| escape_for_display(cell).into_owned())
+    }));
+
+    let line = |[identity, policy]: [&str; 2]| format!("{identity:<64}  {policy}");
+    let mut table = output.paint(Style::UNDERLINE, &line(HEADER)) + "\n";
+    table.extend(
+        rows.iter()
+            .map(|[identity, policy]| line([identity, policy]) + "\n"),
+    );
+    output.fit_table(table, HEADER, &rows)
 }

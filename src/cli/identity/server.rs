@@ -151,6 +151,7 @@ mod tests {
         let output = Output {
             terminal: false,
             palette: ColorSupport::None,
+            width: None,
         };
         assert_eq!(
             text(&output, &description(true)),

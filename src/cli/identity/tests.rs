@@ -11,10 +11,12 @@ const IDENTITY: &str = "3ecfcdf38fcbe141ae26a1030f81e96b753365a46760ae6b578698a9
 const PIPE: Output = Output {
     terminal: false,
     palette: ColorSupport::None,
+    width: None,
 };
 const TERMINAL: Output = Output {
     terminal: true,
     palette: ColorSupport::Ansi256,
+    width: None,
 };
 
 fn key() -> ApiKey {

@@ -297,22 +297,22 @@ pub(crate) async fn list_deleted(
     );
 
     // A shortened ID only has to be unique among the keys with the same name.
+    let mut rows = Vec::new();
     for of_name in all.chunk_by(|one, next| one.name == next.name) {
         for one in of_name {
             let left = match one.purge_in_hours {
                 Some(hours) => format_hours(hours),
                 None => added_key_text(one),
             };
-            text.push_str(&format!(
-                "{:<width$}  {:<9} {:<19} {left}\n",
-                escape_for_display(&one.name),
-                escape_for_display(shortest_unique_id(one, of_name)),
-                time::format_in_server_zone(&one.deleted_at)
-            ));
+            let name = escape_for_display(&one.name).into_owned();
+            let id = escape_for_display(shortest_unique_id(one, of_name)).into_owned();
+            let removed = time::format_in_server_zone(&one.deleted_at);
+            text.push_str(&format!("{name:<width$}  {id:<9} {removed:<19} {left}\n"));
+            rows.push([name, id, removed, left]);
         }
     }
 
-    output.print(&text)
+    output.print(&output.fit_table(text, ["Key", "ID", "Removed", "Restorable for"], &rows))
 }
 
 /// Describes a removed key that is part of the current key, with the versions that can be restored

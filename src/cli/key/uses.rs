@@ -13,7 +13,7 @@ use super::args::KeyListArgs;
 use super::lifecycle::last_use_text;
 use crate::failure::{Failure, OrFailure as _};
 use crate::ls;
-use crate::terminal::output::{Output, print_note, table};
+use crate::terminal::output::{Output, print_note};
 use crate::terminal::time;
 
 /// Maximum number of keys with unknown uses that are named.
@@ -67,7 +67,7 @@ pub(super) async fn list(
                 last_use_text(key.last_use.as_ref()),
             ]
         });
-        output.print(&table(["Key", "Created", "State", "Last use"], rows))?;
+        output.print(&output.table(["Key", "Created", "State", "Last use"], rows))?;
     } else {
         output.print(&text_for_scripts(&keys))?;
     }

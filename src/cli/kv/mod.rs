@@ -14,7 +14,7 @@ use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
 use crate::key::removed_keys::{confirm_purge, format_hours, report_purge};
-use crate::terminal::output::{Output, print_labeled_error, print_note, report_change, table};
+use crate::terminal::output::{Output, print_labeled_error, print_note, report_change};
 use crate::terminal::time::format_in_server_zone;
 
 /// Runs a command under `kes kv`.
@@ -56,10 +56,10 @@ async fn list(args: &KvListArgs) -> Result<(), Failure> {
     match (args.common.json, secrets.is_empty(), args.deleted) {
         (true, ..) => output.print_json(&secrets, false),
         (_, true, _) => Ok(()),
-        (.., true) => output.print(&restorable_table(&secrets)),
+        (.., true) => output.print(&restorable_table(&output, &secrets)),
         (.., false) => {
             let header = ["Secret", "Version", "State", "Written"];
-            output.print(&table(header, secrets.iter().map(columns)))
+            output.print(&output.table(header, secrets.iter().map(columns)))
         }
     }
 }
@@ -85,7 +85,7 @@ fn columns(secret: &ListedSecret) -> [String; 4] {
     ]
 }
 
-fn restorable_table(secrets: &[ListedSecret]) -> String {
+fn restorable_table(output: &Output, secrets: &[ListedSecret]) -> String {
     let rows = secrets.iter().map(|secret| {
         let [path, version, state, written] = columns(secret);
         let kept = secret.purge_in_hours.map(format_hours).unwrap_or_default();
@@ -94,7 +94,7 @@ fn restorable_table(secrets: &[ListedSecret]) -> String {
     });
 
     let header = ["Secret", "Version", "State", "Written", "Kept for", "ID"];
-    table(header, rows)
+    output.table(header, rows)
 }
 
 async fn restore(args: &KvTargetArgs) -> Result<(), Failure> {
@@ -195,7 +195,7 @@ async fn removed_id(
         [] => "there is none; see 'kes kv ls --deleted', and use --version for a destroyed version",
         several => &format!(
             "several have this path; choose one with --id:\n{}",
-            restorable_table(several).trim_end()
+            restorable_table(&Output::detect(), several).trim_end()
         ),
     };
     Err(Failure::Refused(format!("{context}{problem}")))

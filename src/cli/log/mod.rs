@@ -137,7 +137,7 @@ impl EventPrinter<'_> {
                 "Time", "Status", "Identity", "IP", "API"
             );
             self.output
-                .print(&format!("{}\n", self.output.paint(HEADER, &header)))?;
+                .print(&self.output.wrap("", &self.output.paint(HEADER, &header)))?;
         }
 
         while let Some(event) = events.next().await {
@@ -145,7 +145,10 @@ impl EventPrinter<'_> {
             warn_if_lost(event.lost, server);
             match self.args.json {
                 true => self.print_json(&event.to_client_line())?,
-                false => self.print_text(&audit_line(&self.output, &event), server)?,
+                false => {
+                    let line = self.output.wrap("", &audit_line(&self.output, &event));
+                    self.print_text(line.trim_end(), server)?;
+                }
             }
         }
         Ok(())

@@ -287,6 +287,7 @@ something_else 5
         let output = Output {
             terminal: true,
             palette: ColorSupport::None,
+            width: None,
         };
         let table = table(&output, &Sample::parse(TEXT), 1.5);
         let lines: Vec<&str> = table.split('\n').collect();

@@ -467,6 +467,7 @@ fn progress_is_a_line_or_a_bar() {
     let plain = Output {
         terminal: false,
         palette: ColorSupport::None,
+        width: None,
     };
     let counts = MigrationCounts::default();
     counts.migrated.set(1);

@@ -235,6 +235,7 @@ mod tests {
         let output = Output {
             terminal: true,
             palette: ColorSupport::None,
+            width: None,
         };
         let text = rules_text(&output, &rules(&["/b", "/a"], &["/c"]));
         assert!(

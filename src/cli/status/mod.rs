@@ -378,6 +378,7 @@ mod tests {
         let output = Output {
             terminal: false,
             palette: ColorSupport::None,
+            width: None,
         };
         assert!(details(&output, &status, 3).ends_with("  Keystore unreachable\n"));
     }
@@ -402,6 +403,7 @@ mod tests {
         let output = Output {
             terminal: false,
             palette: ColorSupport::None,
+            width: None,
         };
         let text = details(&output, &status, 3);
         let expected = "  Phase    sealed\n  Keystore ok\n  · Store  Cluster\n";
@@ -442,6 +444,7 @@ mod tests {
         let output = Output {
             terminal: false,
             palette: ColorSupport::None,
+            width: None,
         };
         let text = details(&output, &status, 3);
         let expected = "  Keystore unreachable\n  \
@@ -475,6 +478,7 @@ mod tests {
         let output = Output {
             terminal: false,
             palette: ColorSupport::None,
+            width: None,
         };
         assert_eq!(
             details(&output, &status, 3),
@@ -493,6 +497,7 @@ mod tests {
         let output = Output {
             terminal: false,
             palette: ColorSupport::None,
+            width: None,
         };
         assert_eq!(
             api_table(&output, std::slice::from_ref(&route)),

@@ -104,14 +104,25 @@ impl Table {
             padded.collect::<Vec<_>>().join("  ").trim_end().to_owned()
         };
 
-        let header = output.paint(Style::FAINT, &line(HEADER));
-        let mut text = format!("  {header}\n");
-        for (row, cells) in self.endpoints.iter().zip(&cells) {
+        let header = format!("  {}\n", output.paint(Style::FAINT, &line(HEADER)));
+        let lines = Vec::from_iter(
+            cells
+                .iter()
+                .map(|cells| line(cells.each_ref().map(String::as_str)) + "\n"),
+        );
+        let has_columns =
+            output.fits(&header) && lines.iter().all(|line| output.fits(&format!("● {line}")));
+
+        let mut text = if has_columns { header } else { String::new() };
+        for ((row, cells), line) in self.endpoints.iter().zip(&cells).zip(lines) {
             let dot = output.paint(if row.ok { GOOD } else { BAD }, "●");
-            let line = line(cells.each_ref().map(String::as_str));
-            text.push_str(&format!("{dot} {line}\n"));
+            let values = match has_columns {
+                true => line,
+                false => output.record(HEADER, cells),
+            };
+            text.push_str(&format!("{dot} {values}"));
             if !row.error.is_empty() {
-                text.push_str(&format!("    {}\n", row.error));
+                text.push_str(&output.wrap("    ", &row.error));
             }
         }
         text
@@ -243,6 +254,7 @@ mod tests {
         let output = Output {
             terminal: false,
             palette: ColorSupport::None,
+            width: None,
         };
         let expected = "  Server  State  Phase      Version  Latency  Role      Term  Lag  \
                         Keystore  Uptime\n\

@@ -8,3 +8,4 @@ pub(crate) mod question;
 pub(crate) mod time;
 pub(crate) mod units;
 pub(crate) mod watch;
+mod width;

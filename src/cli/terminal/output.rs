@@ -181,6 +181,8 @@ pub(crate) struct Output {
     pub(crate) terminal: bool,
     /// Color support of standard output.
     pub(crate) palette: ColorSupport,
+    /// Number of columns of standard output, or `None` if it is no terminal.
+    pub(crate) width: Option<usize>,
 }
 
 impl Output {
@@ -191,6 +193,7 @@ impl Output {
         Self {
             terminal: stdout || io::stderr().is_terminal(),
             palette: ColorSupport::detect(&|name| std::env::var(name).ok(), stdout),
+            width: super::width::of_standard_output(),
         }
     }
 
@@ -229,6 +232,51 @@ impl Output {
     pub(crate) fn print_fields(&self, fields: &[(&str, &str)]) -> Result<(), Failure> {
         self.print(&Zeroizing::new(json_object(fields)?))?;
         self.print("\n")
+    }
+
+    /// Formats `rows` in aligned columns below `header`. An empty cell is shown as `-`. A terminal
+    /// that is too narrow gets records.
+    pub(crate) fn table<const N: usize>(
+        &self,
+        header: [&str; N],
+        rows: impl Iterator<Item = [String; N]>,
+    ) -> String {
+        let shown = |cell: String| {
+            if cell.is_empty() {
+                "-".to_owned()
+            } else {
+                escape_for_display(&cell).into_owned()
+            }
+        };
+
+        let rows = Vec::from_iter(
+            [header.map(str::to_owned)]
+                .into_iter()
+                .chain(rows.map(|row| row.map(shown))),
+        );
+
+        // One long cell must not widen all rows.
+        let width = |column: usize| {
+            rows.iter()
+                .map(|row| row[column].chars().count())
+                .filter(|width| *width <= 80)
+                .max()
+                .unwrap_or(0)
+        };
+        let widths: [usize; N] = std::array::from_fn(width);
+
+        let line = |row: &[String; N]| {
+            String::from_iter(
+                row.iter()
+                    .zip(widths)
+                    .map(|(cell, width)| format!("{cell:<width$}  ")),
+            )
+        };
+        let table = rows
+            .iter()
+            .map(|row| format!("{}\n", line(row).trim_end()))
+            .collect();
+        self.fit_table(table, header, &rows[1..])
     }
 
     /// Applies `style` to `text`, limited to what standard output supports.
@@ -379,47 +427,6 @@ pub(crate) fn json_object(fields: &[(&str, &str)]) -> Result<String, Failure> {
     json(&Fields(fields), false)
 }
 
-/// Formats `rows` in aligned columns below `header`. An empty cell is shown as `-`.
-pub(crate) fn table<const N: usize>(
-    header: [&str; N],
-    rows: impl Iterator<Item = [String; N]>,
-) -> String {
-    let shown = |cell: String| {
-        if cell.is_empty() {
-            "-".to_owned()
-        } else {
-            escape_for_display(&cell).into_owned()
-        }
-    };
-
-    let rows = Vec::from_iter(
-        [header.map(str::to_owned)]
-            .into_iter()
-            .chain(rows.map(|row| row.map(shown))),
-    );
-
-    // One long cell must not widen all rows.
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].chars().count())
-            .filter(|width| *width <= 80)
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: [usize; N] = std::array::from_fn(width);
-
-    let line = |row: &[String; N]| {
-        String::from_iter(
-            row.iter()
-                .zip(widths)
-                .map(|(cell, width)| format!("{cell:<width$}  ")),
-        )
-    };
-    rows.iter()
-        .map(|row| format!("{}\n", line(row).trim_end()))
-        .collect()
-}
-
 /// Formats a header followed by one name per line. Returns an empty string if there are no names.
 pub(crate) fn name_list(header: &str, names: &[String]) -> String {
     if names.is_empty() {
@@ -522,6 +529,7 @@ mod tests {
         let plain = Output {
             terminal: false,
             palette: ColorSupport::None,
+            width: None,
         };
         assert_eq!(
             plain.with_color(When::Always).palette,
@@ -531,6 +539,7 @@ mod tests {
         let colorful = Output {
             terminal: true,
             palette: ColorSupport::True,
+            width: None,
         };
         assert_eq!(
             colorful.with_color(When::Always).palette,

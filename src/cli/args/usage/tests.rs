@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::args::{Command, IdentityCommand, KeyCommand, When};
+use crate::terminal::output::{ColorSupport, Output};
 
 fn read(line: &str) -> Result<Cli, Failure> {
     let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
@@ -332,5 +333,36 @@ fn a_flag_is_the_same_in_every_command() {
             flag("force").is_none_or(|force| force.get_short() == Some('f')),
             "{path}"
         );
+    }
+}
+
+#[test]
+fn the_help_of_every_command_fits_80_columns_and_keeps_its_words() {
+    let output = |width| Output {
+        terminal: true,
+        palette: ColorSupport::None,
+        width,
+    };
+    let words = |text: &str| {
+        Vec::from_iter(
+            text.replace(" \\\n", " ")
+                .split_whitespace()
+                .map(str::to_owned),
+        )
+    };
+
+    let mut pending = vec![("kes".to_owned(), Cli::command())];
+    while let Some((path, command)) = pending.pop() {
+        let below = command.get_subcommands();
+        pending.extend(below.map(|below| (format!("{path} {}", below.get_name()), below.clone())));
+
+        let help = help(&path);
+        let wrapped = output(Some(80)).wrap_help(&help);
+        assert!(
+            wrapped.lines().all(|line| line.chars().count() <= 80),
+            "{wrapped}"
+        );
+        assert_eq!(words(&wrapped), words(&help));
+        assert_eq!(output(None).wrap_help(&help), help);
     }
 }

@@ -1,0 +1,177 @@
+//! Fits help texts and tables into the width of a terminal. No word is ever cut.
+
+use keswick_base::text::printable::escape_for_display;
+
+use super::output::Output;
+
+/// Indentation of the fields of a record, and of the rest of a continued command.
+const INDENT: usize = 4;
+
+/// Returns the number of columns of standard output, or `None` if it is no terminal of known size.
+pub(super) fn of_standard_output() -> Option<usize> {
+    let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok()?;
+    (size.ws_col > 0).then_some(size.ws_col.into())
+}
+
+/// Returns the number of columns that `line` takes, without its color codes.
+fn columns(line: &str) -> usize {
+    let mut parts = line.split('\x1b');
+    let first = parts.next().into_iter();
+    let after_codes = parts.map(|part| part.split_once('m').map_or(part, |(_, text)| text));
+    first
+        .chain(after_codes)
+        .map(|text| text.chars().count())
+        .sum()
+}
+
+/// Appends `words` to `start`, and begins a new line with `indent` spaces whenever one is full.
+fn fill<'a>(
+    start: &str,
+    words: impl Iterator<Item = &'a str>,
+    indent: usize,
+    width: usize,
+) -> Vec<String> {
+    let mut lines = Vec::<String>::new();
+    for word in words {
+        match lines.last_mut() {
+            None => lines.push(format!("{start}{word}")),
+            Some(line) if columns(line) + 1 + columns(word) <= width => line.extend([" ", word]),
+            Some(_) => lines.push(" ".repeat(indent) + word),
+        }
+    }
+    lines
+}
+
+impl Output {
+    /// Returns whether no line of `text` is wider than the terminal. Everything fits into a pipe.
+    pub(crate) fn fits(&self, text: &str) -> bool {
+        self.width
+            .is_none_or(|width| text.lines().all(|line| columns(line) <= width))
+    }
+
+    /// Returns `start`, `text` and a line break. What doesn't fit continues below `text`.
+    pub(crate) fn wrap(&self, start: &str, text: &str) -> String {
+        let line = format!("{start}{text}\n");
+        match self
+            .width
+            .filter(|_| !self.fits(&line) && !text.trim().is_empty())
+        {
+            Some(width) => {
+                fill(start, text.split_whitespace(), columns(start), width).join("\n") + "\n"
+            }
+            None => line,
+        }
+    }
+
+    /// Returns the formatted `table` if it fits, and otherwise each of its `rows` as a record.
+    pub(crate) fn fit_table<const N: usize>(
+        &self,
+        table: String,
+        header: [&str; N],
+        rows: &[[String; N]],
+    ) -> String {
+        if self.fits(&table) {
+            return table;
+        }
+
+        let escaped = |row: &[String; N]| {
+            row.each_ref()
+                .map(|cell| escape_for_display(cell).into_owned())
+        };
+        rows.iter()
+            .map(|row| self.record(header, &escaped(row)))
+            .collect()
+    }
+
+    /// Formats a `row` of a table that is too wide: its first cell, and below that the other cells
+    /// with their names from `header`.
+    pub(crate) fn record<const N: usize>(&self, header: [&str; N], row: &[String; N]) -> String {
+        let width = self.width.unwrap_or(usize::MAX);
+        let named = header.iter().zip(row).skip(1);
+        let fields = Vec::from_iter(named.map(|(name, cell)| format!("{name}: {cell} ")));
+
+        // Keep a field on one line if it can fit. A list may continue after a comma.
+        let words = fields
+            .iter()
+            .flat_map(|field| match INDENT + columns(field) <= width {
+                true => vec![field.as_str()],
+                false => field
+                    .split_whitespace()
+                    .flat_map(|word| word.split_inclusive(','))
+                    .collect(),
+            });
+
+        let lines = fill(&" ".repeat(INDENT), words, INDENT, width);
+        let lines = row.iter().take(1).chain(&lines);
+        lines.map(|line| format!("{}\n", line.trim_end())).collect()
+    }
+
+    /// Wraps a `help` text: its prose, its descriptions of commands and flags, and its examples.
+    pub(crate) fn wrap_help(&self, help: &str) -> String {
+        let is_prose = |line: &str| !line.is_empty() && !line.starts_with(' ');
+        let lines = Vec::from_iter(help.lines());
+        let parts = lines.chunk_by(|one, next| is_prose(one) && is_prose(next));
+        parts
+            .map(|lines| self.wrap_help_part(&lines.join("\n")))
+            .collect()
+    }
+
+    /// Wraps a paragraph of prose, or one indented line.
+    fn wrap_help_part(&self, part: &str) -> String {
+        let text = part.trim_start();
+        let indent = part.len() - text.len();
+
+        // A wrapped example must still work if it is pasted into a shell.
+        if let Some(width) = self
+            .width
+            .filter(|_| text.starts_with("$ ") && !self.fits(part))
+        {
+            let words = text.split_whitespace();
+            let lines = fill(
+                &part[..indent],
+                words,
+                indent + INDENT,
+                width.saturating_sub(2),
+            );
+            return lines.join(" \\\n") + "\n";
+        }
+
+        // Two spaces separate a command or a flag from its description.
+        let description = text
+            .split_once("  ")
+            .map_or(text, |(_, rest)| rest.trim_start());
+        self.wrap(&part[..part.len() - description.len()], description)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::terminal::output::{ColorSupport, Style};
+
+    #[test]
+    fn a_table_that_is_too_wide_becomes_records_with_whole_names() {
+        let output = |width| Output {
+            terminal: true,
+            palette: ColorSupport::True,
+            width,
+        };
+        let rows = || {
+            [[
+                "a-name-that-is-wider-than-the-terminal",
+                "first-key,second-key,third-key",
+                "1",
+            ]
+            .map(str::to_owned)]
+        };
+        let shown = |width| output(width).table(["Name", "Keys", "Count"], rows().into_iter());
+
+        assert_eq!(shown(Some(77)), shown(None));
+        assert_eq!(
+            shown(Some(32)),
+            "a-name-that-is-wider-than-the-terminal\n    Keys: first-key, second-key,\n    \
+             third-key Count: 1\n"
+        );
+        assert!(output(Some(2)).fits(&output(None).paint(Style::rgb(1), "●m")));
+    }
+}
