@@ -180,7 +180,7 @@ fn tables_fit_a_terminal_of_80_columns_without_cutting_a_name() {
     for (command, text) in [
         ("access grant --help", "--default-key"),
         (
-            "status -s $KES_SERVER,${KES_SERVER/127.0.0.1/localhost}",
+            "status --server $KES_SERVER,${KES_SERVER/127.0.0.1/localhost}",
             "leader",
         ),
         ("cluster status", "leader"),
@@ -193,5 +193,35 @@ fn tables_fit_a_terminal_of_80_columns_without_cutting_a_name() {
         let shown = at_terminal(&cluster, &format!("stty cols 80; NO_COLOR=1 kes {command}"));
         let fits = shown.lines().all(|line| line.chars().count() <= 80);
         assert!(fits && shown.contains(text), "{command}: {shown}");
+    }
+}
+
+#[test]
+fn a_likely_mistake_gets_a_warning_or_a_hint() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds("kes key create k; echo {} >rules; kes access grant --keys k app; kes access grant --preset admin carol");
+
+    for (command, warning) in [
+        ("key encrypt k rules", "use --in"),
+        ("key hmac k rules", "use --in"),
+        ("access grant --keys app* other", "put it in quotes"),
+        ("policy create carol rules", "also the name of an admin"),
+        ("access revoke carol", "repeat this command"),
+    ] {
+        let shown = cluster.succeeds(&format!("kes {command} 2>&1"));
+        assert!(shown.contains(warning), "{command}: {shown}");
+    }
+
+    for (script, hint) in [
+        ("kes server config.yml", "needs '--config'"),
+        ("kes --json key ls", "'kes key ls --json'"),
+        ("kes key edit --protect k", "'--deletion-allowed false'"),
+        (
+            "KES_API_KEY=$(printf %064d 1) kes key ls",
+            "this is an identity",
+        ),
+    ] {
+        let shown = at_terminal(&cluster, script);
+        assert!(shown.contains(hint), "{script}: {shown}");
     }
 }

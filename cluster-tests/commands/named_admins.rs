@@ -149,3 +149,21 @@ fn a_named_admin_keeps_her_key_when_she_loads_the_cluster_directory() {
         . alice-access/env; kes access grant app --keys k; cmp "$1/servers.crt" app-access/servers.crt"#,
     );
 }
+
+#[test]
+fn the_reserved_key_of_the_aws_api_does_not_end_a_listing() {
+    let cluster = NewCluster::init(1);
+    cluster.succeeds(r#"echo 'aws_kms: { enabled: true }' >>"$1/node1/config.yml""#);
+    let (cluster, _server) = cluster.start_single_node();
+    cluster.succeeds("kes key create my-key; kes access grant --preset admin alice");
+    cluster.until_printed(
+        "kes identity aws $(kes identity of alice-access/apikey) && echo created",
+        "created",
+    );
+
+    let listed = cluster.succeeds(". alice-access/env; kes key ls --long 2>&1");
+    assert!(
+        listed.contains("my-key") && listed.contains("is left out"),
+        "{listed}"
+    );
+}

@@ -42,6 +42,7 @@ mod wait;
 
 use std::ffi::OsString;
 use std::future::Future;
+use std::path::Path;
 use std::process::ExitCode;
 
 pub(crate) use args::ServerArgs;
@@ -132,8 +133,12 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
 /// Runs the checks of `kes server` that need no configuration, and warns about flags that have no
 /// effect.
 fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
-    if !args.rest.is_empty() {
-        return Err(Failure::usage("kes server", "too many arguments"));
+    if let Some(argument) = args.rest.first() {
+        let message = match Path::new(argument).extension().is_some() && args.config.is_none() {
+            true => "too many arguments (the configuration file needs '--config')",
+            false => "too many arguments",
+        };
+        return Err(Failure::usage("kes server", message));
     }
     if args.dev && args.config.is_some() {
         let message = "'--config' flag is not supported in development mode";

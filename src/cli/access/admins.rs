@@ -21,7 +21,7 @@ use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::identity::assignments;
 use crate::loaded_directory;
-use crate::terminal::output::{Output, print_note};
+use crate::terminal::output::{Output, print_labeled_error, print_note};
 
 /// Returns the identity of the admin `name`, or `None` if there is no such admin.
 pub(super) async fn identity_of(
@@ -156,6 +156,8 @@ pub(super) async fn revoke(
     json: bool,
 ) -> Result<(), Failure> {
     let context = format!("failed to end the access of admin {}: ", quote(name));
+    let has_policy = client.describe_policy(name).await.is_ok();
+
     // The list is complete only after the revocation, but admins who revoke themselves can't get it
     // then.
     let is_own = connect::used_identity().is_some_and(|own| own.as_str() == identity);
@@ -174,6 +176,14 @@ pub(super) async fn revoke(
             "the admin was revoked, but what the identity {identity} has granted is unknown: "
         ))?,
     };
+
+    if has_policy {
+        let warning = format!(
+            "the policy {} and its identities stay; to remove them, repeat this command",
+            quote(name)
+        );
+        print_labeled_error("WARNING:", &warning);
+    }
 
     if json {
         let report =

@@ -28,6 +28,16 @@ const SYNONYMS: [(&str, &[&str]); 14] = [
     ("doctor", &["diagnose"]),
 ];
 
+/// Returns what the unknown `flag` of `command` stands for, if that is spelled very differently.
+pub(super) fn meant_flag(command: &str, flag: &str) -> Option<String> {
+    let meant = match (command, flag) {
+        ("kes key edit", "--protect") => "--deletion-allowed false",
+        ("kes key edit", "--unprotect") => "--deletion-allowed true",
+        _ => return None,
+    };
+    Some(meant.to_owned())
+}
+
 /// Returns what `typed`, which is no subcommand of `parent`, probably stands for. Names two
 /// commands if both fit.
 pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {

@@ -16,7 +16,7 @@ const GROUPS: [(&str, &str, &str); 13] = [
         "create ls info edit import import-vault",
     ),
     ("kes key", "Encryption", "encrypt decrypt dek rewrap hmac"),
-    ("kes key", "Signatures", "sign verify public"),
+    ("kes key", "Signature", "sign verify public"),
     (
         "kes key",
         "Lifecycle",

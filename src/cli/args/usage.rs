@@ -113,7 +113,13 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
         }
         ErrorKind::UnknownArgument => {
             let flag = context(error, ContextKind::InvalidArg);
-            unknown_flag(&flag, arguments) + &suggestion(error, ContextKind::SuggestedArg, &flag)
+            let meant = guesses::meant_flag(&path, &flag)
+                .or_else(|| with_flag_after_command(&flag, arguments));
+            let suggestion = match meant {
+                Some(meant) => format!(" (did you mean '{meant}'?)"),
+                None => suggestion(error, ContextKind::SuggestedArg, &flag),
+            };
+            unknown_flag(&flag, arguments) + &suggestion
         }
         ErrorKind::InvalidValue | ErrorKind::ValueValidation => {
             invalid_value(error, &command, arguments)
@@ -161,6 +167,24 @@ fn selected_command(arguments: &[OsString]) -> (String, Command) {
         command = next.clone();
     }
     (path, command)
+}
+
+/// Returns the command followed by `flag`, if `arguments` have this long flag before its command.
+fn with_flag_after_command(flag: &str, arguments: &[OsString]) -> Option<String> {
+    let mut path = "kes".to_owned();
+    let mut command = &Cli::command();
+    for argument in arguments.iter().skip(1) {
+        if let Some(next) = command.find_subcommand(argument) {
+            path.extend([" ", next.get_name()]);
+            command = next;
+        }
+    }
+
+    let name = flag.strip_prefix("--")?;
+    let mut known = command.get_arguments();
+    known
+        .any(|arg| arg.get_long() == Some(name))
+        .then(|| format!("{path} {flag}"))
 }
 
 fn context(error: &clap::Error, kind: ContextKind) -> String {

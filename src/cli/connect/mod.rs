@@ -38,8 +38,8 @@ const CA_FILE: &str = "KES_CA_FILE";
 /// Endpoint that is used if no server is configured.
 const DEFAULT_SERVER: &str = "127.0.0.1:7373";
 
-/// Identity of the first client that the command has built.
-static IDENTITY: OnceLock<Option<Identity>> = OnceLock::new();
+/// Identity and endpoints of the first client that the command has built.
+static FIRST_CLIENT: OnceLock<(Option<Identity>, Vec<String>)> = OnceLock::new();
 
 /// Error while building a client.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +62,9 @@ pub(crate) enum ConnectError {
     /// The API key is malformed.
     #[error("parsing API key: {0}")]
     ApiKey(#[from] ApiKeyError),
+    /// An identity was given instead of an API key.
+    #[error("parsing API key: {0}")]
+    IdentityAsApiKey(ApiKeyError),
     /// The API key has bytes that are not UTF-8.
     #[error(
         "parsing API key: it is not UTF-8 text; if it comes from a file in UTF-16, save that file \
@@ -213,7 +216,16 @@ pub(crate) fn ca_file() -> Option<PathBuf> {
 /// Returns the identity with which the command has contacted a server, or `None` if that is
 /// unknown.
 pub(crate) fn used_identity() -> Option<&'static Identity> {
-    IDENTITY.get()?.as_ref()
+    FIRST_CLIENT.get()?.0.as_ref()
+}
+
+/// Returns whether the command has contacted this user's development server.
+pub(crate) fn has_used_development_server() -> bool {
+    let mut endpoints = FIRST_CLIENT
+        .get()
+        .into_iter()
+        .flat_map(|(_, endpoints)| endpoints);
+    ca_file().is_none() && endpoints.any(|endpoint| dev_trust::certificate_for(endpoint).is_some())
 }
 
 fn connection(
@@ -221,13 +233,16 @@ fn connection(
     settings: &Settings,
     credentials: Credentials,
 ) -> Result<Connection, Failure> {
-    IDENTITY.get_or_init(|| match &credentials {
+    let identity = match &credentials {
         Credentials::ApiKey(key) => Some(key.identity()),
-        Credentials::Certificate { chain, .. } => certificate::identity_of(chain.first()?).ok(),
+        Credentials::Certificate { chain, .. } => chain
+            .first()
+            .and_then(|first| certificate::identity_of(first).ok()),
         _ => None,
-    });
-
+    };
     let endpoints = settings.endpoints();
+    FIRST_CLIENT.get_or_init(|| (identity, endpoints.clone()));
+
     let config = ClientConfig {
         trust: trust(flags, &endpoints),
         endpoints: endpoints
@@ -352,6 +367,9 @@ impl Settings {
 fn parse_api_key(text: &str) -> Result<ApiKey, ConnectError> {
     match text.contains(char::REPLACEMENT_CHARACTER) {
         true => Err(ConnectError::ApiKeyEncoding),
+        false if Identity::from(text).is_key_hash() => {
+            ApiKey::parse(text).map_err(ConnectError::IdentityAsApiKey)
+        }
         false => Ok(ApiKey::parse(text)?),
     }
 }

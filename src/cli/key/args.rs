@@ -137,7 +137,9 @@ pub(crate) enum KeyCommand {
     /// Rotate keys to a new version; existing data can still be decrypted
     #[command(
         override_usage = "kes key rotate [options] <name>...",
-        after_help = "Examples:\n    $ kes key rotate my-key\n    \
+        after_help = "A rotated key cannot go back to MinIO KES, to an external keystore or to a \
+                      static key of MinIO.\n\n\
+                      Examples:\n    $ kes key rotate my-key\n    \
                       $ kes key rotate --every 90d my-key"
     )]
     Rotate(KeyRotateArgs),

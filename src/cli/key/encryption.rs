@@ -1,6 +1,7 @@
 //! The `kes key` subcommands that use a key: `encrypt`, `decrypt`, `dek`, `rewrap` and `hmac`.
 
 use std::io::{self, IsTerminal as _};
+use std::path::Path;
 
 use keswick_base::os::files;
 use keswick_base::secret::SecretBytes;
@@ -20,6 +21,9 @@ const MESSAGE_BYTES_MAX: usize = 749_970;
 
 /// Size up to which a ciphertext and its context fit into a request.
 const CIPHERTEXT_BYTES_MAX: usize = 1_499_970;
+
+pub(super) const MESSAGE_IS_FILE_NAME: &str =
+    "the message is the name of a file; for the content of that file, use --in";
 
 pub(super) async fn encrypt(args: &KeyCipherArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key encrypt", &args.keys.rest);
@@ -125,6 +129,9 @@ pub(super) fn message(
             "the argument itself is the message: neither '-' nor '@' reads a file. Use '--in \
              FILE', '--in -' or 'kes file encrypt'",
         );
+    } else if Path::new(message).is_file() {
+        // Only warn, because scripts for MinIO KES may pass such a message.
+        print_labeled_error("WARNING:", MESSAGE_IS_FILE_NAME);
     }
     Ok(SecretBytes::new(message.into()))
 }

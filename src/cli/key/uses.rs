@@ -6,7 +6,7 @@ use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_crypto::aws_secret_record::Salts;
 use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
-use keswick_wire::error::KEY_NOT_FOUND;
+use keswick_wire::error::{KEY_NOT_FOUND, NOT_ALLOWED};
 use keswick_wire::key::KeyDescription;
 
 use super::args::KeyListArgs;
@@ -31,6 +31,10 @@ pub(super) async fn list(
             Ok(key) => keys.push(key),
             // The key was removed after it was listed.
             Err(error) if error.is_api(404, KEY_NOT_FOUND) => {}
+            // A named admin is denied only the keys that the server reserves for itself.
+            Err(error) if error.is_api(403, NOT_ALLOWED) && is_admin(client).await => {
+                print_note(&format!("the server's own key {} is left out", quote(name)));
+            }
             Err(error) => return Err(error).or_failure("failed to describe keys: "),
         }
     }
@@ -73,6 +77,10 @@ pub(super) async fn list(
     }
 
     report_unknown(&unknown)
+}
+
+async fn is_admin(client: &Client) -> bool {
+    client.describe_self().await.is_ok_and(|user| user.admin)
 }
 
 /// Returns whether `key` has not been used for `hours`, or `None` if that is unknown.

@@ -95,6 +95,15 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
         print_labeled_error("WARNING:", warning);
     }
 
+    let names = client.roles_and_admins(name).await;
+    if names.is_ok_and(|names| names.admins.contains_key(name)) {
+        let warning = format!(
+            "{} is also the name of an admin, whom this policy does not restrict",
+            quote(name)
+        );
+        print_labeled_error("WARNING:", &warning);
+    }
+
     let line = format!("Stored policy {}", quote(name));
     report_change(args.json, &line, &json!({ "name": name }))
 }

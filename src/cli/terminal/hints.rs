@@ -4,7 +4,7 @@
 use keswick_client::ClientError;
 use keswick_wire::error::{DECRYPT_FAILED, parse_invalid_name};
 
-use crate::connect::{ConnectError, used_identity};
+use crate::connect::{ConnectError, dev_trust, has_used_development_server, used_identity};
 use crate::failure::Failure;
 
 /// Returns what the user can do about `failure`, or `None` if there is nothing to add to its
@@ -22,6 +22,9 @@ pub(crate) fn hint_for(failure: &Failure) -> Option<String> {
         Failure::Connect(ConnectError::ApiKey(_)) => {
             Some("KES_API_KEY takes the key itself (kes:v1:...), not the name of its file")
         }
+        Failure::Connect(ConnectError::IdentityAsApiKey(_)) => {
+            Some("this is an identity, which only names a client; use its API key (kes:v1:...)")
+        }
         Failure::Server { source, .. } => hint_for_request(source),
         _ => None,
     };
@@ -30,6 +33,13 @@ pub(crate) fn hint_for(failure: &Failure) -> Option<String> {
 
 /// Says as whom the user has acted, or returns `None` if that is unknown.
 fn denial_hint() -> Option<String> {
+    if has_used_development_server() && !dev_trust::has_used_development_key() {
+        return Some(format!(
+            "the development server admits only the API key of its latest start, which is in {}",
+            dev_trust::api_key_path().display()
+        ));
+    }
+
     Some(format!(
         "you acted as the identity {}; 'kes identity info' shows its policy, and the error log of \
          the server names the missing rule. To act as the configured admin, load 'admin.env'",

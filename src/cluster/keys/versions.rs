@@ -405,8 +405,8 @@ impl<R: Replica> RaftKeyStore<R> {
 
         Err(StoreError::Refused(format!(
             "no confirmation of the removal from {}. Clients of such a member may still encrypt \
-             with the key, and a purge would lose their data. Start the member, or wait for its \
-             `stale_reads`. If it has certainly stopped, use --skip-member-check",
+             with the key, and a purge would lose their data. Wait for its `stale_reads`, or start \
+             it if it is still a member. If it has certainly stopped, use --skip-member-check",
             behind.join(", ")
         )))
     }

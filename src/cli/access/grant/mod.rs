@@ -21,6 +21,7 @@ use super::{admins, application, secrets};
 use crate::args::positional::Arguments;
 use crate::failure::{Failure, OrFailure};
 use crate::loaded_directory::connect_to_all;
+use crate::terminal::output::print_labeled_error;
 
 const COMMAND: &str = "kes access grant";
 
@@ -67,6 +68,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         return admins::grant(args, client, name, admin, &credentials, directory).await;
     }
 
+    warn_of_expanded_patterns(client, &keys).await;
     if !kv.is_empty() {
         let mounts = client.kv_mounts().await.or_failure(&context)?;
         secrets::warn_of_mistakes(&kv, &mounts);
@@ -86,6 +88,19 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let plan = grant.plan(credentials).await?;
     let outcome = grant.execute(&plan).await?;
     grant.report(&plan, &outcome).await
+}
+
+/// Warns of `keys` that name a file but no key. A shell turns an unquoted `app*` into `app-access`.
+async fn warn_of_expanded_patterns(client: &Client, keys: &[&str]) {
+    for name in keys.iter().filter(|name| Path::new(name).exists()) {
+        if client.describe_key_with_versions(name).await.is_err() {
+            let warning = format!(
+                "'--keys' has '{name}', which is a file here and no known key; if you typed a \
+                 pattern with '*', put it in quotes"
+            );
+            print_labeled_error("WARNING:", &warning);
+        }
+    }
 }
 
 /// Returns where the credentials of the application `name` are, unless `--out` is given.

@@ -19,7 +19,7 @@ use keswick_wire::transit::parse_signature;
 use serde_json::json;
 
 use self::args::{KeyPublicArgs, KeySignArgs, KeyVerifyArgs, SignatureArgs};
-use super::encryption::message;
+use super::encryption::{MESSAGE_IS_FILE_NAME, message};
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
@@ -223,10 +223,7 @@ fn open_input<'a>(
             .get(1)
             .is_some_and(|text| Path::new(text).is_file())
         {
-            return Err(Failure::usage(
-                command,
-                "the message is the name of a file; for the content of that file, use --in",
-            ));
+            return Err(Failure::usage(command, MESSAGE_IS_FILE_NAME));
         }
 
         return Ok((
