@@ -33,7 +33,7 @@ except ImportError:
 
 # Number of record kinds in each version of the image.
 KINDS = {1: 6, 2: 11, 3: 12, 4: 13, 5: 15, 6: 15, 7: 16}
-CLUSTER, KEY, VERSION, SETTINGS, REMOVED_KEY, REMOVED_VERSION = 1, 4, 7, 8, 10, 11
+CLUSTER, KEY, VERSION, SETTINGS, REMOVED_KEY, REMOVED_VERSION, ATTRIBUTES = 1, 4, 7, 8, 10, 11, 12
 STAGES = {0: "added", 1: "used", 2: "disabled", 3: "removed", 4: "erased"}
 TYPES = {1: "AES256", 2: "ChaCha20", 3: "vault", 4: "signing"}
 LEGACY_TYPES = {"AES256": "AES256", "AES256-GCM_SHA256": "AES256", "ChaCha20": "ChaCha20", "XCHACHA20-POLY1305": "ChaCha20"}
@@ -65,6 +65,7 @@ class Key:
     id: str
     state: str = "enabled"
     versions: dict[int, Version] = field(default_factory=dict)
+    aliases: list[str] = field(default_factory=list)
 
 
 def require(condition: object, problem: str) -> None:
@@ -242,7 +243,7 @@ class Snapshot:
         known(version, [1], "header version")
         cipher = AESGCM(hkdf(self.root_key(root_id), self.cluster_id + self.epoch, b"kes/bkp/1" + salt))
         for kind, name, value in records(b"".join(decrypt_chunks(file, cipher, 1 << 20, prefix, header))):
-            if kind in (CLUSTER, KEY, VERSION, SETTINGS, REMOVED_KEY, REMOVED_VERSION):
+            if kind in (CLUSTER, KEY, VERSION, SETTINGS, REMOVED_KEY, REMOVED_VERSION, ATTRIBUTES):
                 known(value.number(), [1, 2, 3] if kind == CLUSTER else [1], "codec version")
                 self.read_record(kind, name, value)
                 require(kind == CLUSTER or value.at_end(), "surplus bytes in a record")
@@ -267,6 +268,9 @@ class Snapshot:
             added = known(value.integer(), [0, 1, 2], "removal") != 0
             value.skip_integers(2 if added else 1)
             key.state = "added" if added else "removed"
+        elif kind == ATTRIBUTES:
+            key = self.keys.get(name) or self.keys[name.rpartition(".")[0]]
+            key.aliases = self.read_aliases(value)
         else:
             owner, _, number = name.rpartition(".")
             self.read_version(self.keys[owner], int(number, 16), value)
@@ -292,6 +296,14 @@ class Snapshot:
         disabled, rotates = value.flag(), value.flag()
         value.skip_integers(2 if rotates else 0)
         return "disabled" if disabled else "enabled"
+
+    def read_aliases(self, value: Reader) -> list[str]:
+        value.blob()  # Description.
+        for _ in range(2 * value.integer()):
+            value.blob()  # Name or value of a tag.
+        aliases = [value.blob().decode() for _ in range(value.integer())]
+        value.flag()  # Protection.
+        return aliases
 
     def read_version(self, key: Key, number: int, value: Reader) -> None:
         value.skip_integers(1)  # Request ID.
@@ -324,8 +336,11 @@ def load_keys(path: str, root_key_path: str) -> list[Key]:
 
 
 def keys_named(keys: list[Key], name: str | None) -> list[Key]:
-    found = [key for key in keys if key.name == name]
-    if not found and name and "/" in name:
+    """Returns the current and removed keys of a name. As in the AWS KMS API, `alias/NAME` is an alias or else a key's name."""
+    bare = (name or "").removeprefix("alias/")
+    targets = {key.name for key in keys if bare in key.aliases} or {bare}
+    found = [key for key in keys if key.name == name] or [key for key in keys if key.name in targets]
+    if not found and "/" in bare:
         raise Error(f"the snapshot has no KV secret {name!r}: give its name as /MOUNT/PATH, as 'list' shows it")
     if not found:
         raise Error(f"the snapshot has no key {name!r}" if name else "this ciphertext does not name its key: add --key NAME")
@@ -383,16 +398,26 @@ def decrypt_transit(key: Key, ciphertext: bytes, context: bytes, associated: byt
     return decrypt_kes(key, body, prefix + context + associated)
 
 
-def decrypt(keys: list[Key], name: str | None, ciphertext: bytes, context: bytes, associated: bytes = b"") -> bytes:
-    """Decrypts a ciphertext of any API, which may be in base64 or JSON, with the current or a removed key of that name."""
+def decrypt(keys: list[Key], name: str | None, ciphertext: bytes, context: bytes, associated: bytes = b"", recorded: str = "") -> bytes:
+    """Decrypts a ciphertext of any API, in base64 or JSON too, with a key of the given or the recorded name."""
     with suppress(ValueError, KeyError, TypeError, AttributeError, RecursionError):
-        ciphertext = json.loads(ciphertext)["ciphertext"].encode()
+        response = json.loads(ciphertext)
+        ciphertext = (response.get("CiphertextBlob") or response.get("data", response)["ciphertext"]).encode()
     with suppress(ValueError):
         ciphertext = from_base64(b"".join(ciphertext.split()))
     if ciphertext.startswith(b"kes:aws:"):
         reader = Reader(ciphertext[8:])
-        name, ciphertext = reader.take(reader.number()).decode(), reader.read()
-    for key in keys_named(keys, name):
+        recorded, ciphertext = reader.take(reader.number()).decode(), reader.read()
+
+    # The recorded name is outdated if the key was restored under another one.
+    candidates = [key for key in keys if key.name == recorded]
+    name = name or recorded
+    try:
+        candidates += keys_named(keys, name)
+    except Error:
+        if not candidates:
+            raise
+    for key in candidates:
         with suppress(*MALFORMED):
             if ciphertext.lstrip().startswith(b"vault:v"):
                 return decrypt_transit(key, ciphertext, context, associated)
@@ -400,7 +425,7 @@ def decrypt(keys: list[Key], name: str | None, ciphertext: bytes, context: bytes
     raise Error(f"cannot decrypt with {name!r}: wrong key or context, a damaged ciphertext, or a version that is not in the snapshot")
 
 
-def decrypt_file(keys: list[Key], file: BinaryIO) -> Iterator[bytes]:
+def decrypt_file(keys: list[Key], name: str | None, file: BinaryIO) -> Iterator[bytes]:
     """Decrypts an age file whose first line has been read."""
     header = AGE_HEADER
     while not (line := file.readline(1 << 16)).startswith(b"--- "):
@@ -409,7 +434,7 @@ def decrypt_file(keys: list[Key], file: BinaryIO) -> Iterator[bytes]:
     stanza = re.search(rb"\n-> keswick (\S+) (\S+)\n(\S+)\n", header)
     if not stanza:
         raise Error(f"{file.name} is not encrypted with a key of Keswick")
-    data_key = decrypt(keys, stanza[1].decode(), stanza[2], b"keswick/age/v1")
+    data_key = decrypt(keys, name, stanza[2], b"keswick/age/v1", recorded=stanza[1].decode())
     file_key = ChaCha20Poly1305(data_key).decrypt(bytes(12), from_base64(stanza[3] + b"="), b"")
     expected = mac(hkdf(file_key, b"", b"header"), header + b"---")
     require(hmac.compare_digest(from_base64(line[4:-1] + b"="), expected), "the header is not authentic")
@@ -446,7 +471,7 @@ def decrypt_command(keys: list[Key], options: argparse.Namespace) -> None:
         try:
             start = file.read(len(AGE_HEADER))
             if start == AGE_HEADER:
-                write_secret(options.output, decrypt_file(keys, file))
+                write_secret(options.output, decrypt_file(keys, options.key, file))
             else:
                 write_secret(options.output, [decrypt(keys, options.key, start + file.read(), options.context, options.associated_data)])
         except MALFORMED as error:
@@ -491,7 +516,7 @@ def argument_parser() -> argparse.ArgumentParser:
     command = commands.add_parser("decrypt", help="decrypt a ciphertext of any API, or an encrypted file")
     command.add_argument("input", help="file with one ciphertext (binary, base64, JSON or vault:vN:...), or from 'kes file encrypt'")
     command.add_argument("output", help="new file for the plaintext")
-    command.add_argument("--key", metavar="NAME", help="name of the key; AWS KMS blobs and encrypted files contain it")
+    command.add_argument("--key", metavar="NAME", help="name or alias of the key; for AWS KMS blobs and encrypted files, only if it has changed")
     context = command.add_mutually_exclusive_group()
     context.add_argument("--context", type=from_base64, metavar="BASE64", help="context, as in the HTTP APIs")
     context.add_argument("--text-context", dest="context", type=os.fsencode, metavar="TEXT", help="context as text")

@@ -68,11 +68,30 @@ def ciphertexts(recorded: dict[str, Any]) -> Iterator[tuple[str, str, list[str]]
             yield plaintext, ciphertext, ["--key", name, "--context", context]
     if attributes := recorded.get("attributes"):
         yield attributes["plain"], attributes["blob"], ["--aws-context", '{"a": "b"}']
+        yield attributes["plain"], json.dumps({"CiphertextBlob": attributes["blob"]}), ["--aws-context", '{"a": "b"}']
         yield b64encode(b"dots").decode(), attributes["dotted"], ["--key", "my.bucket", "--text-context", "a"]
     for name, items in recorded.get("imports", {}).get("imported", {}).items():
         for item in items:
             options = ["--key", name, "--context", item["context"], "--associated-data", item["associated_data"]]
             yield item["plaintext"], item["ciphertext"], options
+        yield item["plaintext"], json.dumps({"data": {"ciphertext": item["ciphertext"]}}), options
+
+
+def check_other_names(recorded: dict[str, Any]) -> None:
+    """Decrypts a blob and a file after all keys were renamed, and finds keys by their aliases."""
+    keys = program["load_keys"]("backup.kes", "root.key")
+    aliases = {alias: key for key in keys for alias in key.aliases}
+    require(bool(aliases), "no alias was read")
+    for alias, key in aliases.items():
+        require(key in program["keys_named"](keys, f"alias/{alias}"), f"the alias {alias} names another key")
+
+    for key in keys:
+        key.name = "renamed"
+    Path("in").write_text(recorded["attributes"]["blob"])
+    plaintext = call(keys, "decrypt", "--key", "renamed", "--aws-context", '{"a": "b"}', "in")
+    require(plaintext == b64decode(recorded["attributes"]["plain"]), "wrong plaintext of the blob")
+    plaintext = call(keys, "decrypt", "--key", "renamed", "file.age")
+    require(hashlib.sha256(plaintext).hexdigest() == recorded["imports"]["file"], "wrong plaintext of file.age")
 
 
 def check_archive() -> str:
@@ -85,6 +104,7 @@ def check_archive() -> str:
         Path("in").write_text(ciphertext + "\n")
         require(call(keys, "decrypt", *options, "in") == b64decode(plaintext), f"wrong plaintext with {options}")
     if "imports" in recorded:
+        check_other_names(recorded)
         require(run("backup.kes root.key decrypt file.age out") == "", "decrypt must print nothing")
         require(hashlib.sha256(take_output()).hexdigest() == recorded["imports"]["file"], "wrong plaintext of file.age")
     for name, key in recorded["keys"].items():
