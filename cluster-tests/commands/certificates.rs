@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use rcgen::{BasicConstraints, CertificateParams, DnType, DnValue, IsCa, KeyPair};
 
 use super::new_cluster::{DIRECTORY, NewCluster};
+use crate::harness::http::ClientSettings;
 use crate::harness::server::Server;
 
 const RENEW: &str = r#"kes cert renew --directory "$1""#;
@@ -246,5 +247,23 @@ fn an_added_name_stays_in_later_certificates() {
     assert!(
         printed.contains("kms.test") && printed.contains("127.0.0.1"),
         "{printed}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_offers_a_post_quantum_key_exchange_gets_it() {
+    let (cluster, _server) = NewCluster::running();
+    let client = ClientSettings::named(cluster.port_of(1), "app");
+
+    let connection = client.connect().await.expect("a connection");
+
+    let group = connection
+        .stream
+        .get_ref()
+        .1
+        .negotiated_key_exchange_group();
+    assert_eq!(
+        group.expect("a group").name(),
+        rustls::NamedGroup::X25519MLKEM768
     );
 }

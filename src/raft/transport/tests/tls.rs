@@ -349,3 +349,20 @@ async fn nodes_stay_connected_during_a_root_key_rotation() {
     let behind = dial(&node(3, 7), Some(1), &one).await;
     assert!(!behind.answered && behind.seen.is_err());
 }
+
+#[tokio::test]
+async fn nodes_use_a_post_quantum_key_exchange() {
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (config, _) = node(1, 7).client_config(None).expect("settings");
+    let connecting = TlsConnector::from(config).connect(placeholder_server_name(), near);
+    let accepting = TlsAcceptor::from(node(2, 7).server_config()).accept(far);
+
+    let (connected, _accepted) = tokio::join!(connecting, accepting);
+
+    let stream = connected.expect("a connection");
+    let group = stream.get_ref().1.negotiated_key_exchange_group();
+    assert_eq!(
+        group.expect("a group").name(),
+        rustls::NamedGroup::X25519MLKEM768
+    );
+}
