@@ -51,26 +51,51 @@ encrypt_a_bucket() {
     [ "$(mc cat store/bucket/hello)" = hello ]
 }
 
-# Leaves out the installation, which needs systemd. `rigs/packages/check-service.sh` has that step.
+# Follows a step of deploy/minio.md. Steps 2 and 3 run without systemd, which `rigs/packages/check-service.sh` has.
+production_step() { # NUMBER
+    local page=$root/src/docs/deploy/minio.md
+    case $1 in
+    2)
+        [ -e sidecar.log ] || { kes sidecar minio-access >sidecar.log 2>&1 & }
+        until grep -qs 'up and running' sidecar.log; do sleep 0.1; done
+        ;;
+    3)
+        sed "s,/etc/kes-access/minio,$PWD/minio-access," minio-access/service.env >service.env
+        commands "$page" "3. Start MinIO" ini | sed -n 's/^Environment=//p' >>service.env
+        export MINIO_CONFIG_ENV_FILE=service.env
+        ;;
+    *) follow deploy/minio.md "$(sed -n "/^## $1\. /s/## //p" "$page")" ;;
+    esac
+}
+
+# Follows the links from a section of deploy/from-static-key.md to the steps of deploy/minio.md.
+follow_links() { # TITLE
+    local number numbers
+    numbers=$(sed -n "/^## $1/,/^## /s/.*(minio\.md#\([0-9]\)-.*/\1/p" "$root/src/docs/deploy/from-static-key.md")
+    for number in $numbers; do production_step "$number"; done
+}
+
+check_production() { # DEFAULT_KEY
+    kes sidecar --check minio-access
+    mc mb store/without-rule
+    for bucket in bucket invoices without-rule; do echo confidential | mc pipe "store/$bucket/hello"; done
+    mc stat store/bucket/hello | grep "kms:$1"
+    mc stat store/invoices/hello | grep kms:minio-invoices
+    if grep -r confidential objects; then false; fi
+    if kes key rm "$1" 2>refusal; then false; fi
+    grep 'default key of the object store' refusal
+}
+
 set_up_for_production() {
     follow connect/object-stores.md "Start three nodes"
     # shellcheck source=/dev/null
     . kes-cluster/admin.env
     kes cluster status --wait
-    follow deploy/minio.md "1. Grant access"
-    kes sidecar minio-access >sidecar.log 2>&1 &
-    until grep -qs 'up and running' sidecar.log; do sleep 0.1; done
-
-    sed "s,/etc/kes-access/minio,$PWD/minio-access," minio-access/service.env >service.env
     export MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=test-password MC_HOST_store=http://admin:test-password@127.0.0.1:9000
-    MINIO_CONFIG_ENV_FILE=service.env start_store
-    for title in "4. Give each bucket an encryption rule" "5. Protect the default key" "6. Check the backup"; do
-        follow deploy/minio.md "$title"
-    done
-
-    echo hello | mc pipe store/invoices/hello
-    mc stat store/invoices/hello | grep kms:minio-invoices
-    if kes key rm minio-default; then false; fi
+    for step in 1 2 3; do production_step "$step"; done
+    start_store
+    for step in 4 5 6; do production_step "$step"; done
+    check_production minio-default
 }
 
 run_store() { MINIO_UPDATE=off MINIO_CALLHOME_ENABLE=off exec minio server objects --address 127.0.0.1:9000 >>minio.log 2>&1; }
@@ -84,8 +109,13 @@ as() { MC_HOST_store=http://$1@127.0.0.1:9000 mc "${@:2}"; } # USER:PASSWORD ARG
 reads() { [ "$(as "$1" cat "store/bucket/$2")" = "$2" ]; }   # USER:PASSWORD OBJECT
 write() { echo "$1" | mc pipe --enc-s3 store/bucket "store/bucket/$1"; }
 use_static_key() {
-    unset "${!MINIO_KMS_KES_@}"
+    unset MINIO_CONFIG_ENV_FILE
     export MINIO_KMS_SECRET_KEY=$static_key
+}
+switch_minio() {
+    follow deploy/from-static-key.md "Switch MinIO"
+    unset MINIO_KMS_SECRET_KEY
+    follow_links "Switch MinIO"
 }
 
 # Starts a cluster, and lets MinIO write an object and a user with a static key.
@@ -124,13 +154,15 @@ probe_derived_credentials() {
 move_a_static_key() {
     prepare_static_key my.key
     follow deploy/from-static-key.md "Import the key"
-    follow deploy/from-static-key.md "Switch MinIO"
+    switch_minio
     echo "-- MinIO refuses both kinds of settings"
     if (MINIO_KMS_SECRET_KEY=$static_key run_store); then false; fi
     grep 'FATAL.*KMS' minio.log
     start_store
     reads alice:alice-secret old
     write new
+    follow_links "Finish the set-up"
+    check_production my.key
     stop_store
     echo "-- the way back"
     use_static_key
@@ -149,7 +181,7 @@ move_a_static_key() {
     as alice:alice-secret admin user svcacct add store alice --access-key service --secret-key service-secret
     stop_store
     name=my.key
-    follow deploy/from-static-key.md "Switch MinIO"
+    switch_minio
     start_store
     reads alice:alice-secret old
     reads service:service-secret old
@@ -158,7 +190,7 @@ move_a_static_key() {
 start_before_the_import() {
     name=static-key
     prepare_static_key "$name"
-    follow deploy/from-static-key.md "Switch MinIO"
+    switch_minio
     run_store &
     store=$!
     until kes key ls | grep -x "$name"; do sleep 0.2; done
@@ -167,7 +199,7 @@ start_before_the_import() {
     follow deploy/from-static-key.md "If MinIO started first"
     use_static_key
     follow deploy/from-static-key.md "Import the key"
-    follow deploy/from-static-key.md "Switch MinIO"
+    switch_minio
     start_store
     reads alice:alice-secret old
 }

@@ -30,6 +30,13 @@ def block(start: str, page: str = "deploy/from-kes-and-vault.md") -> str:
     return text.replace("https://vault.example.org:8200", VAULT_URL).replace("/etc/kes-access/minio", "$PWD/minio-access")
 
 
+def linked_commands(title: str) -> str:
+    """Returns the commands of the steps of deploy/minio.md to which a section of the page links."""
+    section = (PAGES / "deploy/from-kes-and-vault.md").read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+    steps = dict(re.findall(r"^## (\d)\. .*?^```\w+\n(.*?)^```", (PAGES / "deploy/minio.md").read_text(), re.DOTALL | re.MULTILINE))
+    return "".join(steps[number] for number in re.findall(r"\(minio\.md#(\d)-", section))
+
+
 def start_vault() -> Service:
     """Starts OpenBao with the permissions that the manual recommends, and writes `keystore.yml`."""
     os.environ.update(BAO_ADDR=VAULT_URL, BAO_TOKEN="root")
@@ -159,7 +166,8 @@ class Move:
             shell("kes cluster status --wait; sed -i '/^  migrate: true/d; /^keystore:/,$d' kes-cluster/node*/config.yml")
             shell(block("ansible-playbook"))
             self.vault.kill()
-            shell(block("kes access grant minio --protect", "deploy/minio.md"))
+            shell(linked_commands("6. Retire Vault"))
+            assert not succeeds("kes key rm minio-key"), "the default key is not protected"
 
         # Restart all programs, so that no key comes from a cache.
         for machine in cluster.machines:
