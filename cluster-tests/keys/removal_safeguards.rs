@@ -162,7 +162,7 @@ async fn a_predefined_key_that_was_lost_and_created_again_decrypts_all_data_afte
     let message = String::from_utf8_lossy(&conflict.stderr);
     assert!(
         conflict.status.code() == Some(3)
-            && message.contains("'Two keys with one name' in operate/backup.md"),
+            && message.contains("'Two keys with one name' in operate/merge.md"),
         "{conflict:?}"
     );
     for command in [

@@ -220,7 +220,7 @@ fn lose_majority(operator: &mut Operator<'_>) {
     );
     operator
         .switch_to_node(1)
-        .follow("operate/backup.md", "kes cluster snapshot merge");
+        .follow("operate/merge.md", "kes cluster snapshot merge");
 }
 
 fn lose_all_disks(operator: &mut Operator<'_>) {
@@ -246,7 +246,7 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
     }
     operator.start(&[1, 2, 3]);
     operator.until_status(|status| status.contains("healthy"));
-    operator.follow("operate/backup.md", "kes cluster snapshot restore");
+    operator.follow("operate/restore.md", "kes cluster snapshot restore");
     let keys = operator.reader.assert_works("kes key ls");
     assert!(keys.contains("saved"), "{keys}");
     let after = aws_secrets(operator);
@@ -282,10 +282,10 @@ fn rehearse_restore(real: &Reader<'_>) {
         "cp '{}'/{{node1/root.key,backups/kes-2*}} .",
         real.run.dir().display()
     ));
-    reader.run_block("operate/backup.md", "kes init --root-key");
+    reader.run_block("operate/restore.md", "kes init --root-key");
     assert!(
         reader
-            .run_block("operate/backup.md", ". rehearsal/admin.env")
+            .run_block("operate/restore.md", ". rehearsal/admin.env")
             .contains("saved")
     );
 }

@@ -57,7 +57,7 @@ fn renew_certificates(reader: &mut Reader<'_>) {
 }
 
 fn restore(reader: &mut Reader<'_>) {
-    let page = "operate/backup.md";
+    let page = "operate/restore.md";
     reader.assert_works("kes cluster save-id; kes cluster snapshot save saved");
     reader.stop_servers();
     reader.assert_works("mkdir kept; mv kes-cluster kept");

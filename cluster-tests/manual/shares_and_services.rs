@@ -53,7 +53,7 @@ pub(super) fn follow(manual: &Manual) {
         "after.snapshot".to_owned(),
     ));
     site.reader
-        .run_block("operate/backup.md", "kes init --from");
+        .run_block("operate/restore.md", "kes init --from");
     site.start();
     site.reader.assert_works("kes cluster status --wait; kes cluster snapshot restore after.snapshot; kes cluster status --wait");
     site.start_with_each_way();

@@ -117,7 +117,7 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
         _ if problem.is_resolved => {
             "check that the client works again; if it is an object store, restart it"
         }
-        _ if rejects_server_certificate(problem) => {
+        Kind::Handshake if is_certificate_alert(&problem.message) => {
             "the client rejects the server's certificate: give it the current servers.crt, and \
              check the name that it connects to; see 'Clients that no longer connect' in \
              operate/certificates.md"
@@ -132,7 +132,7 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
         }
         Kind::BadCiphertext if problem.version.is_some() => {
             "do not rotate the key; get the version back from a newer snapshot or a removed key, \
-             and then restart object stores; see 'Merge a snapshot' in operate/backup.md"
+             and then restart object stores; see 'Merge a snapshot' in operate/merge.md"
         }
         Kind::MissingKey => {
             "correct the name in the client; if the key did exist, do not create it, and see \

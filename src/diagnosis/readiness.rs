@@ -165,7 +165,7 @@ fn advice(phase: Phase) -> Option<(&'static str, &'static str, &'static str)> {
         Phase::Restoring => (
             "restoring",
             "serves nothing while a snapshot is being restored",
-            "wait, or repeat an interrupted restore; see operate/backup.md",
+            "wait, or repeat an interrupted restore; see operate/restore.md",
         ),
         Phase::Outdated => (
             "outdated",

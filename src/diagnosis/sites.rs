@@ -115,7 +115,7 @@ fn former_data(observed: &Observations<'_>) -> Vec<Finding> {
                 None if snapshot.conflicts > 0 => (
                     Critical,
                     "has keys that conflict with those of the cluster".to_owned(),
-                    "keep the file; see 'Two keys with one name' in operate/backup.md",
+                    "keep the file; see 'Two keys with one name' in operate/merge.md",
                 ),
                 None => continue,
             };

@@ -23,7 +23,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 const REHEARSAL_ADVICE: &str = "If the original cluster is still running, stop this one now, \
                                 because its snapshots displace the real ones; see 'Rehearse a \
-                                restore' in operate/backup.md";
+                                restore' in operate/restore.md";
 
 /// The files that the nodes had before the restore.
 struct EarlierFiles {

@@ -384,7 +384,7 @@ fn check_members(
             Err(reason) => format!(
                 "{name} gets no secrets while it is unknown whether it is a member: {reason}. \
                  Start and unseal the nodes that have their data. Only if that data is lost, see \
-                 'Restore a snapshot' in operate/backup.md"
+                 'Restore a snapshot' in operate/restore.md"
             ),
         };
         return Err(refused(&problem));

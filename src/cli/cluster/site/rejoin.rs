@@ -334,7 +334,7 @@ fn next_steps(compared: &MergeSummary, file: &Path, can_restore: bool) -> Vec<St
         (
             compared.conflicts.count,
             "Keep the snapshot: a merge does not resolve the conflicts. See 'Two keys with one \
-             name' in operate/backup.md.",
+             name' in operate/merge.md.",
         ),
         (compared.deleted.count, &restore),
         (compared.missing.count + compared.removed.count, &merge),

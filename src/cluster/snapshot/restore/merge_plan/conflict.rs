@@ -9,7 +9,7 @@ pub enum MergeConflict {
     #[error(
         "the cluster keeps its own keys under the conflicting names, and cannot decrypt what was \
          encrypted with those of the snapshot; keep the snapshot, and see 'Two keys with one name' \
-         in operate/backup.md"
+         in operate/merge.md"
     )]
     OtherKey,
     /// The cluster has another KV secret under the same path, or other values under one version.
