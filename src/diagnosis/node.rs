@@ -230,7 +230,7 @@ fn keystore(report: &NodeReport) -> Option<Finding> {
         );
     }
 
-    let action = "see 'Keystore outages' in deploy/keystores.md";
+    let action = "see 'Keystore outages' in repair/keystore-problems.md";
     Some(Finding::new(Critical, "keystore", message, action))
 }
 
