@@ -71,7 +71,7 @@ fn complete(
 
 /// Looks for the secret with the ID of `source`, or else for the current secret if the source is
 /// current too.
-pub(super) fn counterpart_of_secret<'a>(
+fn counterpart_of_secret<'a>(
     sides: &'a Sides<'a>,
     source: &Entry,
 ) -> Result<Counterpart<'a>, SealError> {

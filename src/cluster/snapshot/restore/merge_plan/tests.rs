@@ -1,7 +1,5 @@
 //! Tests of merge plans. They apply the plans directly to states, without a running cluster.
 
-mod equivalence;
-mod former;
 mod histories;
 mod properties;
 

@@ -9,7 +9,7 @@ use super::*;
 
 /// A client's or an operator's change. A `usize` selects one of the removed keys.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Action {
+enum Action {
     Create,
     /// Adds a version. The versions of a secret are equal if this number is.
     AddVersion(u8),
@@ -35,8 +35,8 @@ pub(super) enum Action {
 #[derive(Clone, Debug)]
 pub(super) struct Histories {
     pub(super) kind: KeyKind,
-    pub(super) level: Level,
-    pub(super) is_takeover: bool,
+    level: Level,
+    is_takeover: bool,
     shared: Vec<Action>,
     only_snapshot: Vec<Action>,
     only_cluster: Vec<Action>,
@@ -133,7 +133,7 @@ impl Histories {
         }
     }
 
-    pub(super) fn perform_all(&self, site: &mut TestCluster, actions: &[Action]) {
+    fn perform_all(&self, site: &mut TestCluster, actions: &[Action]) {
         for action in actions {
             self.perform(site, *action);
         }
