@@ -116,7 +116,7 @@ impl Planner<'_> {
                     self.report_detached(usage);
                 }
                 AddedCase::Conflicting { is_attached } => {
-                    self.plan.report(MergeConflict::OtherKey);
+                    self.plan.leave_out_material(MergeConflict::OtherKey, usage);
                     if !is_attached {
                         self.report_detached(usage);
                     }

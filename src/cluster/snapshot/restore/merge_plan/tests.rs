@@ -19,6 +19,7 @@ use keswick_state_machine::{
 use super::sides::Entry;
 use super::*;
 use crate::keys::versions::{erased_first_version, open_version, seal_version};
+use crate::snapshot::restore::loss::{Loss, loss_since};
 use crate::snapshot::restore::merge::{MergeReport, compare};
 use crate::test_samples;
 
@@ -624,4 +625,24 @@ fn records_of_aws_secrets_are_merged_only_if_they_continue_those_of_the_cluster(
         assert_eq!(report.missing, [].into());
         assert!(report.reasons.contains(&MergeConflict::OtherAwsSecrets));
     }
+}
+
+#[test]
+fn a_snapshot_stays_needed_for_a_conflicting_version_of_an_added_key() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    let mut cluster = snapshot.fork();
+    let first = cluster.id("key");
+    for site in [&mut snapshot, &mut cluster] {
+        site.rotate("key");
+        site.remove("key");
+    }
+    snapshot.create("key");
+    snapshot.add("key", first);
+
+    cluster.merge(&snapshot);
+    cluster.add("key", first);
+
+    let loss = loss_since(&snapshot.state, &cluster.state, &seals());
+    assert_eq!(loss.expect("a comparison"), Some(Loss::Keys));
 }
