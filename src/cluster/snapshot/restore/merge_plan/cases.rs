@@ -67,7 +67,8 @@ pub(super) fn cases<'a>(
 
     let mut cases = Vec::new();
     for source in sides.snapshot.without_owner() {
-        let is_purged = cluster.state.has_deleted(source.id());
+        let is_purged =
+            cluster.state.has_deleted(source.id()) && cluster.find(source.id()).is_none();
         let case = match find(sides, source)? {
             Counterpart::Same(same) if cluster.usage(same) == Usage::InUse => Case::InUse(same),
             Counterpart::Same(same) if !source.is_current() => Case::RemovedOnBothSides(same),

@@ -646,3 +646,23 @@ fn a_snapshot_stays_needed_for_a_conflicting_version_of_an_added_key() {
     let loss = loss_since(&snapshot.state, &cluster.state, &seals());
     assert_eq!(loss.expect("a comparison"), Some(Loss::Keys));
 }
+
+#[test]
+fn a_snapshot_stays_needed_for_a_conflicting_version_of_a_restorable_secret() {
+    let (name, origin) = ("/mount/secret", [0; 16]);
+    let value = |json| SecretValue { origin, json }.encode();
+    let mut snapshot = TestCluster::new(1, keswick_state_machine::level::SECRETS_LEVEL);
+    snapshot.create_of_kind(name, KeyKind::Secret, &value("1"));
+    let mut cluster = snapshot.fork();
+    snapshot.add_version(name, &value("2"));
+    cluster.add_version(name, &value("3"));
+    let loss = |cluster: &TestCluster| {
+        loss_since(&snapshot.state, &cluster.state, &seals()).expect("a comparison")
+    };
+
+    let id = cluster.remove(name);
+    assert_eq!(loss(&cluster), Some(Loss::Keys));
+
+    cluster.purge(name, id);
+    assert_eq!(loss(&cluster), None);
+}
