@@ -3,7 +3,7 @@
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
-use keswick_wire::error::KEY_EXISTS;
+use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
 use keswick_wire::key::{DeletedKeyDescription, RestoreOrPurgeRequest};
 use serde_json::json;
 
@@ -56,6 +56,12 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
             Err(Failure::Refused(format!(
                 "{context}there is another key of this name. {advice} --as to restore the removed \
                  key under another name"
+            )))
+        }
+        Err(error) if error.is_api(404, KEY_NOT_FOUND) && args.add => {
+            Err(Failure::Refused(format!(
+                "{context}{error}: '--add' needs a current key of this name. To bring the removed \
+                 key back, leave it out"
             )))
         }
         restored => {

@@ -12,6 +12,13 @@ pub enum MergeConflict {
          in operate/merge.md"
     )]
     OtherKey,
+    /// The cluster has deleted the snapshot's key for good, and has used its name again.
+    #[error(
+        "the cluster has deleted a key of the snapshot for good, and has used its name again. No \
+         merge brings that key back, so do not remove the new one; see 'A merge reports other \
+         conflicts' in operate/merge.md"
+    )]
+    PurgedKey,
     /// The cluster has another KV secret under the same path, or other values under one version.
     #[error(
         "the cluster keeps its own KV secrets under the conflicting paths, and clients cannot read \

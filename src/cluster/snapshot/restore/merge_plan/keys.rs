@@ -48,7 +48,7 @@ impl Planner<'_> {
                 self.plan.report(MergeConflict::NotAdded);
             }
             Case::Conflicting => self.plan.leave_out_material(MergeConflict::OtherKey, usage),
-            Case::PurgedAndReplaced => self.plan.report(MergeConflict::OtherKey),
+            Case::PurgedAndReplaced => self.plan.report(MergeConflict::PurgedKey),
             Case::Purged => self.plan.is_deleted |= usage == Usage::InUse,
             Case::Missing => self.create(source, usage)?,
             Case::NoCapacity => self.plan.leave_out_material(MergeConflict::TooMany, usage),

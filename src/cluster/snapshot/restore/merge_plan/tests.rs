@@ -269,7 +269,7 @@ fn only_missing_keys_are_created() {
         missing: names(&["missing"]),
         deleted: names(&["deleted"]),
         conflicts: names(&["other"]),
-        reasons: [MergeConflict::OtherKey].into(),
+        reasons: [MergeConflict::PurgedKey].into(),
         same: 1,
         has_lost_keys: true,
         ..MergeReport::default()
