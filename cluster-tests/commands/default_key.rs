@@ -207,3 +207,20 @@ fn the_mistakes_of_a_move_are_reported_and_a_new_api_key_keeps_the_settings() {
         kes access grant minio --out new; grep ROOT_USER=own new/service.env",
     );
 }
+
+#[test]
+fn a_former_default_key_is_neither_used_nor_withdrawn_silently() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds(&format!(
+        "kes key create old; {GRANT} --keys old --default-key old; cp -r minio-access stale"
+    ));
+
+    for (options, text) in [
+        ("--default-key minio-new", "/v1/key/list/minio-new"),
+        ("--out stale", "the policy records 'minio-new'"),
+        ("--keys 'minio*'", "keys such as 'old'"),
+    ] {
+        let printed = cluster.output(&format!("kes access grant minio {options}"));
+        assert!(printed.contains(text), "{printed}");
+    }
+}

@@ -18,7 +18,7 @@ use keswick_wire::policy_request::WritePolicyRequest;
 use keswick_wire::routes;
 use tokio::time::timeout;
 
-use super::preset::{Preset, default_key, default_key_rule, keys_of, recorded_default_key};
+use super::preset::{Preset, default_key, keys_of, recorded_default_key, with_default_key};
 use crate::failure::{Failure, OrFailure as _};
 use crate::identity::assignments::CONCURRENT_REQUESTS;
 use crate::terminal::output::{print_labeled_error, print_note};
@@ -123,6 +123,14 @@ pub(super) async fn record(
 ) -> Result<Option<String>, ClientError> {
     let policy = client.get_policy(store).await?;
     let recorded = recorded_default_key(&policy.allow);
+    if let Some(other) = recorded.filter(|recorded| *recorded != key && !is_given) {
+        let warning = format!(
+            "these files have the default key '{key}', but the policy records '{other}'; repeat \
+             this command with '--default-key' and the key that MinIO runs with"
+        );
+        print_labeled_error("WARNING:", &warning);
+    }
+
     let is_known = recorded.is_some() || candidates(&policy).iter().any(|guess| guess == key);
     if recorded == Some(key) || (is_known && !is_given) {
         return Ok(None);
@@ -139,14 +147,8 @@ pub(super) async fn record(
         return unguarded("the policy is a custom one");
     }
 
-    let mut allow = policy.allow.clone();
-    if let Some(former) = recorded {
-        allow.0.remove(&default_key_rule(former));
-    }
-    allow.0.insert(default_key_rule(key));
-
     let rules = WritePolicyRequest {
-        allow,
+        allow: with_default_key(&policy.allow, key),
         deny: policy.deny,
     };
     match client.write_policy(store, &rules).await {

@@ -217,6 +217,16 @@ pub(super) fn default_key_rule(key: &str) -> String {
     format!("{}{key}", routes::KEY_LIST)
 }
 
+/// Returns `rules` with `key` as their only recorded default key.
+pub(super) fn with_default_key(rules: &Patterns, key: &str) -> Patterns {
+    let mut changed = rules.clone();
+    if let Some(former) = recorded_default_key(rules) {
+        changed.0.remove(&default_key_rule(former));
+    }
+    changed.0.insert(default_key_rule(key));
+    changed
+}
+
 /// Returns the key of the [`default_key_rule`] among `rules`, or `None` if they record no key.
 pub(super) fn recorded_default_key(rules: &Patterns) -> Option<&str> {
     let listed = rules

@@ -5,6 +5,7 @@ use keswick_client::ClientError;
 use super::Grant;
 use super::plan::Plan;
 use crate::access::default_keys;
+use crate::access::preset::with_default_key;
 use crate::failure::{Failure, OrFailure};
 
 /// What a grant has done.
@@ -16,7 +17,8 @@ pub(super) struct Outcome {
 }
 
 impl Grant<'_> {
-    pub(super) async fn execute(&self, plan: &Plan) -> Result<Outcome, Failure> {
+    /// Makes the changes of `plan`, whose rules then include the record of the default key.
+    pub(super) async fn execute(&self, plan: &mut Plan) -> Result<Outcome, Failure> {
         let default_key = plan.wanted.default_key.as_deref();
         let protections = match default_key.filter(|_| self.args.protect) {
             Some(key) => default_keys::protect(self.client, key).await?,
@@ -36,7 +38,10 @@ impl Grant<'_> {
             let is_given = self.args.default_key.is_some();
             let recorded = default_keys::record(self.client, self.name, key, is_given).await;
             let context = "failed to record the default key; repeat the command: ";
-            changes.extend(recorded.or_failure(context)?);
+            if let Some(change) = recorded.or_failure(context)? {
+                changes.push(change);
+                plan.wanted.rules.allow = with_default_key(&plan.wanted.rules.allow, key);
+            }
         }
 
         Ok(Outcome {

@@ -85,8 +85,8 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         kv,
         context,
     };
-    let plan = grant.plan(credentials).await?;
-    let outcome = grant.execute(&plan).await?;
+    let mut plan = grant.plan(credentials).await?;
+    let outcome = grant.execute(&mut plan).await?;
     grant.report(&plan, &outcome).await
 }
 

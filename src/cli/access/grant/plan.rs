@@ -52,6 +52,11 @@ impl Grant<'_> {
             wanted.add_sidecar().map_err(usage)?;
         }
 
+        // Warn now, so that the user reads it before adding '--force'.
+        if let Some(policy) = &policy {
+            wanted.warn_of_withdrawn_keys(self.client, policy).await;
+        }
+
         let rule_changes = self.rule_changes(policy.as_ref(), &wanted.rules)?;
         let is_assigned = !credentials.is_new && self.is_assigned().await?;
         if self.args.protect && wanted.default_key.is_none() {

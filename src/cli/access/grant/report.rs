@@ -1,9 +1,11 @@
 //! Prints the result of a grant, and warns of rights that won't serve the application.
 
+use keswick_access::authz::policy::Policy;
 use keswick_base::text::quoting::{quote, shell_word};
 use keswick_client::Client;
 use keswick_crypto::signing::SigningKeyType;
 use keswick_deployment::environment_file::DEFAULT_KEY;
+use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
 use keswick_wire::routes;
 use serde_json::json;
@@ -151,6 +153,30 @@ fn no_access(directory: &str) -> Failure {
 }
 
 impl Wanted {
+    /// Warns if an object store loses an existing key with which its `current` policy may decrypt.
+    pub(super) async fn warn_of_withdrawn_keys(&self, client: &Client, current: &PolicyResponse) {
+        if self.default_key.is_none() || current.allow.0.is_subset(&self.rules.allow.0) {
+            return;
+        }
+
+        let current = Policy::new(current.allow.0.clone(), current.deny.0.clone());
+        let is_withdrawn = |name: &&String| {
+            let path = [routes::KEY_DECRYPT, name].concat();
+            current.allows(&path) && !self.allows(&path)
+        };
+
+        // Ignore the error: this user may lack the right to list keys.
+        let names = client.list_keys("*").await.unwrap_or_default();
+        if let Some(name) = names.iter().find(is_withdrawn) {
+            let warning = format!(
+                "with these rules, MinIO cannot read the objects of existing keys such as \
+                 '{name}'. If one was ever its default key, MinIO also loses its settings, and may \
+                 store plain text; keep such keys in '--keys'"
+            );
+            print_labeled_error("WARNING:", &warning);
+        }
+    }
+
     fn warn_if_default_key_is_denied(&self) {
         if let Some(key) = &self.default_key
             && !self.allows_key(key)
