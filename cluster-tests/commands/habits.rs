@@ -203,6 +203,7 @@ fn a_likely_mistake_gets_a_warning_or_a_hint() {
 
     for (command, warning) in [
         ("key encrypt k rules", "use --in"),
+        ("cluster reset mistyped", "nothing was moved"),
         ("key hmac k rules", "use --in"),
         ("access grant --keys app* other", "put it in quotes"),
         ("policy create carol rules", "also the name of an admin"),

@@ -363,7 +363,7 @@ pub(crate) struct RemoveArgs {
     /// member rejects the leader
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Ignore names that do not match any member
+    /// Accept names that match no member, and take them off the lists of 'kes init'
     #[arg(long)]
     pub(crate) if_exists: bool,
     #[command(flatten)]

@@ -144,7 +144,7 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
         _ => "learner",
     };
 
-    warn_about_voters(&member).await;
+    warn_about_voters(&member, &[]).await;
     if json {
         let result = json!({ "name": name, "role": role, "replaced": before != after });
         return Ok(output::json(&result, false)? + "\n");
@@ -226,7 +226,7 @@ fn warn_if_still_serving(member: &MemberStatus) {
 
 /// Warns on standard error if the cluster now has two voters, or voters at two sites. Returns an
 /// empty string for standard output.
-pub(super) async fn warn_about_voters(client: &Client) -> String {
+pub(super) async fn warn_about_voters(client: &Client, removed: &[&str]) -> String {
     let warn = || {
         print_labeled_error(
             "WARNING:",
@@ -236,13 +236,16 @@ pub(super) async fn warn_about_voters(client: &Client) -> String {
         );
     };
 
-    report_voters(client, warn).await;
+    report_voters(client, removed, warn).await;
     String::new()
 }
 
 /// Warns if the cluster has voters at two sites, and calls `on_two_voters` if it has two voters.
-pub(super) async fn report_voters(client: &Client, on_two_voters: impl FnOnce()) {
-    let members = site::members_with_sites(client).await;
+pub(super) async fn report_voters(client: &Client, removed: &[&str], on_two_voters: impl FnOnce()) {
+    // The responding node may not know yet of the members that the command has `removed`.
+    let mut members = site::members_with_sites(client).await;
+    members.retain(|member| !removed.contains(&member.name.as_str()));
+
     let voters = members.iter().filter(|member| member.voter);
     if let Some(risk) = risk_of_voter_sites(voters.clone().map(|member| member.site.as_str())) {
         print_labeled_error(

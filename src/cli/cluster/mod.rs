@@ -61,7 +61,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         Plan::Add(args) => block_on(async {
             let client = add_node::run(args).await?;
             if let Some(client) = client {
-                members::report_voters(&client, || print_note(members::THIRD_VOTER)).await;
+                members::report_voters(&client, &[], || print_note(members::THIRD_VOTER)).await;
             }
             Ok(())
         }),
@@ -431,18 +431,18 @@ impl Request<'_> {
                 if let Some(directory) = directory {
                     directory.record_join(&request.name, &request.address);
                 }
-                Ok(warn_about_voters(client).await)
+                Ok(warn_about_voters(client, &[]).await)
             }
             Self::Promote(name, force) => {
                 let context = format!("failed to promote member {}: ", quote(name));
                 let promoted = client.promote_member(name, *force).await;
                 promoted.or_failure(&context)?;
-                Ok(warn_about_voters(client).await)
+                Ok(warn_about_voters(client, &[]).await)
             }
             Self::Demote(name) => {
                 let context = format!("failed to demote member {}: ", quote(name));
                 client.demote_member(name).await.or_failure(&context)?;
-                Ok(warn_about_voters(client).await)
+                Ok(warn_about_voters(client, &[]).await)
             }
             Self::TransferLeadership(name) => {
                 let context = format!("failed to transfer leadership to {}: ", quote(name));
@@ -463,7 +463,7 @@ impl Request<'_> {
             }
             Self::Remove(removal) => {
                 remove(client, removal).await?;
-                Ok(warn_about_voters(client).await)
+                Ok(warn_about_voters(client, &removal.names).await)
             }
             Self::Bootstrap => {
                 let bootstrapped = client.bootstrap_cluster().await;

@@ -13,7 +13,7 @@ use keswick_node::data_directory::LockedDirectory;
 use keswick_wire::cluster::ClusterHealth;
 
 use crate::failure::Failure;
-use crate::terminal::output::print_stderr;
+use crate::terminal::output::{print_note, print_stderr};
 
 /// Timeout for a server to confirm that the node was removed. No server may respond when the whole
 /// cluster is starting, because every node may be running this command.
@@ -28,6 +28,12 @@ pub(super) async fn run(
     if_removed: bool,
 ) -> Result<Option<PathBuf>, Failure> {
     let Some(data) = LockedDirectory::open(path)? else {
+        if !if_removed {
+            print_note(&format!(
+                "'{}' has no data of a node, so nothing was moved",
+                path.display()
+            ));
+        }
         return Ok(None);
     };
 
