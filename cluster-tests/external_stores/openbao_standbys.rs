@@ -5,10 +5,9 @@ use std::time::Duration;
 use keswick_test_services::bao::Bao;
 use serde_json::json;
 
-use super::openbao::{config, documented_block, documented_store, send_request};
-use crate::harness::clients::requests::request_with_retries;
+use super::openbao::{config, documented_block, documented_store};
 use crate::harness::cluster::Cluster;
-use crate::harness::http::Request;
+use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
@@ -16,22 +15,34 @@ use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 /// would lose a few keys in a hundred.
 const KEYS: usize = 100;
 
-/// Creates a key, retrying on 502 and 503 because standbys are slow on a busy machine.
-///
-/// A failed attempt may have taken effect, so status 400 (key exists) counts as success after a retry.
-async fn create(server: &Server, path: &str) {
+/// Sends the operation `verb` for `key`, which must end with the status `expected`. Retries on 502 and 503, because on a
+/// busy machine standbys are slow, and OpenBao can lose its active node.
+async fn call(dial: &ClientSettings, verb: &str, key: &str, body: &str, expected: u16) -> Response {
+    let path = format!("/v1/key/{verb}/{key}");
+    let request = match verb {
+        "delete" => Request::new("DELETE", &path),
+        _ => Request::new("PUT", &path).body(body),
+    };
+
     let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(100));
-    let mut may_exist = false;
+    let mut may_have_effect = false;
     loop {
-        let created = send_request(server, "PUT", path).await;
-        match created.status {
-            200 => return,
-            400 if may_exist => return,
-            502 | 503 if !wait.is_over() => may_exist = true,
-            status => panic!("{path}: {status} {}", created.text()),
+        let response = dial.request(&request).await.expect("a response");
+        match (verb, response.status) {
+            (_, status) if status == expected => return response,
+            ("create", 400) | ("delete", 404) if may_have_effect => return response,
+            (_, 502 | 503) if !wait.is_over() => may_have_effect = true,
+            (_, status) => panic!("{path}: {status} {}", response.text()),
         }
         wait.pause().await;
     }
+}
+
+/// Checks that `reader` decrypts a data key from `writer`.
+async fn assert_same_key(writer: &ClientSettings, reader: &ClientSettings, key: &str) {
+    let data_key = call(writer, "generate", key, "{}", 200).await.json();
+    let body = json!({ "ciphertext": data_key["ciphertext"] }).to_string();
+    call(reader, "decrypt", key, &body, 200).await;
 }
 
 /// A key created through one server is immediately visible through another server that uses a different standby.
@@ -60,33 +71,26 @@ async fn a_lagging_standby_never_hides_or_overwrites_a_key() {
                 .replace("version: v2", &format!("version: v{version}"));
             Server::with_config(&run, &format!("{engine}.yml"), &config(&store))
         });
+        let dials = servers
+            .each_ref()
+            .map(|server| ClientSettings::named(server.port, "admin"));
         for number in 0..KEYS {
-            let (first, second) = (&servers[number % 2], &servers[(number + 1) % 2]);
-            let path = |verb: &str| format!("/v1/key/{verb}/key-{number}");
-            create(first, &path("create")).await;
+            let (first, second) = (&dials[number % 2], &dials[(number + 1) % 2]);
+            let key = &format!("key-v{version}-{number}");
+            call(first, "create", key, "{}", 200).await;
             // While the standby may still lag, create half of the keys again before using them. Use the others
             // directly.
             if number % 4 < 2 {
-                let again = send_request(second, "PUT", &path("create")).await;
-                assert_eq!(again.status, 400, "v{version}: {}", again.text());
+                call(second, "create", key, "{}", 400).await;
             }
-            let data_key = send_request(second, "PUT", &path("generate")).await;
-            assert_eq!(data_key.status, 200, "v{version}: {}", data_key.text());
-            let body = json!({ "ciphertext": data_key.json()["ciphertext"] }).to_string();
-            let decrypt = Request::new("PUT", &path("decrypt")).body(body);
-            let decrypted = crate::harness::http::ClientSettings::named(first.port, "admin")
-                .request(&decrypt)
-                .await
-                .expect("an answer");
-            assert_eq!(decrypted.status, 200, "v{version}: {}", decrypted.text());
+            assert_same_key(second, first, key).await;
+
             // The name of a deleted key can be reused immediately.
-            let other = format!("/v1/key/create/again-{number}");
+            let other = &format!("again-{key}");
             for _ in 0..2 {
-                create(first, &other).await;
-                let deleted = other.replace("create", "delete");
-                assert_eq!(send_request(first, "DELETE", &deleted).await.status, 200);
-                let used = send_request(first, "PUT", &other.replace("create", "generate")).await;
-                assert_eq!(used.status, 404, "v{version}: {}", used.text());
+                call(first, "create", other, "{}", 200).await;
+                call(first, "delete", other, "", 200).await;
+                call(first, "generate", other, "{}", 404).await;
             }
         }
     }
@@ -122,28 +126,18 @@ async fn a_deleted_key_does_not_come_back_from_a_standby() {
     }
     cluster.start_all();
     cluster.until_all_ready().await;
-    let [first, second, third] = &cluster.nodes[..] else {
-        panic!("three nodes");
-    };
+    let [first, second, third] = &[0, 1, 2].map(|node| cluster.nodes[node].dial());
     for number in 0..20 {
-        let path = |verb: &str| format!("/v1/key/{verb}/key-{number}");
-        let create = Request::new("PUT", &path("create"));
-        assert_eq!(request_with_retries(&first.dial(), &create).await.0, 200);
+        let key = &format!("key-{number}");
+        call(first, "create", key, "{}", 200).await;
         for node in [second, third] {
-            assert_eq!(node.call("PUT", &path("generate")).await.status, 200);
+            call(node, "generate", key, "{}", 200).await;
         }
-        let deleted = first.call("DELETE", &path("delete")).await;
-        assert_eq!(deleted.status, 200, "{}", deleted.text());
-        let created = second.call("PUT", &path("create")).await;
-        assert_eq!(created.status, 200, "{number}: {}", created.text());
-        let generate = Request::new("PUT", &path("generate")).body("{}");
+
+        call(first, "delete", key, "", 200).await;
+        call(second, "create", key, "{}", 200).await;
         for node in [second, third] {
-            let (status, made, _) = request_with_retries(&node.dial(), &generate).await;
-            assert_eq!(status, 200, "{number}: {made}");
-            let body = json!({ "ciphertext": made["ciphertext"] }).to_string();
-            let decrypt = Request::new("PUT", &path("decrypt")).body(body);
-            let (status, answer, _) = request_with_retries(&first.dial(), &decrypt).await;
-            assert_eq!(status, 200, "{number}, {}: {answer}", node.name);
+            assert_same_key(node, first, key).await;
         }
     }
 }
