@@ -38,7 +38,7 @@ unset KES_COMMIT CFLAGS CXXFLAGS "${!AWS_LC_@}" "${!CARGO_PROFILE_@}" "${!CARGO_
 cargo_home=$(realpath "${CARGO_HOME:-$HOME/.cargo}")
 RUSTFLAGS="--remap-path-prefix=$PWD=/keswick --remap-path-prefix=$target=/target --remap-path-prefix=$cargo_home=/cargo"
 CFLAGS="-ffile-prefix-map=$PWD=/keswick -ffile-prefix-map=$target=/target -ffile-prefix-map=$cargo_home=/cargo"
-export CARGO_TARGET_DIR=$target CARGO_PROFILE_RELEASE_STRIP=symbols
+export CARGO_TARGET_DIR=$target CARGO_PROFILE_OPTIMIZED_STRIP=symbols
 
 work=$(mktemp -d)
 isolate=$PWD/scripts/testing/isolate.sh
@@ -75,9 +75,9 @@ for arch in "${archs[@]}"; do debian "$arch"; done
 step "program"
 # Link against glibc 2.17 (2012), so that the program also runs with every later version.
 for triple in "${triples[@]}"; do
-    RUSTFLAGS=$RUSTFLAGS CFLAGS=$CFLAGS cargo zigbuild --release --locked --bin kes --target "$triple.2.17"
+    RUSTFLAGS=$RUSTFLAGS CFLAGS=$CFLAGS cargo zigbuild --profile optimized --locked --bin kes --target "$triple.2.17"
 done
-program() { echo "$target/${cpus[$1]}-unknown-linux-gnu/release/kes"; }
+program() { echo "$target/${cpus[$1]}-unknown-linux-gnu/optimized/kes"; }
 
 step "files"
 "$isolate" --write "$dist" find "$dist" -mindepth 1 -delete

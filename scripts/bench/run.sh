@@ -25,7 +25,7 @@ if [ "${1-}" = openbao ] || [ "${1-}" = kv ]; then
     . cluster-tests/rigs/keystores/servers.sh
 fi
 
-cargo build --release --locked --bin kes
+cargo build --profile optimized --locked --bin kes
 
 echo "Machine: $(uname -sr), $(nproc) processors," \
     "$(sed -n 's/^model name[^:]*: *//p' /proc/cpuinfo | head -n 1)," \
@@ -34,15 +34,15 @@ echo "Machine: $(uname -sr), $(nproc) processors," \
 echo "Revision: $(git describe --always --dirty 2>/dev/null || echo unknown)"
 
 if [ "${1-}" = kv ]; then
-    exec scripts/testing/isolate.sh --loopback scripts/bench/kv.py "$target/release/kes" "$KES_TEST_OPENBAO" "${@:2}"
+    exec scripts/testing/isolate.sh --loopback scripts/bench/kv.py "$target/optimized/kes" "$KES_TEST_OPENBAO" "${@:2}"
 fi
 if [ "${1-}" = s3 ]; then
     . cluster-tests/rigs/object-store/install.sh
-    exec scripts/testing/isolate.sh --loopback cluster-tests/rigs/object-store/benchmark.py "$target/release/kes" "$minio" "$mc" "${@:2}"
+    exec scripts/testing/isolate.sh --loopback cluster-tests/rigs/object-store/benchmark.py "$target/optimized/kes" "$minio" "$mc" "${@:2}"
 fi
 
-cargo build --release --locked --example bench-load
-cargo build --release --locked --manifest-path scripts/bench/bare/Cargo.toml --target-dir "$target" --examples
+cargo build --profile optimized --locked --example bench-load
+cargo build --profile optimized --locked --manifest-path scripts/bench/bare/Cargo.toml --target-dir "$target" --examples
 
 # The benchmark has its own timeouts. This one is a fallback in case they fail.
-exec timeout --kill-after=10 3600 "$target/release/examples/bench-load" "$@"
+exec timeout --kill-after=10 3600 "$target/optimized/examples/bench-load" "$@"

@@ -5,6 +5,7 @@
 
 mod isolation;
 mod links;
+mod profiles;
 #[path = "../proto/digest.rs"]
 mod proto_digest;
 mod real_time;
