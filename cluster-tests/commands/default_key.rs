@@ -2,6 +2,7 @@
 
 use super::new_cluster::{NewCluster, finish};
 use crate::harness::command::pty::Terminal;
+use crate::harness::server::Server;
 
 const GRANT: &str = "kes access grant minio --keys 'minio*' --preset object-store";
 const WARNING: &str = "is the default key of the object store";
@@ -99,8 +100,9 @@ fn a_service_gets_literal_values_and_keeps_its_own_lines() {
     cluster.succeeds("grep =/etc/a/servers.crt new/service.env");
 }
 
-#[test]
-fn one_request_for_a_missing_version_is_a_warning_until_the_version_is_back() {
+/// Starts a cluster from a snapshot that lacks version 2 of `key`. The file `ciphertext` needs that version, and the
+/// snapshot `new` has it.
+fn cluster_with_lost_version() -> (NewCluster, Server) {
     let (original, _server) = NewCluster::running();
     original.succeeds(
         "kes key create key; kes cluster snapshot save old
@@ -110,11 +112,26 @@ fn one_request_for_a_missing_version_is_a_warning_until_the_version_is_back() {
     let files = files.display();
     let root_key = format!("{files}/{}/node1/root.key", super::new_cluster::DIRECTORY);
     let restored = NewCluster::init_with(1, &["--root-key", &root_key]);
-    let _server = restored.start(1);
+    let server = restored.start(1);
     restored.until_printed("kes cluster status", "Level      6");
     restored.succeeds(&format!(
         "cp '{files}'/{{old,new,ciphertext}} .; kes cluster snapshot restore old"
     ));
+    (restored, server)
+}
+
+#[test]
+fn a_rotation_does_not_resolve_the_warning_about_a_missing_version() {
+    let (restored, _server) = cluster_with_lost_version();
+    restored.fails("kes key decrypt --in ciphertext key", "not authentic");
+
+    restored.succeeds("kes key rotate key");
+    restored.succeeds("kes diagnose | grep '^warning.*version 2 was created later'");
+}
+
+#[test]
+fn one_request_for_a_missing_version_is_a_warning_until_the_version_is_back() {
+    let (restored, _server) = cluster_with_lost_version();
 
     restored.fails("kes key decrypt --in ciphertext key", "not authentic");
     restored.fails(

@@ -168,6 +168,14 @@ impl ClusterAdmin {
             .local()
             .with_state(|state| Some(state.version(name, number)?.stage))
     }
+
+    /// Returns when a version of the key `name` was created, or `None` if the cluster has no record
+    /// of that version.
+    pub fn version_created_at(&self, name: &str, number: u32) -> Option<Timestamp> {
+        self.raft()
+            .local()
+            .with_state(|state| Some(state.version(name, number)?.created_at))
+    }
 }
 
 /// Returns the first ten keys whose schedule reaches the limit of versions within 30 days.

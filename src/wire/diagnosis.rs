@@ -10,6 +10,7 @@ mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keswick_base::clock::Timestamp;
 use keswick_base::limits::RECENT_PERIOD;
 use serde::{Deserialize, Serialize};
 
@@ -393,6 +394,9 @@ pub struct ClientProblemSummary {
     /// Key that the latest problem is certainly about as a whole. Only its own node knows it.
     #[serde(skip)]
     pub whole_key: Option<String>,
+    /// Time of the latest problem. Only its own node knows it.
+    #[serde(skip)]
+    pub occurred_at: Option<Timestamp>,
     /// Number of affected requests or connections.
     pub count: u64,
     /// Seconds since the latest problem.

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::truncate;
 use keswick_base::text::redaction::redact_keys;
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
@@ -56,6 +57,7 @@ impl RecentProblems {
 
         summary.count += 1;
         summary.ip = ip;
+        summary.occurred_at = Some(Timestamp::now());
         summary.version = problem.part.version();
         summary.whole_key = problem
             .key

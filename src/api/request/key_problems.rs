@@ -164,11 +164,21 @@ fn update_version(api: &Api, summary: &mut ClientProblemSummary) {
         && let Some(name) = summary.keys.first().filter(|_| summary.keys.len() == 1)
         && cluster.has_usable_version(name, number)
     {
-        summary.is_resolved = true;
-        summary.message = format!(
-            "version {number} of key '{name}' was requested while it was missing or disabled, \
-             and is usable now"
-        );
+        // A rotation reuses the number of a lost version, but generates another secret.
+        let is_number_reused = summary.kind == ClientProblemKind::BadCiphertext
+            && cluster.version_created_at(name, number) > summary.occurred_at;
+
+        summary.is_resolved = !is_number_reused;
+        summary.message = match is_number_reused {
+            true => format!(
+                "a ciphertext needed version {number} of key '{name}', which was missing; the \
+                 present version {number} was created later, and does not replace it"
+            ),
+            false => format!(
+                "version {number} of key '{name}' was requested while it was missing or disabled, \
+                 and is usable now"
+            ),
+        };
     }
 }
 
