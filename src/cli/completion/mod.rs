@@ -72,8 +72,11 @@ fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, 
 
     let complete = format!("complete -o default -C {} {name}", binary.display());
     let (path, lines) = if shell.ends_with("zsh") {
-        let load = "autoload -U +X bashcompinit && bashcompinit".to_owned();
-        (home()?.join(".zshrc"), vec![load, complete])
+        // `complete` needs the completion system of zsh, which is off by default.
+        let enable = "(( $+functions[compdef] )) || { autoload -U compinit && compinit -i; }";
+        let load = "autoload -U +X bashcompinit && bashcompinit";
+        let lines = vec![enable.to_owned(), load.to_owned(), complete];
+        (home()?.join(".zshrc"), lines)
     } else if shell.ends_with("bash") {
         (home()?.join(".bashrc"), vec![complete])
     } else if shell.ends_with("fish") {
@@ -99,7 +102,8 @@ fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, 
         .iter()
         .filter(|line| !present.lines().any(|old| old == *line))
         .collect();
-    if missing.is_empty() {
+    // The other lines only prepare the last one, so they would have no effect after it.
+    if missing.last().copied() != lines.last() {
         return Ok("Completion is already installed.\n".to_owned());
     }
 

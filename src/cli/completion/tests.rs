@@ -30,7 +30,9 @@ fn installs_once() {
         "Added completion to '{}'\n\nTo uninstall",
         path.display()
     )));
-    let expected = "alias x=y\nautoload -U +X bashcompinit && bashcompinit\n\
+    let expected = "alias x=y\n\
+                    (( $+functions[compdef] )) || { autoload -U compinit && compinit -i; }\n\
+                    autoload -U +X bashcompinit && bashcompinit\n\
                     complete -o default -C /usr/bin/kes kes\n";
     assert_eq!(fs::read_to_string(&path).expect("read"), expected);
     assert_eq!(

@@ -8,6 +8,7 @@ use std::{fs, io};
 use clap::{Command, CommandFactory as _};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
+use keswick_base::os::files::{FileError, failed};
 use keswick_base::version::VERSION;
 
 use super::args::{Cli, ManArgs};
@@ -16,7 +17,7 @@ use super::failure::Failure;
 /// Heading of the examples in a help text.
 const EXAMPLES: &str = "Examples:\n";
 
-/// Writes all manual pages to the directory given in `args`.
+/// Writes all manual pages to the directory given in `args`, which may be missing.
 pub(crate) fn run(args: &ManArgs) -> Result<(), Failure> {
     let [folder] = args.rest.as_slice() else {
         return Err(Failure::usage("kes man", "specify one directory"));
@@ -24,17 +25,18 @@ pub(crate) fn run(args: &ManArgs) -> Result<(), Failure> {
 
     let mut command = Cli::command();
     command.build();
-    write_pages(&command, folder).map_err(|source| Failure::System {
-        what: "failed to write the manual pages",
-        source,
-    })
+    fs::create_dir_all(folder).map_err(failed("mkdir", folder))?;
+    Ok(write_pages(&command, folder)?)
 }
 
-fn write_pages(command: &Command, folder: &Path) -> io::Result<()> {
+fn write_pages(command: &Command, folder: &Path) -> Result<(), FileError> {
     for below in visible_subcommands(command) {
         write_pages(below, folder)?;
     }
-    fs::write(folder.join(format!("{}.1", name(command))), page(command)?)
+
+    let path = folder.join(format!("{}.1", name(command)));
+    let written = page(command).and_then(|page| fs::write(&path, page));
+    written.map_err(failed("write", &path))
 }
 
 fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
@@ -104,12 +106,13 @@ mod tests {
 
     #[test]
     fn every_command_has_a_page() {
-        let folder = tempfile::tempdir().expect("a directory");
+        let home = tempfile::tempdir().expect("a directory");
+        let folder = home.path().join("man/man1");
         let args = ManArgs {
-            rest: vec![folder.path().to_owned()],
+            rest: vec![folder.clone()],
         };
         assert!(run(&args).is_ok());
-        let read = |name: &str| fs::read_to_string(folder.path().join(name));
+        let read = |name: &str| fs::read_to_string(folder.join(name));
         let page = read("kes-log-level.1").expect("a page");
         for text in [
             ".SH NAME\nkes\\-log\\-level \\- Show log levels, or change them temporarily\n",
