@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -B
 """Measures the CPU time of KV reads at three nodes of Keswick and of OpenBao, and of listings at Keswick.
 
-`scripts/bench/run.sh kv` runs it with a release build. It needs wrk.
+`scripts/bench/run.sh kv` runs it with an optimized build. It needs wrk.
 """
 
 import argparse

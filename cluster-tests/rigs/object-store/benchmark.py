@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures at MinIO's S3 endpoint: requests per second, and the longest request when a machine dies.
 
-`scripts/bench/run.sh s3` runs it with a release build. It needs root and wrk.
+`scripts/bench/run.sh s3` runs it with an optimized build. It needs root and wrk.
 """
 
 import argparse
