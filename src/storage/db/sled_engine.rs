@@ -16,6 +16,13 @@ use crate::error::{DbError, to_io_error};
 /// replication reads the newest entries.
 const DB_CACHE_BYTES: u64 = 4 << 20;
 
+/// Bytes that a scan reads for each additional access to its current page.
+///
+/// sled evicts pages only after 64 accesses to one of the 256 parts of its cache, and a scan
+/// accesses each page once. It would therefore keep 16,000 pages of up to 68 KiB in memory. These
+/// accesses limit that to about 32 MiB.
+const SCAN_BYTES_PER_ACCESS: usize = 2 << 10;
+
 /// Interval at which sled's background thread flushes and reclaims space. No acknowledgement relies
 /// on these flushes.
 const DB_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
@@ -72,6 +79,11 @@ impl Database for SledDatabase {
     }
 
     fn drop_tree(&self, name: &str) -> Result<(), DbError> {
+        // Empty the tree first, because sled keeps all of its pages in memory while it drops them.
+        if self.tree_names().iter().any(|known| known == name) {
+            self.db.open_tree(name)?.clear()?;
+        }
+
         self.db.drop_tree(name)?;
         Ok(())
     }
@@ -95,8 +107,15 @@ impl Tree for sled::Tree {
     }
 
     fn range(&self, start: &[u8]) -> TreeRange {
-        Box::new(Self::range(self, start..).map(|pair| {
+        let tree = self.clone();
+        let mut bytes = 0;
+        Box::new(Self::range(self, start..).map(move |pair| {
             let (key, value) = pair?;
+            bytes += key.len() + value.len();
+            while bytes >= SCAN_BYTES_PER_ACCESS {
+                bytes -= SCAN_BYTES_PER_ACCESS;
+                tree.contains_key(&key)?;
+            }
             Ok((key.to_vec(), value.to_vec()))
         }))
     }

@@ -41,12 +41,15 @@ pub(crate) struct IntactData {
 impl IntactData {
     /// Collects the data that is stored outside the database. Blocks.
     pub(crate) fn collect(dir: &DataDir, witness: &WitnessFile, boot_id: Option<&str>) -> Self {
-        let mirror = MirrorContent::read(&dir.database(), boot_id);
+        let base = store::newest_intact_state(dir).unwrap_or_default();
+        let mut mirror = MirrorContent::read(&dir.database(), boot_id);
+        let entries = mirror.read_entries(next_index(base.last_applied));
+
         let mut data = Self {
             // The witness file is never ahead of the database, so its vote is one that the node has
             // cast.
             vote: latest_vote(mirror.vote, witness.record().vote),
-            base: store::newest_intact_state(dir).unwrap_or_default(),
+            base,
             entries: BTreeMap::new(),
             required: witness.record(),
             doubt: mirror.doubt,
@@ -56,8 +59,7 @@ impl IntactData {
                 .get_or_insert("the second copy of the log is outdated");
         }
 
-        let mut entries = mirror.entries;
-        for (index, encoded) in entries.split_off(&next_index(data.base.last_applied)) {
+        for (index, encoded) in entries {
             data.add_entry(index, encoded);
         }
         data

@@ -40,14 +40,6 @@ use crate::state::table::{change_record, position, put_position};
 use crate::state::writer::LastWrittenStateInfo;
 use crate::types::LogId;
 
-/// Bytes to read or write before the new database is reopened. Reopening frees memory, because sled
-/// caches every page it touches. The limit is much lower in debug builds, so that tests reach it.
-const RENEWAL_CACHE_BYTES: usize = if cfg!(debug_assertions) {
-    8 << 10
-} else {
-    64 << 20
-};
-
 /// Maximum log size to copy into the new database while writes are blocked. Copying this much takes
 /// a fraction of a second.
 const RENEWAL_LOG_BYTES_MAX: usize = 16 << 20;
@@ -95,8 +87,6 @@ struct StateCopy {
     db: ReplacementDb,
     generation: u64,
     tally: StateChecksum,
-    /// Approximate number of bytes of the new database that sled holds in memory.
-    cached: usize,
 }
 
 /// Data to write to the new database just before the swap.
@@ -374,7 +364,6 @@ impl StateCopy {
             db: ReplacementDb::open(engine, path)?,
             generation,
             tally: StateChecksum::default(),
-            cached: 0,
         };
 
         let mut records = Changes::new();
@@ -411,7 +400,6 @@ impl StateCopy {
         let table = self.db.tables().state(self.generation)?;
         let mut batch = Batch::default();
         for (id, value) in records {
-            self.cached += id.len() + value.as_ref().map_or(0, Vec::len);
             change_record(&mut batch, &table, &mut self.tally, &id, value.as_deref())?;
             if batch.bytes() >= DB_BATCH_BYTES {
                 table.apply_non_atomically(std::mem::take(&mut batch))?;
@@ -419,57 +407,21 @@ impl StateCopy {
         }
         table.apply_non_atomically(batch)?;
 
-        // sled stays open as long as one of its tables exists.
-        drop(table);
         self.db.barrier()?;
-
-        match self.cached >= RENEWAL_CACHE_BYTES {
-            true => self.reopen(),
-            false => Ok(self),
-        }
+        Ok(self)
     }
 
-    /// Reopens the database to free sled's cache, which holds every page it has touched.
-    fn reopen(self) -> Result<Self, DbError> {
-        Ok(Self {
-            db: self.db.reopen()?,
-            cached: 0,
-            ..self
-        })
-    }
-
-    /// Checks that all records can be read.
-    fn verify_records(mut self) -> Result<Self, DbError> {
+    /// Checks that all records can be read from the disk.
+    fn verify_records(self) -> Result<Self, DbError> {
+        let db = self.db.reopen()?;
         let mut found = StateChecksum::default();
-        let mut last = Vec::new();
-        loop {
-            self = self.reopen()?;
-            let table = self.db.tables().state(self.generation)?;
-
-            let mut is_end = true;
-            for stored in table.scan(&last)? {
-                let (id, value) = stored?;
-                if id == last {
-                    continue;
-                }
-
-                found.add(&id, &value);
-                self.cached += id.len() + value.len();
-                last = id;
-                if self.cached >= RENEWAL_CACHE_BYTES {
-                    is_end = false;
-                    break;
-                }
-            }
-
-            drop(table);
-            if is_end {
-                break;
-            }
+        for stored in db.tables().state(self.generation)?.scan_all() {
+            let (id, value) = stored?;
+            found.add(&id, &value);
         }
 
         match found == self.tally {
-            true => self.reopen(),
+            true => Ok(Self { db, ..self }),
             false => Err(incomplete_copy_error()),
         }
     }

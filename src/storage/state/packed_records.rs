@@ -1,31 +1,49 @@
-//! Stores many small records in one buffer.
+//! Stores many small records in a few large buffers.
 
-/// Records and their IDs, concatenated in one buffer. Unlike one allocation per record, this
+/// Size of a buffer, unless a single record is larger.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Records and their IDs, concatenated in large buffers. Unlike one allocation per record, this
 /// doesn't fragment the heap.
 #[derive(Default)]
-pub(crate) struct PackedRecords {
+pub(crate) struct PackedRecords(Vec<Chunk>);
+
+struct Chunk {
     bytes: Vec<u8>,
-    /// End offsets in `bytes`, alternating between ID and value.
-    ends: Vec<usize>,
+    /// The lengths of each record's ID and value.
+    lengths: Vec<(usize, usize)>,
 }
 
 impl PackedRecords {
     pub(crate) fn push(&mut self, id: &[u8], value: &[u8]) {
-        for part in [id, value] {
-            self.bytes.extend_from_slice(part);
-            self.ends.push(self.bytes.len());
-        }
+        let has_space =
+            |chunk: &mut Chunk| chunk.bytes.len() + id.len() + value.len() <= CHUNK_BYTES;
+        let mut chunk = self.0.pop_if(has_space).unwrap_or_else(|| Chunk {
+            bytes: Vec::with_capacity(CHUNK_BYTES),
+            lengths: Vec::new(),
+        });
+
+        chunk.bytes.extend_from_slice(id);
+        chunk.bytes.extend_from_slice(value);
+        chunk.lengths.push((id.len(), value.len()));
+        self.0.push(chunk);
     }
 
-    /// Iterates over IDs and values in insertion order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let mut start = 0;
-        self.ends.chunks_exact(2).map(move |ends| {
-            let id = start..ends[0];
-            let value = ends[0]..ends[1];
-            start = ends[1];
-            (&self.bytes[id], &self.bytes[value])
-        })
+    /// Calls `take` with each ID and value in insertion order, until it fails. Frees each buffer
+    /// after its last record, so that `take` can reuse the memory.
+    pub(crate) fn consume<E>(
+        self,
+        mut take: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        for chunk in self.0 {
+            let mut rest = chunk.bytes.as_slice();
+            for (id_bytes, value_bytes) in chunk.lengths {
+                let (record, later) = rest.split_at(id_bytes + value_bytes);
+                take(&record[..id_bytes], &record[id_bytes..])?;
+                rest = later;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -35,13 +53,25 @@ mod tests {
 
     #[test]
     fn records_are_returned_in_insertion_order() {
-        let records: [(&[u8], &[u8]); 4] =
-            [(b"a", b"one"), (b"", b""), (b"bc", b""), (b"", b"two")];
+        let large = vec![7; CHUNK_BYTES];
+        let records: [(&[u8], &[u8]); 5] = [
+            (b"a", b"one"),
+            (b"", b""),
+            (b"large", &large),
+            (b"bc", b""),
+            (b"", b"two"),
+        ];
         let mut packed = PackedRecords::default();
-        assert_eq!(packed.iter().count(), 0);
         for (id, value) in records {
             packed.push(id, value);
         }
-        assert_eq!(packed.iter().collect::<Vec<_>>(), records);
+
+        let mut expected = records.into_iter();
+        let compare = |id: &[u8], value: &[u8]| match expected.next() == Some((id, value)) {
+            true => Ok(()),
+            false => Err(id.to_vec()),
+        };
+        assert_eq!(packed.consume(compare), Ok(()));
+        assert_eq!(expected.len(), 0);
     }
 }

@@ -132,10 +132,10 @@ impl UndecodedState {
     /// Decodes the records.
     pub(crate) fn load(self) -> Result<LoadedState, DbError> {
         let mut state = State::default();
-        for (id, value) in self.records.iter() {
-            let loaded = state.load(id, value);
-            loaded.map_err(DbError::codec("a record of the state"))?;
-        }
+        let loaded = self
+            .records
+            .consume(|id, value| state.load(id, value).map(drop));
+        loaded.map_err(DbError::codec("a record of the state"))?;
 
         let applied = AppliedState {
             state,
@@ -186,7 +186,7 @@ pub(crate) fn store_all(table: &Table, applied: &AppliedState) -> Result<(), DbE
     let mut tally = StateChecksum::default();
     for (id, value) in applied.state.records() {
         let id = id.to_bytes();
-        batch.put(table, &id, &value)?;
+        batch.put_without_lookup(0, &id, &value)?;
         tally.add(&id, &value);
         if batch.bytes() >= DB_BATCH_BYTES {
             table.apply(std::mem::take(&mut batch))?;

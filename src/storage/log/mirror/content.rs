@@ -1,7 +1,10 @@
 //! Reads the log mirror, and compares the database's log with it.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom};
 use std::path::Path;
+use std::rc::Rc;
 
 use super::record::{self, Record};
 use super::{file_numbers, file_path};
@@ -13,13 +16,16 @@ use crate::types::{LogId, Vote};
 
 const NO_MIRROR: &str = "there is no second copy of the log";
 
+const CORRUPTED: &str = "the second copy of the log is incomplete or corrupted";
+
 /// The log and the vote of a mirror, up to its first unreadable record. The node had this log at
 /// some time.
 #[derive(Default)]
 pub(crate) struct MirrorContent {
     pub(crate) vote: Option<Vote>,
-    /// Log entries by index, encoded as in the database.
-    pub(crate) entries: BTreeMap<u64, Vec<u8>>,
+    /// The file and the offset of each log entry, by index. The entries themselves can be larger
+    /// than the state, so they stay on the disk.
+    entries: BTreeMap<u64, (Rc<File>, u64)>,
     /// Why the mirror may lack the node's latest changes, or `None` if it has all of them.
     pub(crate) doubt: Option<&'static str>,
 }
@@ -42,7 +48,6 @@ impl MirrorContent {
     }
 
     fn read_files(&mut self, directory: &Path, boot_id: Option<&str>) -> Result<(), &'static str> {
-        let corrupted = "the second copy of the log is incomplete or corrupted";
         let numbers = file_numbers(directory).unwrap_or_default();
         let (Some(first), Some(last)) = (numbers.first(), numbers.last()) else {
             return Err(NO_MIRROR);
@@ -51,20 +56,19 @@ impl MirrorContent {
         let mut end = FileEnd::Continued;
         let mut is_same_boot = false;
         for number in *first..=*last {
-            let bytes = std::fs::read(file_path(directory, number)).ok();
-            let bytes = bytes
-                .filter(|_| end == FileEnd::Continued)
-                .ok_or(corrupted)?;
+            let file = File::open(file_path(directory, number)).ok();
+            let file = file.filter(|_| end == FileEnd::Continued);
+            let file = Rc::new(file.ok_or(CORRUPTED)?);
 
-            let mut rest = bytes.as_slice();
+            let mut input = BufReader::new(&*file);
+            let mut buffer = Vec::new();
+            let mut offset = 0;
             end = FileEnd::Open;
-            while !rest.is_empty() {
-                let (record, later) = record::split_first(rest).ok_or(corrupted)?;
-                rest = later;
-                match record {
-                    Record::Entry(index, encoded) => {
+            while !input.fill_buf().map_err(|_| CORRUPTED)?.is_empty() {
+                match record::read(&mut input, &mut buffer).ok_or(CORRUPTED)? {
+                    Record::Entry(index, _) => {
                         self.entries.split_off(&index);
-                        self.entries.insert(index, encoded.to_vec());
+                        self.entries.insert(index, (Rc::clone(&file), offset));
                     }
                     Record::Truncation(start) => drop(self.entries.split_off(&start)),
                     Record::Vote(vote) => self.vote = Some(vote),
@@ -72,15 +76,43 @@ impl MirrorContent {
                     Record::Continued => end = FileEnd::Continued,
                     Record::Closed => end = FileEnd::Closed,
                 }
+                offset += buffer.len() as u64;
             }
         }
 
         match end {
-            FileEnd::Continued => Err(corrupted),
+            FileEnd::Continued => Err(CORRUPTED),
             FileEnd::Open if !is_same_boot => {
                 Err("the machine was restarted without an orderly stop of this node")
             }
             FileEnd::Open | FileEnd::Closed => Ok(()),
+        }
+    }
+
+    /// Reads the log entries from the index `start` on, encoded as in the database. An entry that
+    /// can no longer be read is left out, and sets [`Self::doubt`]. Blocks.
+    pub(crate) fn read_entries(&mut self, start: u64) -> Vec<(u64, Vec<u8>)> {
+        let indexes = self.entries.range(start..).map(|(index, _)| *index);
+        let read = indexes
+            .clone()
+            .filter_map(|index| Some((index, self.read_entry(index)?)));
+        let read = Vec::from_iter(read);
+
+        if read.len() < indexes.count() {
+            self.doubt = Some(CORRUPTED);
+        }
+        read
+    }
+
+    /// Reads the log entry at `index`. Returns `None` if it is missing or unreadable. Blocks.
+    fn read_entry(&self, index: u64) -> Option<Vec<u8>> {
+        let (file, offset) = self.entries.get(&index)?;
+        let mut input: &File = file;
+        input.seek(SeekFrom::Start(*offset)).ok()?;
+
+        match record::read(&mut input, &mut Vec::new())? {
+            Record::Entry(found, encoded) if found == index => Some(encoded.to_vec()),
+            _ => None,
         }
     }
 
@@ -107,16 +139,16 @@ impl MirrorContent {
         let mut replaced = None;
         for stored in log {
             let (key, value) = stored?;
-            let Some(mirrored) = self.entries.get(&parse_index(&key)?) else {
+            let Some(mirrored) = self.read_entry(parse_index(&key)?) else {
                 continue;
             };
 
-            let wrong = if *mirrored == value {
+            let wrong = if mirrored == value {
                 replaced
             } else {
                 let log_id = parse_entry(&key, &value)?.log_id;
                 replaced.get_or_insert(log_id);
-                (parse_entry(&key, mirrored)?.log_id == log_id).then_some(log_id)
+                (parse_entry(&key, &mirrored)?.log_id == log_id).then_some(log_id)
             };
             if let Some(wrong) = wrong {
                 return Err(DbError::Damaged(format!(

@@ -1,7 +1,8 @@
 //! Encodes and decodes the records of the log mirror.
 
-use std::io;
+use std::io::{self, Read};
 
+use keswick_base::limits::ENCODED_BYTES_MAX;
 use keswick_state_machine::codec;
 use sha2::{Digest, Sha256};
 
@@ -18,6 +19,9 @@ const CLOSED: u8 = 6;
 const HEADER_BYTES: usize = 5;
 
 const DIGEST_BYTES: usize = 16;
+
+/// Maximum size of a record's content: a log entry and its index.
+const CONTENT_BYTES_MAX: usize = ENCODED_BYTES_MAX + size_of::<u64>();
 
 /// A decoded record.
 pub(super) enum Record<'a> {
@@ -102,19 +106,25 @@ impl MirrorRecords {
     }
 }
 
-/// Decodes the first record of `bytes`, and returns it with the remaining bytes. Returns `None` if
-/// the record is incomplete, corrupted or of an unknown kind.
-pub(super) fn split_first(bytes: &[u8]) -> Option<(Record<'_>, &[u8])> {
-    let ([kind, length @ ..], _) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-    let length = usize::try_from(u32::from_be_bytes(*length)).ok()?;
-    let (hashed, rest) = bytes.split_at_checked(length.checked_add(HEADER_BYTES)?)?;
-    let (digest, rest) = rest.split_at_checked(DIGEST_BYTES)?;
+/// Reads the next record into `buffer`, and decodes it. Returns `None` if the record is incomplete,
+/// corrupted or of an unknown kind.
+pub(super) fn read<'a>(input: &mut impl Read, buffer: &'a mut Vec<u8>) -> Option<Record<'a>> {
+    let mut header = [0; HEADER_BYTES];
+    input.read_exact(&mut header).ok()?;
+    let [kind, length @ ..] = header;
+    let length = usize::try_from(u32::from_be_bytes(length)).ok();
+    let length = length.filter(|length| *length <= CONTENT_BYTES_MAX)?;
+
+    buffer.resize(HEADER_BYTES + length + DIGEST_BYTES, 0);
+    buffer[..HEADER_BYTES].copy_from_slice(&header);
+    input.read_exact(&mut buffer[HEADER_BYTES..]).ok()?;
+    let (hashed, digest) = buffer.split_at(HEADER_BYTES + length);
     if Sha256::digest(hashed)[..DIGEST_BYTES] != *digest {
         return None;
     }
 
     let content = &hashed[HEADER_BYTES..];
-    let record = match *kind {
+    let record = match kind {
         ENTRY => {
             let (index, encoded) = content.split_first_chunk()?;
             Record::Entry(u64::from_be_bytes(*index), encoded)
@@ -126,5 +136,5 @@ pub(super) fn split_first(bytes: &[u8]) -> Option<(Record<'_>, &[u8])> {
         CLOSED => Record::Closed,
         _ => return None,
     };
-    Some((record, rest))
+    Some(record)
 }
