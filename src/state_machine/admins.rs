@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::apply::Batch;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{AssignmentRecord, RecordKind, StoredTimestamp};
-use crate::state::{Map, Record, State};
+use crate::record_map::Map;
+use crate::state::{Record, State};
 
 /// A named admin, stored by identity.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -23,7 +23,8 @@ use crate::record::{
     AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,
     RootKeyInfo, Sealed, SealedVersion, StoredRequestOutcome, VersionRecord,
 };
-use crate::state::{self, Change, Map, Record, State};
+use crate::record_map::Map;
+use crate::state::{self, Change, Record, State};
 
 /// Maximum number of root keys that a cluster uses at the same time.
 const CLUSTER_ROOTS_MAX: usize = 8;

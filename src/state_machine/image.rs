@@ -108,7 +108,7 @@ pub enum ImageError {
     OutOfOrder,
     /// A record can't be decoded.
     #[error("the snapshot has an invalid record: {0}")]
-    Record(#[source] CodecError),
+    Record(#[from] CodecError),
     /// The digest doesn't match the content.
     #[error("the snapshot is corrupted: its digest does not match")]
     Damaged,
@@ -161,12 +161,22 @@ pub fn write<W: Write>(state: &State, writer: &mut W) -> Result<Digest32, ImageE
 ///
 /// [`ImageError`] unless `reader` holds exactly one intact image.
 pub fn read<R: Read>(reader: &mut R) -> Result<State, ImageError> {
+    read_sharing(reader, &State::default())
+}
+
+/// Reads a complete image like [`read`]. The result is the same, but it shares the records that
+/// `similar` has too, so that only the differences take memory.
+///
+/// # Errors
+///
+/// [`ImageError`] unless `reader` holds exactly one intact image.
+pub fn read_sharing<R: Read>(reader: &mut R, similar: &State) -> Result<State, ImageError> {
     let mut input = HashingReader {
         reader,
         hash: Sha256::new(),
     };
     let counts = read_head(&mut input)?;
-    let state = read_records(&mut input, &counts)?;
+    let state = read_records(&mut input, &counts, similar)?;
 
     let digest: Digest32 = input.hash.clone().finalize().into();
     if input.array()? != digest {
@@ -315,15 +325,29 @@ fn read_head<R: Read>(
     Ok(counts)
 }
 
+/// Turns a clone of `similar` into the state of the image. Both have their records in ascending
+/// order.
 fn read_records<R: Read>(
     input: &mut HashingReader<'_, R>,
     counts: &[(RecordKind, u64)],
+    similar: &State,
 ) -> Result<State, ImageError> {
-    let mut state = State::default();
+    let mut state = similar.clone();
+    let mut known = similar.records().peekable();
     let mut last = None;
     for (kind, count) in counts {
         for _ in 0..*count {
-            let id = read_record(input, &mut state)?;
+            let (id, value) = read_record(input)?;
+            while let Some((absent, _)) = known.next_if(|(other, _)| *other < id) {
+                state.set_record(&absent, None)?;
+            }
+
+            match known.next_if(|(other, _)| *other == id) {
+                // Decode a shared record too, to prove that a restore can read it.
+                Some((_, same)) if same == value => State::default().set_record(&id, Some(&value)),
+                _ => state.set_record(&id, Some(&value)),
+            }?;
+
             let in_order = last.as_ref().is_none_or(|last| *last < id);
             if !in_order || id.kind != *kind {
                 return Err(ImageError::OutOfOrder);
@@ -332,13 +356,14 @@ fn read_records<R: Read>(
         }
     }
 
+    known.try_for_each(|(absent, _)| state.set_record(&absent, None))?;
     Ok(state)
 }
 
+/// Reads the ID and the encoded value of the next record.
 fn read_record<R: Read>(
     input: &mut HashingReader<'_, R>,
-    state: &mut State,
-) -> Result<RecordId, ImageError> {
+) -> Result<(RecordId, Vec<u8>), ImageError> {
     let [id_bytes] = input.array()?;
     let value_bytes = u32::from_be_bytes(input.array()?);
     let value_bytes = usize::try_from(value_bytes).unwrap_or(usize::MAX);
@@ -348,7 +373,8 @@ fn read_record<R: Read>(
 
     let id = input.bytes(usize::from(id_bytes))?;
     let value = input.bytes(value_bytes)?;
-    state.load(&id, &value).map_err(ImageError::Record)
+    let id = RecordId::parse(&id).ok_or(CodecError::UnknownRecord(id.len()))?;
+    Ok((id, value))
 }
 
 #[cfg(test)]

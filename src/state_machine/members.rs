@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::apply::Batch;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::RecordKind;
-use crate::state::{Map, Record, State};
+use crate::record_map::Map;
+use crate::state::{Record, State};
 
 /// The address and settings of a current or former member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -28,6 +28,20 @@ pub enum Outcome {
     Rejected(Rejection),
 }
 
+impl Outcome {
+    /// Checks that none of the `outcomes` is a rejection.
+    ///
+    /// # Errors
+    ///
+    /// The first [`Rejection`] among them.
+    pub fn first_rejection(outcomes: &[Self]) -> Result<(), Rejection> {
+        outcomes.iter().try_for_each(|outcome| match outcome {
+            Self::Rejected(rejection) => Err(*rejection),
+            _ => Ok(()),
+        })
+    }
+}
+
 /// Reason for rejecting a proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {

@@ -7,6 +7,7 @@ mod key_kind;
 
 use std::fmt;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{KEY_VERSIONS_MAX, SIGNING_KEY_VERSIONS_MAX};
@@ -30,9 +31,9 @@ use crate::outcome::Outcome;
 pub type Digest32 = [u8; 32];
 
 /// Data encrypted with a root key by [`keswick_crypto::at_rest`]. It is not secret, but doesn't
-/// belong in logs, so `Debug` shows only the length.
+/// belong in logs, so `Debug` shows only the length. Clones share the bytes.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Sealed(Vec<u8>);
+pub struct Sealed(Arc<[u8]>);
 
 impl Sealed {
     /// Returns the SHA-256 digest of the ciphertext. [`crate::Op::Reseal`] uses it to identify the
@@ -50,7 +51,7 @@ impl Sealed {
 
 impl From<Vec<u8>> for Sealed {
     fn from(bytes: Vec<u8>) -> Self {
-        Self(bytes)
+        Self(bytes.into())
     }
 }
 
@@ -78,25 +79,21 @@ impl<'de> Deserialize<'de> for Sealed {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         // Serde would read a plain `Vec<u8>` byte by byte. This is faster, and the encoding is the
         // same.
-        deserializer.deserialize_byte_buf(BytesVisitor).map(Self)
+        deserializer.deserialize_bytes(BytesVisitor).map(Self)
     }
 }
 
 struct BytesVisitor;
 
 impl serde::de::Visitor<'_> for BytesVisitor {
-    type Value = Vec<u8>;
+    type Value = Arc<[u8]>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("bytes")
     }
 
-    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
-        Ok(bytes.to_owned())
-    }
-
-    fn visit_byte_buf<E>(self, bytes: Vec<u8>) -> Result<Vec<u8>, E> {
-        Ok(bytes)
+    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Arc<[u8]>, E> {
+        Ok(bytes.into())
     }
 }
 

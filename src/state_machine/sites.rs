@@ -9,7 +9,8 @@ use crate::command::{Op, RequestId};
 use crate::level::{Level, REPLACEMENTS_LEVEL, SITES_LEVEL, TAKEOVER_RESTORES_LEVEL};
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{KeyLocation, RecordKind};
-use crate::state::{Map, Record, State};
+use crate::record_map::Map;
+use crate::state::{Record, State};
 
 /// Name of the only [`Sites`] record.
 const RECORD_NAME: &str = "sites";

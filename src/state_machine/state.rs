@@ -8,7 +8,7 @@ use std::sync::Arc;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{CLUSTER_KEYS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX};
 use keswick_crypto::at_rest::ClusterId;
-use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+use rpds::RedBlackTreeSetSync;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
@@ -33,10 +33,8 @@ use crate::record::{
     AssignmentRecord, ClaimRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord,
     RecordId, RecordKind, RootKeyInfo, Sealed, StoredRequestOutcome, VersionRecord,
 };
+use crate::record_map::{HeapSize, Map};
 use crate::sites::Sites;
-
-/// Records by name.
-pub(crate) type Map<T> = RedBlackTreeMapSync<String, T>;
 
 /// The replicated state of a cluster. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -484,33 +482,48 @@ impl State {
         let id = RecordId::parse(id).ok_or(CodecError::UnknownRecord(id.len()))?;
         codec::check_length(value.len(), RECORD_BYTES_MAX)?;
 
-        let name = id.name.clone();
-        match id.kind {
-            RecordKind::Header => self.header = Arc::new(Header::decode(value)?),
-            RecordKind::Policy => self.load_as::<PolicyRecord>(name, value)?,
-            RecordKind::Identity => self.load_as::<AssignmentRecord>(name, value)?,
-            RecordKind::Key => self.load_as::<KeyRecord>(name, value)?,
-            RecordKind::ClaimRecord => self.load_as::<ClaimRecord>(name, value)?,
-            RecordKind::Answer => self.load_as::<StoredRequestOutcome>(name, value)?,
-            RecordKind::Version => self.load_as::<VersionRecord>(name, value)?,
-            RecordKind::Settings => self.load_as::<KeySettings>(name, value)?,
-            RecordKind::Use => self.load_as::<LastUse>(name, value)?,
-            RecordKind::Deleted => self.load_as::<RemovedKeyRecord>(name, value)?,
-            RecordKind::Member => self.load_as::<MemberRecord>(name, value)?,
-            RecordKind::Essential => self.load_as::<EssentialMark>(name, value)?,
-            RecordKind::Admin => self.load_as::<AdminRecord>(name, value)?,
-            RecordKind::Sites => self.load_as::<Sites>(name, value)?,
-            RecordKind::Attributes => self.load_as::<KeyAttributes>(name, value)?,
-            RecordKind::RemovedVersion => self.load_as::<RemovedVersion>(name, value)?,
-        }
-
+        self.set_record(&id, Some(value))?;
         Ok(id)
     }
 
-    fn load_as<T: Record>(&mut self, name: String, value: &[u8]) -> Result<(), CodecError> {
-        let record = codec::decode(value)?;
-        T::index(self, &name, Some(&record));
-        T::map(self).insert_mut(name, record);
+    /// Sets the record `id` to the encoded `value`, or removes it if `value` is `None`.
+    pub(crate) fn set_record(
+        &mut self,
+        id: &RecordId,
+        value: Option<&[u8]>,
+    ) -> Result<(), CodecError> {
+        let name = id.name.as_str();
+        match id.kind {
+            RecordKind::Header => {
+                let header = value.map(Header::decode).transpose()?;
+                self.header = Arc::new(header.unwrap_or_default());
+                Ok(())
+            }
+            RecordKind::Policy => self.set_as::<PolicyRecord>(name, value),
+            RecordKind::Identity => self.set_as::<AssignmentRecord>(name, value),
+            RecordKind::Key => self.set_as::<KeyRecord>(name, value),
+            RecordKind::ClaimRecord => self.set_as::<ClaimRecord>(name, value),
+            RecordKind::Answer => self.set_as::<StoredRequestOutcome>(name, value),
+            RecordKind::Version => self.set_as::<VersionRecord>(name, value),
+            RecordKind::Settings => self.set_as::<KeySettings>(name, value),
+            RecordKind::Use => self.set_as::<LastUse>(name, value),
+            RecordKind::Deleted => self.set_as::<RemovedKeyRecord>(name, value),
+            RecordKind::Member => self.set_as::<MemberRecord>(name, value),
+            RecordKind::Essential => self.set_as::<EssentialMark>(name, value),
+            RecordKind::Admin => self.set_as::<AdminRecord>(name, value),
+            RecordKind::Sites => self.set_as::<Sites>(name, value),
+            RecordKind::Attributes => self.set_as::<KeyAttributes>(name, value),
+            RecordKind::RemovedVersion => self.set_as::<RemovedVersion>(name, value),
+        }
+    }
+
+    fn set_as<T: Record>(&mut self, name: &str, value: Option<&[u8]>) -> Result<(), CodecError> {
+        let record = value.map(codec::decode).transpose()?;
+        T::index(self, name, record.as_ref());
+        match record {
+            Some(record) => T::map(self).insert_mut(name.to_owned(), record),
+            None => _ = T::map(self).remove_mut(name),
+        }
         Ok(())
     }
 }
@@ -525,7 +538,7 @@ impl fmt::Debug for State {
 }
 
 /// A record type that the state stores in a map by name.
-pub(crate) trait Record: Serialize + DeserializeOwned + Clone {
+pub(crate) trait Record: Serialize + DeserializeOwned + Clone + HeapSize {
     const KIND: RecordKind;
 
     /// Maximum number of records of this type.

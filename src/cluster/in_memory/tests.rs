@@ -299,7 +299,8 @@ impl ModelHarness {
         let seals = Arc::clone(&self.store.seals);
         let state = self.store.raft.with_state(State::for_snapshot);
         let content = backup(&seals, &state);
-        let opened = OpenedSnapshot::open(content.as_slice(), &seals).expect("a backup");
+        let opened =
+            OpenedSnapshot::open(content.as_slice(), &State::default(), &seals).expect("a backup");
         let replica = SingleReplica::default();
         let found = seals.bootstrap_op(false).expect("random bytes");
         replica.apply(1, found).expect("founded");

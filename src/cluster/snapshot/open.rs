@@ -5,13 +5,12 @@ use std::iter::Peekable;
 
 use keswick_base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX};
 use keswick_crypto::at_rest::{
-    ClusterId, Epoch, FIRST_EPOCH, Keyring, RootKeyId, Sealer, SnapshotFormatError, SnapshotHeader,
+    ClusterId, Epoch, Keyring, RootKeyId, Sealer, SnapshotFormatError, SnapshotHeader,
 };
 use keswick_state_machine::image::{self, ImageError};
-use keswick_state_machine::level::supported;
 use keswick_state_machine::{
-    Command, Digest32, KeySettings, NamedKeys, Op, Outcome, Proposal, RecordCounts, Rejection,
-    RemovedKey, RestoreId, RootKeyInfo, State, WholeKey,
+    Digest32, KeySettings, NamedKeys, Op, RecordCounts, Rejection, RemovedKey, RestoreDryRun,
+    RestoreId, State, WholeKey,
 };
 
 use crate::root_key::seals::{RecordSealer, SealError};
@@ -107,19 +106,22 @@ pub(crate) struct OpenedSnapshot {
 }
 
 impl OpenedSnapshot {
-    /// Decrypts and validates the whole snapshot file in `input`. Blocks until done.
+    /// Decrypts and validates the whole snapshot file in `input`. Records that `similar` has too
+    /// take no memory. Blocks until done.
     ///
     /// # Errors
     ///
     /// [`OpenSnapshotError`] if the file cannot be read, decrypted or restored.
     pub(crate) fn open(
         mut input: impl Read,
+        similar: &State,
         seals: &RecordSealer,
     ) -> Result<Self, OpenSnapshotError> {
         let header = SnapshotHeader::read(&mut input)?;
         let sealer = sealer_of(&header, seals)?;
         let mut image = sealer.open_snapshot(&header, input)?;
-        let state = image::read(&mut image).map_err(image_error)?;
+        let state = image::read_sharing(&mut image, &similar.for_snapshot());
+        let state = state.map_err(image_error)?;
 
         let root = state.current_root();
         let is_consistent = state.cluster_id() == Some(header.cluster_id)
@@ -157,12 +159,19 @@ impl OpenedSnapshot {
 
     /// Returns the operations that restore the snapshot, in batches of one log entry each.
     pub(crate) fn batches(&self, restore_id: RestoreId) -> impl Iterator<Item = Vec<Op>> + Send {
-        let mut operations = self.operations(restore_id).peekable();
-        std::iter::from_fn(move || next_batch(&mut operations))
+        batches_of(self.operations(restore_id))
     }
 
     /// Returns the operations that restore the snapshot. The first one begins the restore.
     pub(crate) fn operations(&self, restore_id: RestoreId) -> impl Iterator<Item = Op> + Send {
+        let keys = self.key_operations(restore_id).flatten();
+        self.first_operations(restore_id)
+            .chain(keys)
+            .chain(self.last_operations(restore_id))
+    }
+
+    /// Returns the operations that begin the restore, and restore the policies and identities.
+    fn first_operations(&self, restore_id: RestoreId) -> impl Iterator<Item = Op> + Send {
         let begin = self.cluster_id().map(|cluster_id| Op::BeginRestore {
             restore_id,
             cluster_id,
@@ -189,41 +198,42 @@ impl OpenedSnapshot {
             }
         });
 
+        begin.into_iter().chain(policies).chain(identities)
+    }
+
+    /// Returns the operations that restore the keys, grouped by key name.
+    fn key_operations(&self, restore_id: RestoreId) -> impl Iterator<Item = Vec<Op>> + Send {
         let names = self.state.key_names().into_iter();
-        let keys =
-            names.flat_map(move |name| restore_keys(restore_id, name, self.state.named_keys(name)));
+        names.map(move |name| restore_keys(restore_id, name, self.state.named_keys(name)))
+    }
+
+    /// Returns the operations that set the cluster clock, and end the restore.
+    fn last_operations(&self, restore_id: RestoreId) -> Vec<Op> {
         let hours = self.state.needs_versions().then(|| Op::LoadHours {
             restore_id,
             hours: self.state.hours(),
         });
-
         let end = Op::EndRestore {
             restore_id,
             digest: self.digest,
         };
-        let records = policies.chain(identities).chain(keys).chain(hours);
-        begin.into_iter().chain(records).chain([end])
+        hours.into_iter().chain([end]).collect()
     }
 
     /// Restores the snapshot into a scratch state, so that a rejection is found before the real
     /// cluster has changed.
     fn dry_run_restore(&self) -> Result<(), Rejection> {
-        let root = RootKeyInfo {
-            epoch: FIRST_EPOCH,
-            key_id: [0; 8],
-            check: [0; 32],
-        };
-        let mut state = State::default();
-        let found = Op::Bootstrap {
-            cluster_id: ClusterId([0; 16]),
-            root,
-            keys_elsewhere: false,
-        };
-        let level = supported();
-        apply_ops(&mut state, vec![found, Op::RaiseLevel { level }])?;
+        let mut dry_run = RestoreDryRun::new(&self.state)?;
+        for batch in batches_of(self.first_operations(DRY_RUN_RESTORE_ID)) {
+            dry_run.apply(batch)?;
+        }
 
-        let mut batches = self.batches(DRY_RUN_RESTORE_ID);
-        batches.try_for_each(|batch| apply_ops(&mut state, batch))
+        for of_name in self.key_operations(DRY_RUN_RESTORE_ID) {
+            batches_of(of_name.into_iter()).try_for_each(|batch| dry_run.apply(batch))?;
+            dry_run.release_keys()?;
+        }
+
+        dry_run.finish(self.last_operations(DRY_RUN_RESTORE_ID))
     }
 }
 
@@ -234,7 +244,8 @@ impl OpenedSnapshot {
 ///
 /// [`OpenSnapshotError`] if the file cannot be read, decrypted or restored.
 pub fn read_snapshot(input: impl Read, keyring: Keyring) -> Result<State, OpenSnapshotError> {
-    Ok(OpenedSnapshot::open(input, &RecordSealer::new(keyring))?.state)
+    let seals = RecordSealer::new(keyring);
+    Ok(OpenedSnapshot::open(input, &State::default(), &seals)?.state)
 }
 
 /// Builds the operations that restore the current key and all removed keys with the given name.
@@ -307,31 +318,10 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
     ops
 }
 
-/// Applies `ops` to `state` as separate proposals, and returns the first rejection.
-fn apply_ops(state: &mut State, ops: Vec<Op>) -> Result<(), Rejection> {
-    let numbered = ops.into_iter().map(|op| {
-        // The state machine tracks the start and end of a restore by request ID, so those two need
-        // distinct IDs. The other operations can share one.
-        let request_id = match &op {
-            Op::BeginRestore { .. } => 1,
-            Op::EndRestore { .. } => 2,
-            _ => 0,
-        };
-        Proposal { request_id, op }
-    });
-
-    let proposals = numbered.collect();
-    let (outcomes, _) = state.apply(&Command { proposals });
-    first_rejection(&outcomes)
-}
-
-/// Returns the first rejection among `outcomes` as an error.
-pub(crate) fn first_rejection(outcomes: &[Outcome]) -> Result<(), Rejection> {
-    let mut rejections = outcomes.iter().filter_map(|outcome| match outcome {
-        Outcome::Rejected(rejection) => Some(*rejection),
-        _ => None,
-    });
-    rejections.next().map_or(Ok(()), Err)
+/// Splits `operations` into batches of one log entry each.
+fn batches_of(operations: impl Iterator<Item = Op>) -> impl Iterator<Item = Vec<Op>> {
+    let mut operations = operations.peekable();
+    std::iter::from_fn(move || next_batch(&mut operations))
 }
 
 /// Takes as many operations as fit into one log entry. Returns `None` if none are left.

@@ -34,7 +34,7 @@ use self::unused_clients_key::UnusedClientsKey;
 use self::upload::Upload;
 pub use self::upload::UploadError;
 use crate::root_key::seals::RecordSealer;
-use crate::snapshot::open::{OpenSnapshotError, OpenedSnapshot, first_rejection};
+use crate::snapshot::open::{OpenSnapshotError, OpenedSnapshot};
 
 /// Time without new data after which an upload is discarded.
 const RESTORE_IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -259,7 +259,7 @@ impl RestoreCoordinator {
 
         for batch in backup.batches(id) {
             let outcomes = self.propose_with_retries(new_proposals(batch)?).await?;
-            first_rejection(&outcomes).map_err(|rejection| match rejection {
+            Outcome::first_rejection(&outcomes).map_err(|rejection| match rejection {
                 Rejection::NotRestoring => RestoreError::Replaced,
                 Rejection::NotEmpty => RestoreError::NotEmpty(self.raft.local().state().counts()),
                 other => ProposeError::Rejected(other).into(),
@@ -281,9 +281,10 @@ impl RestoreCoordinator {
 
     async fn open(&self, upload: Upload) -> Result<OpenedSnapshot, RestoreError> {
         let seals = Arc::clone(&self.seals);
+        let state = self.raft.local().state();
         self.blocking(move || {
             let input = upload.into_reader().map_err(OpenSnapshotError::Io)?;
-            Ok(OpenedSnapshot::open(input, &seals)?)
+            Ok(OpenedSnapshot::open(input, &state, &seals)?)
         })
         .await
     }

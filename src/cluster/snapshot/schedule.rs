@@ -100,8 +100,8 @@ pub trait SnapshotNode {
     /// Returns the ID of the cluster, or `None` if the node is not part of one.
     fn cluster_id(&self) -> Option<ClusterId>;
 
-    /// Returns the ID of the only root key in use, or `None` during a rotation.
-    fn sole_root_key(&self) -> Option<RootKeyId>;
+    /// Returns the state that the node has applied, which may be outdated.
+    fn local_state(&self) -> State;
 
     /// Returns a state with every acknowledged change, or `None` if the node can't get one now.
     fn confirmed_state(&self) -> impl Future<Output = Option<State>>;
@@ -128,8 +128,8 @@ impl SnapshotNode for RaftHandle {
             .filter(|_| !self.recovery().is_removed())
     }
 
-    fn sole_root_key(&self) -> Option<RootKeyId> {
-        self.local().with_state(sole_root_key)
+    fn local_state(&self) -> State {
+        self.local().state()
     }
 
     async fn confirmed_state(&self) -> Option<State> {
@@ -539,7 +539,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     async fn update_coverage(&mut self, newest: Option<(&ClusterSnapshots, &SnapshotFile)>) {
         let path_and_size =
             newest.map(|(snapshots, file)| (snapshots.storage.path_of(&file.name), file.bytes));
-        let root_key = self.node.sole_root_key();
+        let root_key = sole_root_key(&self.node.local_state());
         if std::mem::replace(&mut self.root_key, root_key) == root_key
             && self.covered_file == path_and_size
         {
@@ -551,8 +551,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 let snapshots = snapshots.clone();
                 let name = file.name.clone();
                 let seals = Arc::clone(&self.seals);
+                let state = self.node.local_state();
                 self.run_file_operation(FILE_OPERATION_TIMEOUT, move || {
-                    Ok(snapshots.inspect_latest(&name, &seals))
+                    Ok(snapshots.inspect_latest(&name, &state, &seals))
                 })
                 .await
             }

@@ -254,6 +254,22 @@ proptest! {
     }
 
     #[test]
+    fn sharing_records_with_any_state_gives_the_same_result(
+        proposals in proposals(),
+        unrelated in proposals(),
+        at: prop::sample::Index,
+    ) {
+        let earlier = &proposals[..at.index(proposals.len() + 1)];
+        let states = [&proposals[..], earlier, &unrelated].map(state_after);
+        for state in &states {
+            for similar in &states {
+                let read = read_sharing(&mut image_of(state).as_slice(), similar);
+                prop_assert_eq!(&read.expect("a state"), state);
+            }
+        }
+    }
+
+    #[test]
     fn random_bytes_do_not_cause_a_panic(bytes: Vec<u8>) {
         prop_assert!(parse(&bytes).is_err());
         let mut image = MAGIC.to_vec();

@@ -15,7 +15,8 @@ use crate::keys::removed_keys::{parse_removed_id, removed_id};
 use crate::keys::settings::SettingChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::RecordKind;
-use crate::state::{Map, Record, State};
+use crate::record_map::Map;
+use crate::state::{Record, State};
 
 /// Maximum number of tags of one key, and of its aliases. AWS KMS has the same limits.
 const ENTRIES_MAX: usize = 50;
@@ -145,6 +146,15 @@ impl State {
     /// Returns the attributes of a current or removed key, or `None` if it never had any.
     pub fn attributes(&self, name: &str, key: RequestId) -> Option<&KeyAttributes> {
         self.attributes.get(&removed_id(name, key))
+    }
+
+    /// Returns whether `edit` would make the attributes of the current key `name` larger.
+    pub fn is_enlarged_by(&self, name: &str, edit: &KeyEdit) -> bool {
+        self.key(name).is_some_and(|key| {
+            let old = self.attributes(name, key.request_id).cloned();
+            let old = old.unwrap_or_default();
+            old.bytes() < old.edited(edit).bytes()
+        })
     }
 
     /// Checks that the limits allow a key to have the attributes `new`.

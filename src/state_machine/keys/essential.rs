@@ -11,7 +11,8 @@ use crate::apply::Batch;
 use crate::command::RequestId;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::RecordKind;
-use crate::state::{Map, Record, State};
+use crate::record_map::Map;
+use crate::state::{Record, State};
 
 /// Maximum number of essential keys in a cluster.
 pub const ESSENTIAL_KEYS_MAX: usize = 64;
@@ -107,7 +108,7 @@ impl Batch<'_> {
 
     /// Adds `member` to the former members that may still use each essential key.
     pub(crate) fn add_former_user(&mut self, member: &str) -> Result<(), Rejection> {
-        for (name, mark) in &self.state.essential.clone() {
+        for (name, mark) in self.state.essential.clone().iter() {
             let names = &mark.former_members;
             if names.len() < FORMER_MEMBERS_MAX && !names.iter().any(|known| known == member) {
                 let mut mark = mark.clone();

@@ -279,7 +279,7 @@ impl Batch<'_> {
 
     /// Stores every current key as a removed key. The caller must remove the current keys.
     pub(crate) fn keep_all_keys_as_removed(&mut self, now: Timestamp, hours: u32) {
-        for (name, key) in &self.state.keys.clone() {
+        for (name, key) in self.state.keys.clone().iter() {
             // Ignore the error: space is lacking only if the operator has forced the cut-over.
             let _ = self.keep_as_removed(name, now.max(key.created_at), hours);
         }

@@ -146,7 +146,7 @@ impl RaftSnapshotFile {
     /// [`DbError::Image`] or [`DbError::SnapshotRefused`] if the file is corrupted or doesn't match
     /// `meta`.
     pub fn verify(&self, meta: &SnapshotMeta) -> Result<(), DbError> {
-        self.load(meta).map(drop)
+        self.load(meta, &State::default()).map(drop)
     }
 
     /// Verifies the snapshot, and returns whether its contents could be a later version of this
@@ -161,7 +161,7 @@ impl RaftSnapshotFile {
         own: &AppliedState,
         inspect: impl FnOnce(&State),
     ) -> Result<bool, DbError> {
-        let state = self.load(meta)?;
+        let state = self.load(meta, &own.state)?;
         inspect(&state);
 
         let is_older = next_index(meta.last_log_id) <= next_index(own.last_applied);
@@ -188,11 +188,12 @@ impl RaftSnapshotFile {
         }
     }
 
-    /// Checks that the snapshot matches `meta`, and decodes the state that it contains.
-    pub(crate) fn load(&self, meta: &SnapshotMeta) -> Result<State, DbError> {
+    /// Checks that the snapshot matches `meta`, and decodes the state that it contains. The result
+    /// shares the records that `similar` has too.
+    pub(crate) fn load(&self, meta: &SnapshotMeta, similar: &State) -> Result<State, DbError> {
         let mut reader = self.reader();
         expect_meta(&read_meta(&mut reader)?.0, meta)?;
-        Ok(image::read(&mut reader)?)
+        Ok(image::read_sharing(&mut reader, similar)?)
     }
 
     /// Creates an empty temporary file. It is deleted when the last handle is dropped, unless

@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
+use keswick_state_machine::State;
+
 use crate::dir::{self, DataDir, DirError};
 use crate::error::DbError;
 use crate::hooks::{DiskFile, DiskHooks, Step};
@@ -309,7 +311,7 @@ pub(crate) fn newest_intact_state(dir: &DataDir) -> Option<AppliedState> {
     files.iter().find_map(|file| {
         let StoredSnapshot { meta, file } = check_file(file).ok()?;
         Some(AppliedState {
-            state: file.load(&meta).ok()?,
+            state: file.load(&meta, &State::default()).ok()?,
             last_applied: meta.last_log_id,
             membership: meta.last_membership,
             ..AppliedState::default()

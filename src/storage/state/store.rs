@@ -240,8 +240,8 @@ impl StateStore {
 
     async fn install(&self, meta: SnapshotMeta, file: RaftSnapshotFile) -> Result<(), DbError> {
         self.disk.ensure_healthy()?;
-        let here = self.publisher.published.load().last_applied;
-        if next_index(meta.last_log_id) < next_index(here) {
+        let own = self.publisher.published.load_full();
+        if next_index(meta.last_log_id) < next_index(own.last_applied) {
             return Err(DbError::SnapshotRefused(
                 "older than the applied state".to_owned(),
             ));
@@ -253,7 +253,7 @@ impl StateStore {
             .disk
             .blocking()
             .run("read a snapshot", move || {
-                let state = file.load(&meta)?;
+                let state = file.load(&meta, &own.state)?;
                 if let Some(required) = MinimumRelease::of(state.level()) {
                     disk.raise_level_blocking(&required)?;
                 }

@@ -2,16 +2,26 @@
 //! original state.
 
 use keswick_base::limits::BATCH_BYTES_MAX;
-use keswick_state_machine::image;
+use keswick_state_machine::level::supported;
+use keswick_state_machine::{Command, Outcome, image};
 
 use super::*;
 use crate::test_samples::{apply, backup, bootstrapped, cluster, root_key, rotate, sealed, seals};
+
+fn open(content: &[u8], seals: &RecordSealer) -> Result<OpenedSnapshot, OpenSnapshotError> {
+    OpenedSnapshot::open(content, &State::default(), seals)
+}
+
+fn apply_ops(state: &mut State, ops: Vec<Op>) -> Result<(), Rejection> {
+    let proposals = keswick_raft::new_proposals(ops).expect("request IDs");
+    Outcome::first_rejection(&state.apply(&Command { proposals }).0)
+}
 
 #[test]
 fn a_backup_restores_what_was_backed_up() {
     let of_old = seals(&[1]);
     let old = cluster(&of_old, 500, 200);
-    let opened = OpenedSnapshot::open(backup(&of_old, &old).as_slice(), &of_old).expect("a backup");
+    let opened = open(&backup(&of_old, &old), &of_old).expect("a backup");
     let mut new = bootstrapped(&of_old);
     assert_ne!(new.content_digest(), old.content_digest());
     for batch in opened.batches(5) {
@@ -34,7 +44,7 @@ fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
         rotate(&seals, &mut old, "key-1", value);
     }
     let content = backup(&seals, &old.for_snapshot());
-    let opened = OpenedSnapshot::open(content.as_slice(), &seals).expect("a backup");
+    let opened = open(&content, &seals).expect("a backup");
     assert_eq!(opened.counts().versions, 2);
     let mut new = bootstrapped(&seals);
     let refused = opened
@@ -55,7 +65,7 @@ fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
 fn batches_of_large_records_have_fewer_operations() {
     let seals = seals(&[1]);
     let state = cluster(&seals, 12, 14_000);
-    let opened = OpenedSnapshot::open(backup(&seals, &state).as_slice(), &seals).expect("a backup");
+    let opened = open(&backup(&seals, &state), &seals).expect("a backup");
     let lengths: Vec<usize> = opened.batches(5).map(|batch| batch.len()).collect();
     assert!(lengths.iter().all(|length| *length <= 6), "{lengths:?}");
     assert_eq!(lengths.iter().sum::<usize>(), 12 + 4);
@@ -65,7 +75,7 @@ fn batches_of_large_records_have_fewer_operations() {
 fn an_empty_backup_is_valid() {
     let seals = seals(&[1]);
     let content = backup(&seals, &bootstrapped(&seals));
-    let opened = OpenedSnapshot::open(content.as_slice(), &seals).expect("a backup");
+    let opened = open(&content, &seals).expect("a backup");
     assert_eq!(opened.batches(1).count(), 1);
 }
 
@@ -74,7 +84,7 @@ fn a_truncated_or_modified_backup_is_rejected() {
     let seals = seals(&[1]);
     let content = backup(&seals, &cluster(&seals, 300, 10_000));
     let open = |content: &[u8]| {
-        OpenedSnapshot::open(content, &seals)
+        OpenedSnapshot::open(content, &State::default(), &seals)
             .err()
             .expect("refused")
     };
@@ -124,10 +134,10 @@ fn a_truncated_or_modified_backup_is_rejected() {
 fn the_error_for_a_missing_root_key_includes_its_id() {
     let of_old = seals(&[1]);
     let content = backup(&of_old, &cluster(&of_old, 1, 10));
-    let error = OpenedSnapshot::open(content.as_slice(), &seals(&[2]));
+    let error = open(&content, &seals(&[2]));
     let error = error.err().expect("refused").to_string();
     assert!(error.contains(&root_key(1).id().to_string()), "{error}");
-    assert!(OpenedSnapshot::open(content.as_slice(), &seals(&[2, 1])).is_ok());
+    assert!(open(&content, &seals(&[2, 1])).is_ok());
 }
 
 /// During a root key rotation, records are encrypted with both the old and the new key.
@@ -140,12 +150,12 @@ fn a_backup_needs_the_root_keys_of_all_its_records() {
         .expect("a proposal");
     apply(&mut state, 4, next);
     let content = backup(&both, &state);
-    let error = OpenedSnapshot::open(content.as_slice(), &seals(&[2])).err();
+    let error = open(&content, &seals(&[2])).err();
     assert!(
         matches!(error, Some(OpenSnapshotError::Seal(_))),
         "{error:?}"
     );
-    assert!(OpenedSnapshot::open(content.as_slice(), &both).is_ok());
+    assert!(open(&content, &both).is_ok());
 }
 
 /// A snapshot file can be authentic and still have content that no cluster may restore.
@@ -155,7 +165,7 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
     let state = cluster(&seals, 2, 10);
     let sealer = seals.current_sealer(&state).expect("a sealer");
     let garbage = sealed(&sealer, b"garbage that is sealed");
-    let error = OpenedSnapshot::open(garbage.as_slice(), &seals).err();
+    let error = open(&garbage, &seals).err();
     assert!(
         matches!(error, Some(OpenSnapshotError::Image(_))),
         "{error:?}"
@@ -164,7 +174,7 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
     let mut image = Vec::new();
     image::write(&bootstrapped(&seals), &mut image).expect("an image");
     let of_another = sealed(&sealer, &image);
-    let error = OpenedSnapshot::open(of_another.as_slice(), &seals).err();
+    let error = open(&of_another, &seals).err();
     assert!(
         matches!(error, Some(OpenSnapshotError::Contradiction)),
         "{error:?}"
@@ -179,9 +189,45 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
     };
     apply(&mut unfinished, 9, begin);
     let content = backup(&seals, &unfinished);
-    let error = OpenedSnapshot::open(content.as_slice(), &seals).err();
+    let error = open(&content, &seals).err();
     assert!(
         matches!(error, Some(OpenSnapshotError::Contradiction)),
+        "{error:?}"
+    );
+}
+
+#[test]
+fn a_snapshot_shares_the_keys_of_a_similar_state() {
+    let seals = seals(&[1]);
+    let old = cluster(&seals, 3, 20);
+    let mut current = old.clone();
+    rotate(&seals, &mut current, "key-1", b"two");
+
+    let content = backup(&seals, &old);
+    let opened = OpenedSnapshot::open(content.as_slice(), &current, &seals).expect("a backup");
+    assert_eq!(*opened.state(), old);
+
+    let key = |state: &State| state.key("key-2").map(std::ptr::from_ref);
+    assert_eq!(key(opened.state()), key(&current));
+}
+
+#[test]
+fn a_record_that_no_operation_restores_is_rejected() {
+    let seals = seals(&[1]);
+    let mut rotated = cluster(&seals, 3, 20);
+    rotate(&seals, &mut rotated, "key-1", b"two");
+
+    let mut orphaned = State::default();
+    for (id, value) in rotated.records().filter(|(id, _)| id.name != "key-1") {
+        orphaned.load(&id.to_bytes(), &value).expect("a record");
+    }
+
+    let error = open(&backup(&seals, &orphaned), &seals).err();
+    assert!(
+        matches!(
+            error,
+            Some(OpenSnapshotError::Rejected(Rejection::DigestMismatch))
+        ),
         "{error:?}"
     );
 }

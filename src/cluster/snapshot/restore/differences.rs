@@ -46,6 +46,7 @@ fn compare_file(
 ) -> Result<FormerSnapshot, OpenSnapshotError> {
     let old = OpenedSnapshot::open(
         BufReader::new(File::open(file).map_err(OpenSnapshotError::Io)?),
+        cluster,
         seals,
     )?;
     let old = old.state();

@@ -32,7 +32,8 @@ async fn the_concatenated_chunks_form_the_backup() {
     }
     assert!(pieces >= 4, "{pieces}");
     assert_eq!(stream.next().await, None);
-    let opened = OpenedSnapshot::open(content.as_slice(), &seals).expect("a backup");
+    let opened =
+        OpenedSnapshot::open(content.as_slice(), &State::default(), &seals).expect("a backup");
     assert_eq!(opened.counts(), state.counts());
     // The writer has finished once its permit is released.
     let _permit = permits.acquire().await.expect("a permit");

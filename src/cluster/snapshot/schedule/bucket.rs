@@ -68,7 +68,7 @@ impl SnapshotStorage for SnapshotBucket {
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError> {
         self.upload(name, state, seals)?;
 
-        let content = self.open(name, seals).map_err(StorageError::from);
+        let content = self.open(name, state, seals).map_err(StorageError::from);
         let verified = content.and_then(|(content, _)| check_read_back(content, state));
         // Ignore the error of the removal: an object without a marker doesn't count, and expires
         // like other files.
@@ -80,10 +80,11 @@ impl SnapshotStorage for SnapshotBucket {
     fn open(
         &self,
         name: &str,
+        similar: &State,
         seals: &RecordSealer,
     ) -> io::Result<(FileContent, ObjectEncryption)> {
         read_object(&*self.bucket, name, &self.runtime, |input| {
-            OpenedSnapshot::open(input, seals)
+            OpenedSnapshot::open(input, similar, seals)
         })
     }
 

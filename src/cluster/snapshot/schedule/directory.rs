@@ -49,7 +49,7 @@ impl SnapshotDirectory {
 
         // Drop the cached pages, so that the verification reads the disk.
         system::drop_cached_pages(&output.file, 0, None);
-        check_read_back(self.open(name, seals)?.0, state)
+        check_read_back(self.open(name, state, seals)?.0, state)
     }
 
     fn create(&self, name: &str) -> io::Result<SpaceCheckingFile> {
@@ -118,11 +118,12 @@ impl SnapshotStorage for SnapshotDirectory {
     fn open(
         &self,
         name: &str,
+        similar: &State,
         seals: &RecordSealer,
     ) -> io::Result<(FileContent, ObjectEncryption)> {
         let input = BufReader::new(File::open(self.path.join(name))?);
         Ok((
-            OpenedSnapshot::open(input, seals),
+            OpenedSnapshot::open(input, similar, seals),
             ObjectEncryption::Independent,
         ))
     }

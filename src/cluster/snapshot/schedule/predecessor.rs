@@ -42,7 +42,7 @@ impl PredecessorSearch {
 
         let mut found = None;
         for name in &files {
-            if let (Ok(other), _) = storage.open(name, seals)?
+            if let (Ok(other), _) = storage.open(name, state, seals)?
                 && lacks_keys_of(other.state(), state, seals)
             {
                 found = Some(storage.path_of(name));

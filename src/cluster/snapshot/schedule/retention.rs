@@ -288,7 +288,7 @@ impl ClusterSnapshots {
             must_be_removable,
         } in group
         {
-            let opened = self.storage.open(&file.name, seals);
+            let opened = self.storage.open(&file.name, state, seals);
             let was_read = opened.is_ok();
             let mut is_needed = true;
             let reviewed = opened.and_then(|(content, _)| {
@@ -357,11 +357,17 @@ impl ClusterSnapshots {
         Ok(())
     }
 
-    /// Reads the latest file, which is called `name`.
-    pub(super) fn inspect_latest(&self, name: &str, seals: &RecordSealer) -> LatestFile {
+    /// Reads the latest file, which is called `name`. Records that `similar` has too take no
+    /// memory.
+    pub(super) fn inspect_latest(
+        &self,
+        name: &str,
+        similar: &State,
+        seals: &RecordSealer,
+    ) -> LatestFile {
         let opened = self
             .storage
-            .open(name, seals)
+            .open(name, similar, seals)
             .map_err(OpenSnapshotError::Io);
         match opened.and_then(|(content, encryption)| Ok((content?, encryption))) {
             Ok((opened, encryption)) => LatestFile {

@@ -47,8 +47,13 @@ pub(super) trait SnapshotStorage: Display + Send + Sync {
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError>;
 
     /// Reads and decrypts the file `name`. Also returns how an object store has encrypted it.
-    fn open(&self, name: &str, seals: &RecordSealer)
-    -> io::Result<(FileContent, ObjectEncryption)>;
+    /// Records that `similar` has too take no memory.
+    fn open(
+        &self,
+        name: &str,
+        similar: &State,
+        seals: &RecordSealer,
+    ) -> io::Result<(FileContent, ObjectEncryption)>;
 
     /// Gives the file `name` a `state` in which it is never removed. Returns the name that the file
     /// has afterwards.

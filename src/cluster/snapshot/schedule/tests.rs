@@ -50,8 +50,8 @@ impl SnapshotNode for TestNode {
         self.1.borrow().state.cluster_id()
     }
 
-    fn sole_root_key(&self) -> Option<RootKeyId> {
-        sole_root_key(&self.1.borrow().state)
+    fn local_state(&self) -> State {
+        self.1.borrow().state.clone()
     }
 
     async fn confirmed_state(&self) -> Option<State> {

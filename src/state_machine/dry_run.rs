@@ -1,0 +1,123 @@
+//! Tries the restore of a snapshot on a scratch state that holds only one key name at a time.
+
+use keswick_crypto::at_rest::{ClusterId, FIRST_EPOCH};
+
+use crate::command::{Command, Op, Proposal};
+use crate::keys::secrets::SecretUsage;
+use crate::level::supported;
+use crate::outcome::{Outcome, Rejection};
+use crate::record::RootKeyInfo;
+use crate::record_map::Map;
+use crate::state::State;
+
+/// The restore of a snapshot into an empty cluster that exists only in memory.
+pub struct RestoreDryRun<'a> {
+    snapshot: &'a State,
+    scratch: State,
+    /// Number of restored records that were compared with the snapshot, and then dropped.
+    compared: usize,
+}
+
+impl<'a> RestoreDryRun<'a> {
+    /// Creates the empty cluster into which `snapshot` is restored.
+    ///
+    /// # Errors
+    ///
+    /// [`Rejection`] if the cluster can't be bootstrapped.
+    pub fn new(snapshot: &'a State) -> Result<Self, Rejection> {
+        let bootstrap = Op::Bootstrap {
+            cluster_id: ClusterId([0; 16]),
+            root: RootKeyInfo {
+                epoch: FIRST_EPOCH,
+                key_id: [0; 8],
+                check: [0; 32],
+            },
+            keys_elsewhere: false,
+        };
+
+        let mut dry_run = Self {
+            snapshot,
+            scratch: State::default(),
+            compared: 0,
+        };
+        dry_run.apply(vec![bootstrap, Op::RaiseLevel { level: supported() }])?;
+        Ok(dry_run)
+    }
+
+    /// Applies `ops` as separate proposals.
+    ///
+    /// # Errors
+    ///
+    /// The first [`Rejection`] of an operation.
+    pub fn apply(&mut self, ops: Vec<Op>) -> Result<(), Rejection> {
+        let numbered = ops.into_iter().map(|op| {
+            // The state machine tracks the start and end of a restore by request ID, so those two
+            // need distinct IDs. The other operations can share one.
+            let request_id = match &op {
+                Op::BeginRestore { .. } => 1,
+                Op::EndRestore { .. } => 2,
+                _ => 0,
+            };
+            Proposal { request_id, op }
+        });
+
+        let proposals = numbered.collect();
+        let (outcomes, _) = self.scratch.apply(&Command { proposals });
+        Outcome::first_rejection(&outcomes)
+    }
+
+    /// Compares the restored keys with the snapshot, and frees their memory. Call this after the
+    /// last operation for each key name. Attributes stay, because aliases must be unique.
+    ///
+    /// # Errors
+    ///
+    /// [`Rejection::DigestMismatch`] if the snapshot lacks a restored record.
+    pub fn release_keys(&mut self) -> Result<(), Rejection> {
+        let (scratch, snapshot) = (&mut self.scratch, self.snapshot);
+        self.compared += release(&mut scratch.keys, &snapshot.keys)?
+            + release(&mut scratch.versions, &snapshot.versions)?
+            + release(&mut scratch.settings, &snapshot.settings)?
+            + release(&mut scratch.deleted, &snapshot.deleted)?
+            + release(&mut scratch.removed_versions, &snapshot.removed_versions)?;
+        scratch.secret_usage = SecretUsage::default();
+        Ok(())
+    }
+
+    /// Checks that all records of keys were restored, and then applies the last `ops`.
+    ///
+    /// # Errors
+    ///
+    /// [`Rejection::DigestMismatch`] if a record was not restored, or the first rejection of an
+    /// operation.
+    pub fn finish(mut self, ops: Vec<Op>) -> Result<(), Rejection> {
+        let (scratch, snapshot) = (&mut self.scratch, self.snapshot);
+        let expected = share(&mut scratch.keys, &snapshot.keys)
+            + share(&mut scratch.versions, &snapshot.versions)
+            + share(&mut scratch.settings, &snapshot.settings)
+            + share(&mut scratch.deleted, &snapshot.deleted)
+            + share(&mut scratch.removed_versions, &snapshot.removed_versions);
+        scratch.secret_usage = snapshot.secret_usage.clone();
+
+        match self.compared == expected {
+            true => self.apply(ops),
+            false => Err(Rejection::DigestMismatch),
+        }
+    }
+}
+
+/// Empties `restored`, and returns the number of its records. Fails if `original` lacks one of
+/// them.
+fn release<T: PartialEq>(restored: &mut Map<T>, original: &Map<T>) -> Result<usize, Rejection> {
+    let restored = std::mem::take(restored);
+    let is_original = |(name, record): (&String, &T)| original.get(name) == Some(record);
+    match restored.iter().all(is_original) {
+        true => Ok(restored.size()),
+        false => Err(Rejection::DigestMismatch),
+    }
+}
+
+/// Gives `restored` the records of `original` without copying them, and returns their number.
+fn share<T: Clone>(restored: &mut Map<T>, original: &Map<T>) -> usize {
+    restored.clone_from(original);
+    restored.size()
+}

@@ -1,0 +1,113 @@
+//! A map of records by name that keeps track of the memory that it takes.
+
+use std::ops::Deref;
+
+use rpds::RedBlackTreeMapSync;
+
+/// Size of a node of the tree, and of the reference count of its entry.
+const NODE_BYTES: usize = 56;
+
+/// A value that can estimate its own allocations.
+pub(crate) trait HeapSize {
+    /// Returns the size of the allocations that the value owns. The default is for values that own
+    /// none, and for records of which a cluster has only a few.
+    fn heap_bytes(&self) -> usize {
+        0
+    }
+}
+
+/// Returns the memory that the allocator uses for `bytes`. Its size classes are multiples of 16,
+/// and waste a sixteenth on average.
+pub(crate) const fn allocated(bytes: usize) -> usize {
+    (bytes + bytes / 16).next_multiple_of(16)
+}
+
+/// Returns the memory for a map entry whose name has `name_bytes`, without the allocations of its
+/// value.
+pub(crate) const fn entry_bytes<T>(name_bytes: usize) -> usize {
+    NODE_BYTES + allocated(size_of::<(String, T)>()) + allocated(name_bytes)
+}
+
+impl HeapSize for String {
+    fn heap_bytes(&self) -> usize {
+        allocated(self.len())
+    }
+}
+
+impl<T: HeapSize> HeapSize for Vec<T> {
+    fn heap_bytes(&self) -> usize {
+        let of_items: usize = self.iter().map(T::heap_bytes).sum();
+        allocated(size_of_val(self.as_slice())) + of_items
+    }
+}
+
+/// Records by name. Clones share the records that neither of them changes.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Map<T> {
+    records: RedBlackTreeMapSync<String, T>,
+    memory_bytes: usize,
+}
+
+impl<T> Default for Map<T> {
+    fn default() -> Self {
+        Self {
+            records: RedBlackTreeMapSync::default(),
+            memory_bytes: 0,
+        }
+    }
+}
+
+impl<T> Deref for Map<T> {
+    type Target = RedBlackTreeMapSync<String, T>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.records
+    }
+}
+
+impl<T: HeapSize> Map<T> {
+    /// Adds or replaces the record `name`.
+    pub(crate) fn insert_mut(&mut self, name: String, record: T) {
+        self.memory_bytes -= self.memory_bytes_of(&name);
+        self.memory_bytes += entry_bytes::<T>(name.len()) + record.heap_bytes();
+        self.records.insert_mut(name, record);
+    }
+
+    /// Removes the record `name`, and returns whether it existed.
+    pub(crate) fn remove_mut(&mut self, name: &str) -> bool {
+        self.memory_bytes -= self.memory_bytes_of(name);
+        self.records.remove_mut(name)
+    }
+
+    /// Returns the estimated memory of all records.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    fn memory_bytes_of(&self, name: &str) -> usize {
+        let record = self.records.get(name);
+        record.map_or(0, |record| {
+            entry_bytes::<T>(name.len()) + record.heap_bytes()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_memory_depends_only_on_the_current_records() {
+        let mut map = Map::default();
+        map.insert_mut("a".to_owned(), "short".to_owned());
+        let before = map.clone();
+
+        map.insert_mut("a".to_owned(), "long".repeat(1000));
+        map.insert_mut("b".to_owned(), String::new());
+        assert!(map.memory_bytes() > before.memory_bytes() + 4000);
+
+        map.insert_mut("a".to_owned(), "short".to_owned());
+        assert!(map.remove_mut("b") && !map.remove_mut("b"));
+        assert_eq!(map.memory_bytes(), before.memory_bytes());
+    }
+}
