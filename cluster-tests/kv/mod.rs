@@ -3,6 +3,7 @@
 mod failures;
 mod import;
 mod lifecycle;
+mod memory;
 mod requests;
 mod rights;
 

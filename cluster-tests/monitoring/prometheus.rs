@@ -557,6 +557,15 @@ async fn create_many_keys(stage: &mut MonitoredSetup) {
     is_over.store(true, Ordering::Relaxed);
 }
 
+async fn restart_with_little_memory(stage: &mut MonitoredSetup) {
+    let [follower, _] = stage.followers();
+    let node = &mut stage.cluster.nodes[follower];
+    node.stop();
+    node.run.set_variable("KES_TEST_MEMORY_LIMIT", "30000000");
+    node.start();
+    stage.until_firing(&["KesMemoryLow"]).await;
+}
+
 fn schedule_snapshots_without_a_directory(stage: &mut MonitoredSetup) {
     let [follower, _] = stage.followers();
     let node = &mut stage.cluster.nodes[follower];
@@ -711,6 +720,7 @@ async fn every_query_has_data_and_every_alert_fires() {
     trigger_audit_log_alerts(&mut stage).await;
     reject_a_certificate(&mut stage).await;
     create_many_keys(&mut stage).await;
+    restart_with_little_memory(&mut stage).await;
     schedule_snapshots_without_a_directory(&mut stage);
     lose_a_root_key(&mut stage).await;
     stage

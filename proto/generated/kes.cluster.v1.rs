@@ -781,6 +781,9 @@ pub struct DescribeResponse {
     /// Paths at which the node has copies of keys that an erasure doesn't delete.
     #[prost(string, repeated, tag = "29")]
     pub other_copies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Bytes of memory that the node may use. Absent if it knows of no limit. Older nodes omit this field.
+    #[prost(uint64, optional, tag = "30")]
+    pub memory_limit: ::core::option::Option<u64>,
 }
 /// Nested message and enum types in `DescribeResponse`.
 pub mod describe_response {

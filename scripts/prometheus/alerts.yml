@@ -154,6 +154,15 @@ groups:
         annotations:
           summary: "The cluster of {{ $labels.instance }} has {{ $value }} of at most 1000000 keys."
           runbook: src/docs/repair/alerts.md#kesmanykeys
+      - alert: KesMemoryLow
+        expr: >-
+          kes_cluster_memory_needed_bytes{job="kes"} / kes_cluster_memory_limit_bytes{job="kes"} >= 0.8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} needs {{ $value | humanizePercentage }} of a member's memory. At 100%, new keys are refused."
+          runbook: src/docs/repair/alerts.md#kesmemorylow
       - alert: KesKeystoreUnreachable
         expr: >-
           kes_keystore_up{job="kes"} == 0 unless kes_cluster_stores_keys{job="kes"} == 1

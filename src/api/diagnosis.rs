@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use keswick_base::clock::Timestamp;
+use keswick_base::memory;
 use keswick_base::os::system;
 use keswick_base::phase::Phase;
 use keswick_base::text::printable::truncate;
@@ -137,7 +138,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         certificate_expires: api.metrics.certificate_expiry(),
         memory: process.map_or_else(Usage::default, |process| Usage {
             used: process.heap_bytes,
-            limit: system::memory_limit(),
+            limit: memory::limit(),
         }),
         open_files: process.map_or_else(Usage::default, |process| Usage {
             used: process.open_files,

@@ -8,6 +8,7 @@ pub mod cluster_error;
 pub mod identity;
 pub mod limits;
 pub mod log_throttle;
+pub mod memory;
 pub mod name;
 pub mod os;
 pub mod phase;

@@ -30,6 +30,7 @@ use crate::external::shared_keystore::SharedKeyStore;
 use crate::full_disks::MemberDisks;
 use crate::keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
 use crate::keys::limit::key_limit_warning;
+use crate::keys::memory::memory_shortage;
 use crate::keys::versions::catch_up_to_level;
 use crate::migration::MigrationProgress;
 use crate::root_key::availability::RootKeyAvailability;
@@ -403,6 +404,7 @@ impl ClusterAdmin {
                 .or_else(|| self.raft.bootstrapper().bootstrap_wait_reason())
                 .or_else(|| self.raft.reads().read_deadline_warning())
                 .or_else(|| self.raft.members().settings_difference())
+                .or_else(|| memory_shortage(&self.raft))
                 .or_else(|| key_limit_warning(state.counts().keys))
                 .or_else(|| secret_limit_warning(&state)),
         }

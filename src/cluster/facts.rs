@@ -114,6 +114,16 @@ impl ClusterAdmin {
         self.raft().bootstrapper().bootstrap_wait_reason()
     }
 
+    /// Sets the memory limit that this node reports to the other members.
+    pub fn set_memory_limit(&self, bytes: Option<u64>) {
+        self.raft().members().set_memory_limit(bytes);
+    }
+
+    /// Returns the most memory that this node needs for its state.
+    pub fn state_memory_bytes(&self) -> u64 {
+        self.raft().local().with_state(State::peak_memory_bytes)
+    }
+
     /// Returns whether this node's disk is too full to accept changes.
     pub fn is_disk_full(&self) -> bool {
         self.raft().local().is_disk_full()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_raft::{
-    ClusterError, MemberObjection, MembersTime, ProposeError, RaftHandle, Withdrawal,
+    ClusterError, MemberObjection, MembersTime, MemoryLimit, ProposeError, RaftHandle, Withdrawal,
 };
 use keswick_state_machine::level::level_of_name;
 use keswick_state_machine::{Op, Outcome, Proposal, Rejection, RequestId, State, UnconfirmedState};
@@ -117,6 +117,12 @@ pub trait Replica: Send + Sync + 'static {
     /// Returns the longest `cluster.keep_deleted` that another member has reported, in hours.
     fn longest_retention_hours(&self) -> u32 {
         0
+    }
+
+    /// Returns the smallest memory limit that a member has reported, if any. See
+    /// [`keswick_raft::Members::smallest_memory_limit`].
+    fn smallest_memory_limit(&self) -> Option<MemoryLimit> {
+        None
     }
 
     /// Asks every member whether it objects to a step that can't be undone. See
@@ -264,6 +270,10 @@ impl Replica for RaftHandle {
 
     fn longest_retention_hours(&self) -> u32 {
         self.members().longest_retention_hours()
+    }
+
+    fn smallest_memory_limit(&self) -> Option<MemoryLimit> {
+        self.members().smallest_memory_limit()
     }
 
     async fn check_objections(&self) -> Result<(), MemberObjection> {

@@ -6,9 +6,11 @@ use keswick_base::limits::{
     CLOCK_DIFFERENCE_MAX, CLUSTER_KEYS_MAX, LAG_ENTRIES_MAX, MANY_CLUSTER_KEYS,
 };
 use keswick_base::text::duration::display_seconds;
+use keswick_wire::diagnosis::Usage;
 
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};
+use crate::node::high_usage;
 use crate::observations::Observations;
 
 /// Number of leader changes in 15 minutes that is a warning, as in the alert `KesLeaderChanges`. A
@@ -28,6 +30,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         leader_changes,
         key_limit,
         kv_limit,
+        memory_limit,
         two_leaders,
         no_essential_key,
         unprotected_default_keys,
@@ -231,7 +234,8 @@ fn key_limit(observed: &Observations<'_>) -> Option<Finding> {
     let keys = observed.members().map(|(_, facts)| facts.keys).max()?;
     let severity = Severity::critical_if(keys >= CLUSTER_KEYS_MAX as u64);
     let message = format!("the cluster has {keys} of at most {CLUSTER_KEYS_MAX} keys");
-    let action = "delete keys that are no longer needed; see 'KesManyKeys' in repair/alerts.md";
+    let action =
+        "delete and purge keys that are no longer needed; see 'KesManyKeys' in repair/alerts.md";
     (keys >= MANY_CLUSTER_KEYS as u64).then(|| Finding::new(severity, "key_limit", message, action))
 }
 
@@ -241,6 +245,39 @@ fn kv_limit(observed: &Observations<'_>) -> Option<Finding> {
         .find_map(|(_, facts)| facts.kv_limit.clone())?;
     let action = "writes fail at the limit; see 'Limits' in connect/kv.md";
     Some(Finding::new(Warning, "kv_limit", message, action))
+}
+
+/// Compares the memory that the state needs with the smallest limit of a member that predicts it.
+fn memory_limit(observed: &Observations<'_>) -> Option<Finding> {
+    let needed = observed
+        .members()
+        .filter_map(|(_, facts)| facts.needed_memory);
+    let limits = observed.nodes.iter().filter_map(|(name, report)| {
+        report.cluster.as_ref()?.needed_memory?;
+        Some((*name, report.memory.limit?))
+    });
+    let (needed, limit) = high_usage(&Usage {
+        used: needed.max()?,
+        limit: limits.clone().map(|(_, limit)| limit).min(),
+    })?;
+
+    let effect = match needed > limit {
+        true => "new keys, versions and secrets are refused",
+        false => "at the limit, new keys, versions and secrets will be refused",
+    };
+    let message = format!(
+        "needs {} MiB of memory for a start or a snapshot, and may use {} MiB; {effect}",
+        needed.div_ceil(1 << 20),
+        limit >> 20
+    );
+    let action = "give the nodes more memory, or purge removed keys and secrets: a removal alone \
+                  frees nothing; see 'KesMemoryLow' in repair/alerts.md";
+
+    let severity = Severity::critical_if(needed > limit);
+    let smallest = limits
+        .filter(|(_, own)| *own == limit)
+        .map(|(name, _)| name);
+    Some(Finding::new(severity, "memory_limit", message, action).on(smallest))
 }
 
 fn releases(observed: &Observations<'_>) -> Option<Finding> {

@@ -208,6 +208,11 @@ fn differences_between_members_are_found() {
         facts(node).supported_level = 3;
     });
     check(&[(Warning, "key_limit")], |node| facts(node).keys = 800_000);
+    for (severity, needed) in [(Warning, 80), (Critical, 101)] {
+        check(&[(severity, "memory_limit")], |node| {
+            facts(node).needed_memory = Some(needed);
+        });
+    }
     check(&[(Warning, "kv_limit")], |node| {
         facts(node).kv_limit = Some("full".to_owned());
     });

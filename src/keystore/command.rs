@@ -90,6 +90,9 @@ pub enum AliasChange {
 pub enum KeyOrigin {
     /// This server generated the value randomly, so the keystore may substitute another random key.
     Generated,
+    /// Like [`Self::Generated`], for a key that the configuration needs. A cluster stores it even
+    /// if it is short of memory.
+    Predefined,
     /// A client sent the secret key. The HMAC key is random.
     Imported,
     /// The value must be stored unchanged, for example in a migration.

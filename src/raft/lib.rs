@@ -39,6 +39,7 @@ pub use levels::{FeatureLevelStatus, LevelWaitReason};
 pub use local_node::LocalNode;
 pub use members::Members;
 pub use members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
+pub use members::memory::MemoryLimit;
 pub use members::probes::MembersTime;
 pub use members::snapshot_status::SnapshotStatus;
 pub use members::survey::MemberObjection;

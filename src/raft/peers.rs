@@ -86,6 +86,8 @@ pub(crate) struct NodeDescription {
     pub rejects_leader: bool,
     /// Paths at which the node has copies of keys that an erasure doesn't delete.
     pub other_copies: Vec<String>,
+    /// Bytes of memory that the node may use, if reported.
+    pub memory_limit: Option<u64>,
     /// Whether the node serves no keys because it knows that it was removed or excluded.
     pub has_left: bool,
     /// Whether the node has had contact with a quorum within its election timeout. False for

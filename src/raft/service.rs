@@ -56,6 +56,7 @@ impl ControlRpc for RaftHandle {
                 process_id: Some(self.members().dialer.process_id),
                 rejects_leader: self.recovery().conflicts_with_leader(),
                 other_copies: self.old_records().other_copies(),
+                memory_limit: **self.members().memory_limit.load(),
                 settings: Some(self.local().settings.shared()),
                 backups: **self.members().snapshot_status.load(),
                 site: self.local().settings.site.clone(),

@@ -79,6 +79,7 @@ impl RaftHandle {
             required_release: MinimumRelease::of(self.local().with_state(State::level))
                 .map(|required| required.release),
             keys: stats.keys,
+            needed_memory: Some(stats.needed_memory_bytes),
             directory: self.local().storage.directory().display().to_string(),
             directory_lost: self.local().storage.is_directory_lost(),
             free_bytes: stats.storage.free_bytes,
@@ -132,6 +133,11 @@ impl RaftHandle {
             batches: counted.batches.view(),
             keys: self.local().with_state(|state| state.counts().keys) as u64,
             stores_keys: self.local().with_state(State::key_location) == KeyLocation::InCluster,
+            needed_memory_bytes: self.members().needed_memory_bytes(),
+            memory_limit_bytes: self
+                .members()
+                .smallest_memory_limit()
+                .map(|limit| limit.bytes),
             reads_left: self.reads().reads_left(),
             site_lags: Vec::from_iter(site_lags.map(|(site, lag)| (site, lag.seconds))),
             // The caller overrides this value with the actual root key status.

@@ -275,6 +275,9 @@ pub struct MemberFacts {
     pub keys_near_version_limit: Vec<String>,
     /// Description of a limit that the KV secrets are close to, if there is one.
     pub kv_limit: Option<String>,
+    /// Bytes of memory that each member needs for a start or a snapshot. `None` if the node runs a
+    /// release that doesn't predict it.
+    pub needed_memory: Option<u64>,
     /// Description of a second cluster with the same ID, if there is one.
     pub duplicate: Option<String>,
     /// Names of the members of which a copy runs at another address.

@@ -32,16 +32,17 @@ REVOCATION_SECONDS_MAX = 5
 COSTLY_PATHS = ("key/list/*", "key/deleted/*", "policy/list/*", "identity/list/*", "metrics", "cluster/status", "diagnose")
 
 
-def start_cluster(edit: str = "", section: str = "", prepare: str = "") -> Cluster:
+def start_cluster(edit: str = "", section: str = "", prepare: str = "", machines: list[Machine] | None = None) -> Cluster:
     """Changes each configuration with the sed script `edit`, appends `section`, and runs the shell script `prepare`."""
     Path("edit.sed").write_text(edit)
     Path("section.yml").write_text(section)
-    return Cluster(f"""kes init --hosts 10.77.0.1,10.77.0.2,10.77.0.3
+    init = f"""kes init --hosts 10.77.0.1,10.77.0.2,10.77.0.3
         for node in node1 node2 node3; do
             sed -i -f <(sed s/NODE/$node/ edit.sed) kes-cluster/$node/config.yml
             cat section.yml >>kes-cluster/$node/config.yml
         done
-        {prepare}""")
+        {prepare}"""
+    return Cluster(init, machines=machines)
 
 
 def status() -> dict[str, object]:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
+from control_group import MemoryGroup
 from processes import TIMEOUT, Process, wait_for
 
 # Address of the machine of the admin and the object store.
@@ -55,7 +56,8 @@ class Service(Process):
 
 
 class Machine:
-    def __init__(self, number: int, domain: str = "") -> None:
+    def __init__(self, number: int, domain: str = "", memory: MemoryGroup | None = None) -> None:
+        self.memory = memory
         self.name = f"node{number}"
         self.address = f"10.77.0.{number}"
         self.mac = f"02:00:00:00:00:0{number}"
@@ -84,7 +86,8 @@ class Machine:
             {self.inside} sh -ec 'ip link set lo up; ip address add {self.address}/24 dev eth0; ip link set eth0 up'""")
 
     def start(self, config: str = "config.yml") -> None:
-        self.node.run(f"exec {self.inside} kes server --config kes-cluster/{self.name}/{config}")
+        command = f"{self.inside} kes server --config kes-cluster/{self.name}/{config}"
+        self.node.run(self.memory.script(command) if self.memory else f"exec {command}")
 
     def restart(self, config: str = "config.yml") -> None:
         self.node.stop()
@@ -106,9 +109,9 @@ class Machine:
 
 
 class Cluster:
-    def __init__(self, init: str | None = None, domain: str = "") -> None:
+    def __init__(self, init: str | None = None, domain: str = "", machines: list[Machine] | None = None) -> None:
         """Starts a new cluster. The shell script `init` writes `kes-cluster` instead of a plain `kes init`."""
-        self.machines = [Machine(number, domain) for number in (1, 2, 3)]
+        self.machines = machines or [Machine(number, domain) for number in (1, 2, 3)]
         shell(init or "kes init --audit --hosts " + ",".join(machine.address for machine in self.machines))
         self.boot()
 

@@ -14,10 +14,12 @@ use keswick_base::tasks::thread_counts::ThreadCounts;
 use keswick_telemetry::metrics::Metrics;
 
 use super::certificate_expiry::ExpiryWarningTracker;
+use super::limits::ServerLimits;
 use super::listener::{Listeners, server};
 use super::messages::{Drain, ReplaceTls};
 use super::tls::TlsState;
 use crate::Api;
+use crate::context::WeakApi;
 
 /// How often a server that is shutting down checks whether clients are still connected.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -29,10 +31,15 @@ const TLS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// system's roots may have changed.
 const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
+/// How often the limits are adapted to the memory limit and to the size of the cluster's state.
+const LIMITS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Actor that owns the HTTPS server and is the only writer of the TLS settings.
 pub struct IngressActor {
     server: Option<Server>,
     handle: ServerHandle,
+    api: WeakApi,
+    limits: Arc<ServerLimits>,
     tls: Published<TlsState>,
     expiry: ExpiryWarningTracker,
     metrics: Arc<Metrics>,
@@ -56,12 +63,17 @@ impl IngressActor {
         let metrics = Arc::clone(&api.metrics);
         let mut expiry = ExpiryWarningTracker::default();
         expiry.check_expiry(tls.load().validity_seconds(), &metrics);
-        let server = server(listeners, threads, api, tls.clone())?;
+
+        let limits = Arc::new(ServerLimits::new(&api, threads.workers));
+        let weak_api = api.downgrade();
+        let server = server(listeners, threads, api, tls.clone(), Arc::clone(&limits))?;
         let handle = server.handle();
 
         Ok(Self {
             server: Some(server),
             handle,
+            api: weak_api,
+            limits,
             tls,
             expiry,
             metrics,
@@ -69,6 +81,21 @@ impl IngressActor {
             watch,
         }
         .start())
+    }
+
+    /// Updates the limits periodically, until the API is dropped.
+    fn watch_limits(&self, context: &mut Context<Self>) {
+        let Some(api) = self.api.upgrade() else {
+            return;
+        };
+
+        let limits = Arc::clone(&self.limits);
+        let updated = task::spawn_blocking(move || limits.update(&api));
+        context.spawn(updated.into_actor(self).map(|_, _, context| {
+            context.run_later(LIMITS_INTERVAL, |actor, context| {
+                actor.watch_limits(context);
+            });
+        }));
     }
 
     /// Checks the TLS files periodically, and switches to renewed ones. `read_at` is when they were
@@ -122,6 +149,7 @@ impl Actor for IngressActor {
     fn started(&mut self, context: &mut Self::Context) {
         context.set_mailbox_capacity(MAILBOX_CAPACITY);
         self.watch_tls_files(Instant::now(), context);
+        self.watch_limits(context);
 
         if let Some(server) = self.server.take() {
             context.spawn(server.into_actor(self).map(|result, actor, context| {

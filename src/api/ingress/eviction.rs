@@ -9,6 +9,8 @@ use std::collections::HashMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{AbortHandle, Abortable};
@@ -17,6 +19,7 @@ use keswick_base::log_throttle::LogThrottle;
 use keswick_base::tasks::supervision::supervise_future;
 
 use super::connection_memory::GROWTH;
+use super::limits::ServerLimits;
 use super::request_handler::{Connection, RequestHandler};
 
 /// Minimum time for which a connection is idle before it is closed. A new client needs some time
@@ -29,14 +32,6 @@ const SEARCH_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum time between two warnings of one worker thread.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Limits for the connections of one worker thread, on all ports together.
-#[derive(Clone, Copy)]
-pub(super) struct WorkerLimits {
-    pub(super) connections: usize,
-    /// Bytes that the connections may hold outside their request handlers.
-    pub(super) memory: usize,
-}
-
 thread_local! {
     /// The connections of this worker thread. The limit applies to all its ports together.
     static CONNECTIONS: WorkerConnections = WorkerConnections::default();
@@ -48,6 +43,8 @@ struct WorkerConnections {
     next_id: Cell<u64>,
     /// Whether a task is searching for idle connections.
     is_searching: Cell<bool>,
+    /// Wakes the worker thread, while it waits to take its next connection.
+    waiting_worker: Cell<Option<Waker>>,
     warnings: LogThrottle,
 }
 
@@ -66,18 +63,41 @@ struct Registration(u64);
 impl Drop for Registration {
     fn drop(&mut self) {
         // Ignore the error: the thread is ending.
-        let _ = CONNECTIONS.try_with(|all| all.open.borrow_mut().remove(&self.0));
+        let _ = CONNECTIONS.try_with(|all| {
+            all.open.borrow_mut().remove(&self.0);
+            all.wake_worker();
+        });
     }
+}
+
+/// Returns whether this worker thread is below its limit of connections. If not, begins to close
+/// idle ones, and wakes `context` when there is capacity.
+pub(super) fn poll_capacity(
+    handler: &Rc<RequestHandler>,
+    limits: &Arc<ServerLimits>,
+    context: &Context<'_>,
+) -> Poll<()> {
+    CONNECTIONS.with(|all| {
+        if all.open.borrow().len() < limits.connections_per_worker() {
+            return Poll::Ready(());
+        }
+
+        all.waiting_worker.set(Some(context.waker().clone()));
+        if !all.is_searching.replace(true) {
+            let search = free_connections(Rc::clone(handler), Arc::clone(limits));
+            tokio::task::spawn_local(supervise_future(search));
+        }
+        Poll::Pending
+    })
 }
 
 /// Returns a future that runs `serve` until it ends, or until its connection is closed because of
 /// the `limits`.
 pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) -> F>(
     handler: &Rc<RequestHandler>,
-    limits: WorkerLimits,
+    limits: &Arc<ServerLimits>,
     serve: S,
 ) -> impl Future<Output = ()> + use<F, S> {
-    let limit = limits.connections;
     let (task, abort) = AbortHandle::new_pair();
     let state = ConnectionSlot::default();
     let served = Abortable::new(serve(Rc::clone(&state)), abort);
@@ -86,23 +106,19 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
         let id = all.next_id.replace(all.next_id.get() + 1);
         let mut open = all.open.borrow_mut();
         open.insert(id, OpenConnection { state, task });
-        if open.len() >= limit && !all.is_searching.replace(true) {
-            tokio::task::spawn_local(supervise_future(free_connections(
-                Rc::clone(handler),
-                limit,
-            )));
-        }
         Registration(id)
     });
 
     let handler = Rc::clone(handler);
+    let limits = Arc::clone(limits);
     async move {
         let mut served = pin!(served);
         let served = poll_fn(|context| {
             // Check the memory here, because a separate task would only run after all other
             // connections have grown too.
-            if GROWTH.get() > limits.memory / 8 {
-                CONNECTIONS.with(|all| all.limit_memory(&handler, limits.memory));
+            let limit = limits.buffer_bytes_per_worker();
+            if GROWTH.get() > limit / 8 {
+                CONNECTIONS.with(|all| all.limit_memory(&handler, limit));
             }
             served.as_mut().poll(context)
         });
@@ -114,14 +130,24 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
 }
 
 /// Closes idle connections until the worker thread is below its limit.
-async fn free_connections(handler: Rc<RequestHandler>, limit: usize) {
-    while !CONNECTIONS.with(|all| all.try_to_free(&handler, limit)) {
+async fn free_connections(handler: Rc<RequestHandler>, limits: Arc<ServerLimits>) {
+    while !CONNECTIONS.with(|all| all.try_to_free(&handler, limits.connections_per_worker())) {
         tokio::time::sleep(SEARCH_PAUSE).await;
     }
-    CONNECTIONS.with(|all| all.is_searching.set(false));
+
+    CONNECTIONS.with(|all| {
+        all.is_searching.set(false);
+        all.wake_worker();
+    });
 }
 
 impl WorkerConnections {
+    fn wake_worker(&self) {
+        if let Some(waker) = self.waiting_worker.take() {
+            waker.wake();
+        }
+    }
+
     /// Closes connections until the others hold at most `limit` bytes. Those of unknown clients are
     /// closed first, beginning with the largest and the oldest.
     #[cold]
@@ -171,7 +197,8 @@ impl WorkerConnections {
             tracing::warn!(
                 connections = limit,
                 "a worker thread has reached its limit of connections and closes idle ones; new \
-                 clients wait while all are in use. Raise the limit for open files, or add servers"
+                 clients wait while all are in use. Raise the limit for open files or memory, or \
+                 add servers"
             );
         }
 

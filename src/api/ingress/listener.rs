@@ -19,7 +19,6 @@ use keswick_base::tasks::thread_counts::ThreadCounts;
 use keswick_crypto::tls::error_text::cause_text;
 use keswick_telemetry::metrics::{HandshakeOutcome, Metrics};
 use keswick_wire::released_texts::TLS_ALERT_PREFIX;
-use rustix::process::{Resource, getrlimit};
 use rustls::ServerConfig;
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::TcpStream;
@@ -27,30 +26,14 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::connection::{ClientChain, peer};
-use super::eviction::{ConnectionSlot, WorkerLimits, until_evicted};
-use super::memory::MemoryBudget;
+use super::eviction::{ConnectionSlot, poll_capacity, until_evicted};
+use super::limits::ServerLimits;
 use super::request_handler::{Connection, RequestHandler};
 use super::stream::IdentifiedStream;
 use super::tls::{TlsState, with_rejected_certificate};
 use super::{handshake_log, http1, http2, plain_http};
 use crate::request::deadline::with_lazy_timeout;
 use crate::{Api, PortApis};
-
-/// Maximum number of connections per worker thread.
-const CONNECTIONS_PER_WORKER_MAX: usize = 10_000;
-
-/// Memory that all connections may hold outside their request handlers.
-const CONNECTION_MEMORY: usize = 160 << 20;
-
-/// Smallest share of [`CONNECTION_MEMORY`] for a worker thread. It suffices for a dozen slow
-/// readers.
-const CONNECTION_MEMORY_PER_WORKER_MIN: usize = 8 << 20;
-
-/// Number of file descriptors reserved for key files, logs, the database and outgoing connections.
-const RESERVED_DESCRIPTORS: usize = 1024;
-
-/// Number of file descriptors of a worker thread's runtime.
-const DESCRIPTORS_PER_WORKER: usize = 4;
 
 /// Length of the queue of connections that wait to be accepted.
 const BACKLOG: i32 = 2048;
@@ -125,19 +108,13 @@ pub(super) fn server(
     threads: ThreadCounts,
     api: Api,
     tls: Published<TlsState>,
+    limits: Arc<ServerLimits>,
 ) -> io::Result<Server> {
     let workers = threads.workers;
-    let memory = MemoryBudget::new();
-    let files = getrlimit(Resource::Nofile).current;
-    let limits = WorkerLimits {
-        connections: connections_per_worker(workers, files),
-        memory: (CONNECTION_MEMORY / workers.max(1)).max(CONNECTION_MEMORY_PER_WORKER_MIN),
-    };
-
     let mut server = Server::build()
         .workers(workers)
         .worker_max_blocking_threads(threads.blocking / workers)
-        .max_concurrent_connections(limits.connections)
+        .max_concurrent_connections(limits.sockets_per_worker)
         .shutdown_timeout(SHUTDOWN_GRACE.as_secs())
         .disable_signals();
 
@@ -149,34 +126,23 @@ pub(super) fn server(
         let exchange = RequestHandler {
             api: api.clone(),
             tls: tls.clone(),
-            memory,
+            memory: limits.requests,
             port,
         };
+        let limits = Arc::clone(&limits);
         server = server.listen("kes", listener, move || WorkerFactory {
             exchange: exchange.clone(),
-            limits,
+            limits: Arc::clone(&limits),
         })?;
     }
 
     Ok(server.run())
 }
 
-/// Computes the per-worker connection limit from the file descriptor limit (`None` means
-/// unlimited).
-///
-/// Some descriptors are held back, because serving clients also requires opening log and key files.
-fn connections_per_worker(workers: usize, files: Option<u64>) -> usize {
-    let files = files.and_then(|files| usize::try_from(files).ok());
-    let files = files.unwrap_or(usize::MAX);
-    let for_clients =
-        files - (files / 2).min(RESERVED_DESCRIPTORS + workers * DESCRIPTORS_PER_WORKER);
-    (for_clients / workers.max(1)).clamp(1, CONNECTIONS_PER_WORKER_MAX)
-}
-
 /// Creates the service of one worker thread.
 struct WorkerFactory {
     exchange: RequestHandler,
-    limits: WorkerLimits,
+    limits: Arc<ServerLimits>,
 }
 
 /// Service of one worker thread, which serves accepted TCP connections.
@@ -187,7 +153,7 @@ struct Worker {
 struct WorkerShared {
     exchange: Rc<RequestHandler>,
     http1: http1::Connections,
-    limits: WorkerLimits,
+    limits: Arc<ServerLimits>,
 }
 
 pub(super) type LocalFuture<T> = Pin<Box<dyn Future<Output = T>>>;
@@ -203,7 +169,7 @@ impl ServiceFactory<TcpStream> for WorkerFactory {
     fn new_service(&self, (): ()) -> Self::Future {
         let http1 = http1::Connections::new(self.exchange.clone());
         let exchange = Rc::new(self.exchange.clone());
-        let limits = self.limits;
+        let limits = Arc::clone(&self.limits);
 
         Box::pin(async move {
             let http1 = http1.await?;
@@ -223,8 +189,8 @@ impl Service<TcpStream> for Worker {
     type Error = ();
     type Future = LocalFuture<Result<(), ()>>;
 
-    fn poll_ready(&self, _: &mut Context<'_>) -> Poll<Result<(), ()>> {
-        Poll::Ready(Ok(()))
+    fn poll_ready(&self, context: &mut Context<'_>) -> Poll<Result<(), ()>> {
+        poll_capacity(&self.shared.exchange, &self.shared.limits, context).map(Ok)
     }
 
     fn call(&self, stream: TcpStream) -> Self::Future {
@@ -234,7 +200,7 @@ impl Service<TcpStream> for Worker {
         let open = OpenConnectionGuard::count(&shared.exchange.api.metrics);
 
         let serve = |slot| Box::pin(serve_connection(shared, stream, slot));
-        let served = until_evicted(&self.shared.exchange, self.shared.limits, serve);
+        let served = until_evicted(&self.shared.exchange, &self.shared.limits, serve);
         Box::pin(async move {
             served.await;
             drop(open);
@@ -394,23 +360,5 @@ mod tests {
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
         listen(&listener).expect("a listener");
         std::net::TcpStream::connect(address).expect("connected");
-    }
-
-    #[test]
-    fn the_connection_limit_reserves_descriptors_for_other_files() {
-        for (workers, files, expected) in [
-            (2, None, CONNECTIONS_PER_WORKER_MAX),
-            (2, Some(1 << 20), CONNECTIONS_PER_WORKER_MAX),
-            (2, Some(20_000), 9484),
-            (4, Some(4096), 764),
-            (256, Some(65_536), 248),
-            (2, Some(1024), 256),
-            (2, Some(128), 32),
-            (64, Some(10), 1),
-            (0, Some(0), 1),
-        ] {
-            let found = connections_per_worker(workers, files);
-            assert_eq!(found, expected, "{workers} {files:?}");
-        }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each request reserves an estimate. The rest of 512 MiB is for the connections, and for memory
 //! that the allocator has not yet returned. Large requests can't use all of the budget, so they
-//! never keep an object store from getting a data key.
+//! never keep an object store from getting a data key. A memory limit can make the budget smaller.
 //!
 //! Hot path: a small request changes one shared counter twice.
 
@@ -10,18 +10,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use keswick_base::memory::MemoryBudgets;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 /// Reserved memory up to which large requests are accepted.
 const LARGE_REQUESTS_LIMIT: usize = 192 << 20;
 
-/// Reserved memory up to which small requests of all clients are accepted.
-const SMALL_REQUESTS_LIMIT: usize = 240 << 20;
-
-/// Reserved memory up to which requests of clients with a policy are accepted, if their bodies and
-/// responses are tiny.
-const KNOWN_CLIENTS_LIMIT: usize = 288 << 20;
+/// Further memory for small requests of all clients. Clients with a policy get as much again, if
+/// their bodies and responses are tiny.
+const SMALL_REQUESTS_RESERVE: usize = 48 << 20;
 
 /// Largest reservation of a small request. It has space for the response of `/v1/metrics`.
 const SMALL_REQUEST_BYTES_MAX: usize = 256 << 10;
@@ -63,7 +61,20 @@ pub(super) struct MemoryBudget(&'static BudgetState);
 struct BudgetState {
     /// Number of bytes that the requests have reserved.
     reserved: AtomicUsize,
+    /// Current value of [`LARGE_REQUESTS_LIMIT`].
+    large_requests_limit: AtomicUsize,
+    /// Current value of [`SMALL_REQUESTS_RESERVE`].
+    small_requests_reserve: AtomicUsize,
     waiting_bodies: Semaphore,
+}
+
+/// Decides how much of the budget a request may use. The value is its number of reserves for small
+/// requests.
+#[derive(Clone, Copy)]
+enum RequestClass {
+    Large = 0,
+    Small = 1,
+    TinyOfKnownClient = 2,
 }
 
 /// The part of the budget that one request holds until this value is dropped.
@@ -85,8 +96,20 @@ impl MemoryBudget {
         // budgets.
         Self(Box::leak(Box::new(BudgetState {
             reserved: AtomicUsize::new(0),
+            large_requests_limit: AtomicUsize::new(LARGE_REQUESTS_LIMIT),
+            small_requests_reserve: AtomicUsize::new(SMALL_REQUESTS_RESERVE),
             waiting_bodies: Semaphore::new(WAITING_BODIES_MAX),
         })))
+    }
+
+    /// Sets the limits to those in `budgets`, but not above their usual values.
+    pub(super) fn limit_to(self, budgets: &MemoryBudgets) {
+        let large = LARGE_REQUESTS_LIMIT.min(budgets.large_requests);
+        let small = SMALL_REQUESTS_RESERVE.min(budgets.small_requests);
+        self.0.large_requests_limit.store(large, Ordering::Relaxed);
+        self.0
+            .small_requests_reserve
+            .store(small, Ordering::Relaxed);
     }
 
     /// Reserves memory for a request whose head takes `head_bytes`. Returns `None` if the server is
@@ -97,8 +120,8 @@ impl MemoryBudget {
         is_known_client: impl FnOnce() -> bool,
     ) -> Option<Reservation> {
         let base = BASE_BYTES + head_bytes;
-        let is_admitted = self.take(base, SMALL_REQUESTS_LIMIT)
-            || (is_known_client() && self.take(base, KNOWN_CLIENTS_LIMIT));
+        let is_admitted = self.take(base, RequestClass::Small)
+            || (is_known_client() && self.take(base, RequestClass::TinyOfKnownClient));
 
         is_admitted.then(|| Reservation {
             budget: self,
@@ -107,9 +130,11 @@ impl MemoryBudget {
         })
     }
 
-    /// Adds `bytes` to the reserved memory. Returns `false` instead if the sum would exceed
-    /// `limit`.
-    fn take(self, bytes: usize, limit: usize) -> bool {
+    /// Adds `bytes` to the reserved memory. Returns `false` instead if the sum would exceed the
+    /// limit of `class`.
+    fn take(self, bytes: usize, class: RequestClass) -> bool {
+        let reserves = class as usize * self.0.small_requests_reserve.load(Ordering::Relaxed);
+        let limit = self.0.large_requests_limit.load(Ordering::Relaxed) + reserves;
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= limit);
         self.0
             .reserved
@@ -154,12 +179,12 @@ impl Reservation {
     /// server is overloaded.
     pub(super) fn resize(&mut self, extra: usize) -> bool {
         let wanted = self.base + extra;
-        let limit = match wanted <= SMALL_REQUEST_BYTES_MAX {
-            true => SMALL_REQUESTS_LIMIT,
-            false => LARGE_REQUESTS_LIMIT,
+        let class = match wanted <= SMALL_REQUEST_BYTES_MAX {
+            true => RequestClass::Small,
+            false => RequestClass::Large,
         };
 
-        if wanted > self.held && !self.budget.take(wanted - self.held, limit) {
+        if wanted > self.held && !self.budget.take(wanted - self.held, class) {
             return false;
         }
         if wanted < self.held {
@@ -236,10 +261,21 @@ mod tests {
         assert!(held[1].len() >= 3000 && held[2].len() >= 3000);
         assert_eq!(
             budget.0.reserved.load(Ordering::Relaxed),
-            KNOWN_CLIENTS_LIMIT
+            LARGE_REQUESTS_LIMIT + 2 * SMALL_REQUESTS_RESERVE
         );
         drop(held);
         assert_eq!(budget.0.reserved.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn the_budget_follows_a_memory_limit_in_both_directions() {
+        let budget = MemoryBudget::new();
+        budget.limit_to(&MemoryBudgets::within(Some(1 << 30), 830 << 20));
+        let large = fill(budget, 1 << 20, true);
+        assert!((10..20).contains(&large.len()) && fill(budget, 0, true).len() >= 500);
+
+        budget.limit_to(&MemoryBudgets::within(None, 830 << 20));
+        assert!((170..192).contains(&fill(budget, 1 << 20, true).len()));
     }
 
     #[tokio::test(start_paused = true)]

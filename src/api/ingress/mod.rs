@@ -16,6 +16,7 @@ mod handshake_log;
 mod head_timeout;
 mod http1;
 mod http2;
+mod limits;
 pub mod listener;
 mod memory;
 pub mod messages;

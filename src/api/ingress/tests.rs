@@ -29,6 +29,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio_rustls::TlsConnector;
 
+use super::limits::ServerLimits;
 use super::listener::{bind, server};
 use super::tls::{ClientAuth, ProxySettings, TlsFiles, TlsState};
 use crate::limits::H2_STREAMS_MAX;
@@ -98,11 +99,13 @@ impl RunningServer {
         let address = listener.local_addr().expect("an address");
         let server_key = PrivateKeyDer::try_from(key.clone()).expect("a key");
         let tls = TlsState::development(vec![certificate.clone()], server_key).expect("settings");
+        let limits = Arc::new(ServerLimits::new(&api, ThreadCounts::SMALLEST.workers));
         let running = server(
             listener.into(),
             ThreadCounts::SMALLEST,
             api,
             Published::new(tls),
+            limits,
         )
         .expect("a server");
         drop(tokio::task::spawn_local(running));

@@ -78,7 +78,8 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
 }
 
 /// Applies test overrides from environment variables. Tests can change the feature level to
-/// simulate a mixed-version cluster, speed up the cluster clock, and make the election task panic.
+/// simulate a mixed-version cluster, set a memory limit, speed up the cluster clock, and make the
+/// election task panic.
 #[cfg(debug_assertions)]
 fn apply_test_overrides() {
     if let Some(file) = std::env::var_os("KES_TEST_PANIC_FILE") {
@@ -88,6 +89,11 @@ fn apply_test_overrides() {
     let level = std::env::var("KES_TEST_LEVEL").ok();
     if let Some(level) = level.and_then(|level| level.parse().ok()) {
         keswick_state_machine::level::override_supported(level);
+    }
+
+    let limit = std::env::var("KES_TEST_MEMORY_LIMIT").ok();
+    if let Some(bytes) = limit.and_then(|bytes| bytes.parse().ok()) {
+        keswick_base::memory::override_limit_for_tests(bytes);
     }
 
     let millis = std::env::var("KES_TEST_HOUR_MS").ok();

@@ -5,10 +5,11 @@ use keswick_keystore::StoreError;
 use keswick_keystore::command::AliasChange;
 use keswick_raft::{ProposeError, request_id};
 use keswick_state_machine::level::KEY_ATTRIBUTES_LEVEL;
-use keswick_state_machine::{KeyAttributes, KeyEdit, Op, Rejection};
+use keswick_state_machine::{KeyAttributes, KeyEdit, Op, Rejection, State};
 
 use crate::error::{cluster_unavailable, propose_error};
 use crate::keys::keystore::RaftKeyStore;
+use crate::keys::memory::check_memory;
 use crate::replica::Replica;
 
 impl<R: Replica> RaftKeyStore<R> {
@@ -42,6 +43,13 @@ impl<R: Replica> RaftKeyStore<R> {
 
     pub(crate) async fn edit(&self, name: &str, edit: &KeyEdit) -> Result<(), StoreError> {
         self.catch_up_to_level(KEY_ATTRIBUTES_LEVEL).await?;
+        if self
+            .raft
+            .with_state(|state| state.is_enlarged_by(name, edit))
+        {
+            check_memory(&self.raft).await?;
+        }
+
         let edit = edit.clone();
         self.change_key(name, |name, key| Op::EditKey { name, key, edit })
             .await
@@ -70,6 +78,11 @@ impl<R: Replica> RaftKeyStore<R> {
             return Err(StoreError::Refused(format!(
                 "'alias/{alias}' is the name of a key, and cannot be changed"
             )));
+        }
+
+        let is_new = |state: &State| state.alias_target(alias).is_none();
+        if from.is_none() && self.raft.with_state(is_new) {
+            check_memory(&self.raft).await?;
         }
 
         let op = Op::ChangeAlias {

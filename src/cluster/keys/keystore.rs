@@ -40,6 +40,7 @@ use crate::error::{
 };
 use crate::external::claims::timeout_error;
 use crate::keys::limit::key_limit_error;
+use crate::keys::memory::check_memory_for_new_key;
 use crate::replica::{Replica, check_name_level};
 use crate::root_key::seals::{RecordSealer, SealError};
 
@@ -147,6 +148,7 @@ impl<R: Replica> RaftKeyStore<R> {
     /// Executes a key command by proposing the corresponding Raft log entries.
     async fn execute(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
         self.raft.until_first_level().await.map_err(unavailable)?;
+        check_memory_for_new_key(&self.raft, self, command).await?;
 
         let name = command.name().as_str();
         let setting = |change| {
@@ -524,7 +526,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
 /// Returns whether the key only records a change to the secrets of AWS KMS clients, and encrypts
 /// nothing.
-fn is_aws_secret_record(name: &str, value: &SecretBytes) -> bool {
+pub(super) fn is_aws_secret_record(name: &str, value: &SecretBytes) -> bool {
     parse_name(name).is_some()
         && KeyVersion::decode(value.expose())
             .is_ok_and(|key| Salts::parse(&key.created_by).is_some())

@@ -8,6 +8,7 @@ mod import;
 pub(crate) mod keystore;
 pub(crate) mod limit;
 pub(crate) mod maintenance;
+pub(crate) mod memory;
 pub(crate) mod removed_keys;
 mod signing;
 pub(crate) mod versions;

@@ -31,6 +31,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::error::{CLUSTER_STORE, failed, propose_error, unavailable};
 use crate::keys::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
+use crate::keys::memory::check_memory;
 use crate::keys::signing::new_version;
 use crate::replica::Replica;
 use crate::root_key::seals::{RecordSealer, SealError};
@@ -242,6 +243,7 @@ impl<R: Replica> RaftKeyStore<R> {
             if number > next.number_max {
                 return Err(too_many_versions(CLUSTER_STORE, next.number_max));
             }
+            check_memory(&self.raft).await?;
 
             // Check the type in every attempt, because another key may have taken the name.
             if next.signing_type != generated_for {

@@ -27,6 +27,7 @@ use crate::error::{
 };
 use crate::external::coordinated_keystore::CoordinatedKeyStore;
 use crate::keys::keystore::RaftKeyStore;
+use crate::keys::memory::check_memory_for_new_key;
 use crate::replica::Replica;
 
 /// Maximum number of attempts of a request. An attempt is repeated if the keys moved while it ran.
@@ -69,6 +70,11 @@ impl<R: Replica> MigratableKeyStore<R> {
     ) -> Result<ChangeOutcome, StoreError> {
         for _ in 0..LOCATION_ATTEMPTS_MAX {
             let place = self.place();
+            // Check before the first write, because the second one must not be refused.
+            if matches!(place, KeyLocation::Migrating(_)) {
+                check_memory_for_new_key(&self.replica, self, command).await?;
+            }
+
             match self.store(place).change(command).await {
                 // Retry: this node has already applied the log entry that moved the keys.
                 Err(error) if is_wrong_key_location(&error) => {}

@@ -17,6 +17,7 @@ use super::read::metadata_of;
 use super::write::secret_record;
 use super::{SecretError, SecretStore, check_limits};
 use crate::keys::keystore::SEAL_ATTEMPTS_MAX;
+use crate::keys::memory::check_local_memory;
 use crate::keys::versions::seal_version;
 use crate::replica::Replica;
 
@@ -53,6 +54,8 @@ impl<R: Replica> SecretStore<R> {
                 Some(_) if is_dry_run => return Ok(false),
                 Some(op) => op,
             };
+            check_local_memory(&self.0.raft)?;
+
             match self.0.raft.propose(id, op).await {
                 Ok(_) => return Ok(false),
                 Err(ProposeError::Rejected(Rejection::Exists | Rejection::WrongEpoch)) => {}

@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::read::stage_of;
 use super::{SecretError, SecretStore, check_limits};
+use crate::keys::memory::check_local_memory;
 use crate::keys::versions::seal_version;
 use crate::replica::Replica;
 
@@ -74,6 +75,8 @@ impl<R: Replica> SecretStore<R> {
         // Each attempt needs its own ID, because the state remembers rejections.
         let id = request_id()?;
         let (op, version) = self.with_state(|state| self.write_op(state, id, name, write))?;
+        check_local_memory(&self.0.raft)?;
+
         let secret = match op {
             Op::AddVersion { key, .. } => Some(key),
             _ => None,

@@ -9,6 +9,15 @@ use keswick_keystore::versions::StoredKey;
 
 use super::handle::LoadError;
 
+/// Memory of a cached key's name, creator and first version, beyond the size of its type.
+const KEY_HEAP_BYTES: usize = 384;
+
+/// Memory of each later version of an encryption key.
+const VERSION_BYTES: usize = 256;
+
+/// Memory of each version of a signing key, for the largest type.
+const SIGNING_VERSION_BYTES: usize = 8 << 10;
+
 /// A decrypted key and its cache metadata.
 pub struct CachedKey {
     key: AnyKey,
@@ -71,6 +80,16 @@ impl CachedKey {
     /// Returns the decrypted key.
     pub fn key(&self) -> &AnyKey {
         &self.key
+    }
+
+    /// Returns an estimate of the memory that this entry takes in the cache.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let later = self.marks.later.len();
+        let versions = match self.key {
+            AnyKey::Encryption(_) => later * VERSION_BYTES,
+            AnyKey::Signing(_) => (later + 1) * SIGNING_VERSION_BYTES,
+        };
+        size_of::<Self>() + KEY_HEAP_BYTES + versions
     }
 
     pub(super) fn generation(&self) -> u64 {

@@ -167,6 +167,12 @@ impl KeyCache {
         }
     }
 
+    /// Sets the memory that the cached keys may take. May read every entry, so call it on a thread
+    /// that may block.
+    pub fn limit_memory(&self, bytes: usize) {
+        self.shared.map.limit_memory(bytes);
+    }
+
     /// Calls `f` with the key `name`, or returns `None` if it is not cached. Counts a hit or a
     /// miss.
     ///

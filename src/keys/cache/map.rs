@@ -3,7 +3,9 @@
 //! Hot path: readers take no lock and allocate nothing. Writes to one name must not overlap, so
 //! callers of [`KeyMap::insert`] and [`KeyMap::remove`] hold a lock.
 
+use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use papaya::{Guard, HashMap};
 
@@ -15,10 +17,44 @@ const EVICTION_SCAN: usize = 1024;
 /// Maximum number of entries to evict when inserting into a full map.
 const EVICTION_BATCH: usize = 64;
 
-/// Map from names to cached keys, with a fixed capacity.
+/// Map from names to cached keys, with limits on their number and their memory.
 pub(super) struct KeyMap {
-    entries: HashMap<Box<str>, Arc<CachedKey>>,
+    entries: HashMap<Box<str>, CountedKey>,
     capacity: usize,
+    /// Estimated memory of all entries.
+    bytes: Arc<AtomicUsize>,
+    bytes_max: AtomicUsize,
+}
+
+/// A key whose memory is part of `total_bytes` until this value is dropped.
+struct CountedKey {
+    key: Arc<CachedKey>,
+    total_bytes: Arc<AtomicUsize>,
+}
+
+impl CountedKey {
+    fn new(key: Arc<CachedKey>, total_bytes: &Arc<AtomicUsize>) -> Self {
+        total_bytes.fetch_add(key.memory_bytes(), Ordering::Relaxed);
+        Self {
+            key,
+            total_bytes: Arc::clone(total_bytes),
+        }
+    }
+}
+
+impl Deref for CountedKey {
+    type Target = Arc<CachedKey>;
+
+    fn deref(&self) -> &Arc<CachedKey> {
+        &self.key
+    }
+}
+
+impl Drop for CountedKey {
+    fn drop(&mut self) {
+        let bytes = self.key.memory_bytes();
+        self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
 }
 
 impl KeyMap {
@@ -27,6 +63,17 @@ impl KeyMap {
         Self {
             entries: HashMap::new(),
             capacity,
+            bytes: Arc::default(),
+            bytes_max: AtomicUsize::new(usize::MAX),
+        }
+    }
+
+    /// Sets the memory that the keys may take. Drops unused keys if they take clearly more.
+    pub(super) fn limit_memory(&self, bytes_max: usize) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
+        // Allow an eighth more, because an insertion into a full map may evict a smaller key.
+        if self.bytes.load(Ordering::Relaxed) / 9 > bytes_max / 8 {
+            self.drop_unused();
         }
     }
 
@@ -63,10 +110,14 @@ impl KeyMap {
     pub(super) fn insert(&self, name: &str, entry: Arc<CachedKey>) {
         let guard = self.entries.guard();
         let is_new = !self.entries.contains_key(name, &guard);
-        if is_new && self.entries.len() >= self.capacity && !self.evict_unused(&guard) {
+        let bytes = self.bytes.load(Ordering::Relaxed) + entry.memory_bytes();
+        let is_full =
+            self.entries.len() >= self.capacity || bytes > self.bytes_max.load(Ordering::Relaxed);
+        if is_new && is_full && !self.evict_unused(&guard) {
             return;
         }
 
+        let entry = CountedKey::new(entry, &self.bytes);
         self.entries.insert(name.into(), entry, &guard);
         guard.flush();
     }
@@ -220,6 +271,23 @@ mod tests {
             drop_key(&map);
             assert!(key.upgrade().is_none());
         }
+    }
+
+    #[test]
+    fn the_keys_stay_within_their_memory_and_follow_a_lower_limit() {
+        let map = KeyMap::new(1000);
+        map.limit_memory(100 * entry(0).memory_bytes());
+        for number in 0..500 {
+            map.insert(&number.to_string(), entry(0));
+            assert!(map.len() <= 100);
+        }
+        map.insert("busy", entry(0));
+
+        for _ in 0..2 {
+            assert!(has(&map, "busy"));
+            map.limit_memory(10 * entry(0).memory_bytes());
+        }
+        assert!(has(&map, "busy") && map.len() <= 11);
     }
 
     #[test]

@@ -225,7 +225,7 @@ async fn ensure_key(
     created_by: &str,
 ) -> Result<(), EnsureKeyCause> {
     let value = KeyVersion::generate_encoded(created_by)?;
-    let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Generated));
+    let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Predefined));
 
     let created = tokio::time::timeout(STORE_CALL_TIMEOUT, store.change(&command)).await;
     match created.map_err(|_elapsed| EnsureKeyCause::NoAnswer)? {

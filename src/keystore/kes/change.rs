@@ -31,7 +31,7 @@ impl KesStore {
         let (operation, body) = match command.change {
             // Don't retry a create after a lost response: this server couldn't tell whether its own
             // first attempt created the key.
-            Change::Create(_, KeyOrigin::Generated) => {
+            Change::Create(_, KeyOrigin::Generated | KeyOrigin::Predefined) => {
                 let request = Request::new(Method::POST, path("create", name));
                 return self
                     .send_expecting_ok(request, "create a key")

@@ -1,6 +1,7 @@
 //! What this node knows about the other members, and how it asks them.
 
 pub(crate) mod keystore_probe;
+pub(crate) mod memory;
 pub(crate) mod probes;
 pub(crate) mod records;
 pub(crate) mod reports;
@@ -32,6 +33,8 @@ pub struct Members {
     pub(crate) can_migrate: Published<bool>,
     /// This node's part in writing scheduled snapshot files.
     pub(crate) snapshot_status: Published<Option<SnapshotStatus>>,
+    /// Bytes of memory that this node may use, or `None` if it knows of no limit.
+    pub(crate) memory_limit: Published<Option<u64>>,
     last_reports: LastReports,
     pub(crate) round_trips: Published<RoundTrips>,
     reported_pauses: Published<ReportedPauses>,
@@ -52,6 +55,7 @@ impl Members {
             dialer,
             can_migrate,
             snapshot_status: Published::new(None),
+            memory_limit: Published::new(None),
             last_reports: LastReports::default(),
             round_trips: Published::new(RoundTrips::default()),
             reported_pauses: Published::new(ReportedPauses::default()),

@@ -42,6 +42,8 @@ pub(crate) struct LastReport {
     pub(crate) clean_epoch: Option<Epoch>,
     /// Whether the member's disk was too full to accept changes.
     pub(crate) is_disk_full: bool,
+    /// Bytes of memory that the member may use, or `None` if it has reported no limit.
+    pub(crate) memory_limit: Option<u64>,
 }
 
 /// The last report of each member that has responded since this node started.
@@ -59,6 +61,7 @@ impl LastReports {
             applied: status.applied,
             clean_epoch: status.clean_epoch,
             is_disk_full: status.is_disk_full,
+            memory_limit: status.memory_limit,
         };
         self.lock().insert(status.id, report);
     }

@@ -44,6 +44,10 @@ pub struct ClusterStats {
     pub backups: Option<SnapshotStats>,
     /// Whether the cluster stores the keys itself, and uses no external keystore.
     pub stores_keys: bool,
+    /// Memory that each member needs for a start or a snapshot.
+    pub needed_memory_bytes: u64,
+    /// Smallest memory limit that a member has reported, if any.
+    pub memory_limit_bytes: Option<u64>,
     /// Time until this node stops serving keys. `None` if it has a quorum, or needs none to serve
     /// keys.
     pub reads_left: Option<Duration>,
@@ -186,6 +190,20 @@ impl ClusterStats {
             "kes_cluster_keys",
             "Number of keys that the cluster stores.",
             self.keys as f64,
+        );
+        families.gauge(
+            "kes_cluster_memory_needed_bytes",
+            "Memory that each member needs for a start or a snapshot.",
+            self.needed_memory_bytes as f64,
+        );
+        families.gauges(
+            "kes_cluster_memory_limit_bytes",
+            "Smallest memory limit that a member has reported.",
+            |family| {
+                if let Some(bytes) = self.memory_limit_bytes {
+                    family.add(&[], bytes as f64);
+                }
+            },
         );
         families.gauge(
             "kes_cluster_root_keys_available",

@@ -62,6 +62,8 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
         has_root_keys: true,
         keys: 7,
         stores_keys: true,
+        needed_memory_bytes: 300 << 20,
+        memory_limit_bytes: Some(1 << 30),
         reads_left: Some(Duration::from_secs(200)),
         site_lags: vec![("west".to_owned(), 70)],
         storage: StorageStats {

@@ -389,6 +389,7 @@ fn description(
             expects_cluster: answer.expects_cluster,
             rejects_leader: answer.rejects_leader,
             other_copies: answer.other_copies,
+            memory_limit: answer.memory_limit,
             has_left: answer.has_left,
             has_quorum: answer.has_quorum,
             process_id: answer.process_id,
@@ -453,6 +454,7 @@ mod tests {
             expects_cluster: true,
             rejects_leader: true,
             other_copies: Vec::new(),
+            memory_limit: None,
             raise_level_after_seconds: 6,
         };
         let described = description(answer(7), 7).expect("a description");

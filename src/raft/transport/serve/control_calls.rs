@@ -69,6 +69,7 @@ impl ControlService for NodeServer {
             expects_cluster: description.expects_cluster,
             rejects_leader: description.rejects_leader,
             other_copies: description.other_copies,
+            memory_limit: description.memory_limit,
             has_left: description.has_left,
             has_quorum: description.has_quorum,
             process_id: description.process_id,

@@ -140,6 +140,7 @@ impl ControlRpc for StubControlService {
                 expects_cluster: false,
                 rejects_leader: false,
                 other_copies: Vec::new(),
+                memory_limit: None,
                 has_left: false,
                 has_quorum: false,
                 process_id: None,

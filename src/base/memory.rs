@@ -1,0 +1,131 @@
+//! Predicts the peak of a server's memory, and divides the rest of its limit into budgets.
+//!
+//! `state_bytes` is the most memory that a cluster's replicated state takes on a node. It is 0 for
+//! a server that is not part of a cluster.
+
+#[cfg(debug_assertions)]
+use std::sync::OnceLock;
+
+use crate::os::system;
+
+const MIB: u64 = 1 << 20;
+
+/// Memory of a server without keys and clients.
+const IDLE_BYTES: u64 = 24 * MIB;
+
+/// Most memory for the caches of the database, for log entries in flight, and for freed memory
+/// that the allocator keeps.
+const CACHE_BYTES_MAX: u64 = 104 * MIB;
+
+/// Memory that a full cluster leaves for requests, connections and the key cache. A cluster whose
+/// state is smaller than twice this amount leaves half the size of its state.
+const SERVING_BYTES: u64 = 64 * MIB;
+
+/// Smallest sum of the budgets. It applies even if the predicted peak exceeds the limit.
+const SPARE_BYTES_MIN: u64 = 32 * MIB;
+
+/// Memory that is assumed for each open connection.
+const BYTES_PER_CONNECTION: u64 = 48 << 10;
+
+/// A limit that a test has set instead of the real one.
+#[cfg(debug_assertions)]
+static LIMIT_FOR_TESTS: OnceLock<u64> = OnceLock::new();
+
+/// Makes [`limit`] return `bytes`. Only the first call has an effect.
+#[cfg(debug_assertions)]
+pub fn override_limit_for_tests(bytes: u64) {
+    LIMIT_FOR_TESTS.get_or_init(|| bytes);
+}
+
+/// Returns the memory that this process may use, or `None` if no limit is known. The limit can
+/// change while the process runs.
+pub fn limit() -> Option<u64> {
+    #[cfg(debug_assertions)]
+    if let Some(bytes) = LIMIT_FOR_TESTS.get() {
+        return Some(*bytes);
+    }
+    system::memory_limit()
+}
+
+/// Returns the memory that a node needs for a start or a snapshot while it serves clients.
+pub fn needed_bytes(state_bytes: u64) -> u64 {
+    predicted_peak(state_bytes) + SERVING_BYTES.min(state_bytes / 2)
+}
+
+/// Returns the peak of a server that has no clients.
+fn predicted_peak(state_bytes: u64) -> u64 {
+    IDLE_BYTES + state_bytes + CACHE_BYTES_MAX.min(state_bytes)
+}
+
+/// What a server's memory limit leaves for its clients. Each user also has a fixed maximum.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemoryBudgets {
+    /// Bytes for all requests in flight, up to which large requests are accepted.
+    pub large_requests: usize,
+    /// Further bytes for small requests. Clients with a policy get as much again.
+    pub small_requests: usize,
+    /// Bytes for the buffers of unknown clients and of clients that don't read their responses.
+    pub connection_buffers: usize,
+    /// Number of open connections.
+    pub connections: usize,
+    /// Bytes for decrypted keys.
+    pub key_cache: usize,
+}
+
+impl MemoryBudgets {
+    /// Divides the memory that `limit` leaves beside the predicted peak.
+    ///
+    /// With a small state, each budget may take all of that memory, so that no request is refused
+    /// that would fit. As the state grows, the budgets shrink to shares that fit together.
+    pub fn within(limit: Option<u64>, state_bytes: u64) -> Self {
+        let limit = limit.unwrap_or(u64::MAX);
+        let spare = limit.saturating_sub(predicted_peak(state_bytes));
+        let spare = spare.max(SPARE_BYTES_MIN);
+        let unshared = limit.saturating_sub(IDLE_BYTES + 4 * state_bytes);
+
+        let share = |sixteenths: u64| (spare / 16 * sixteenths).max(unshared);
+        let to_size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        Self {
+            large_requests: to_size(share(4)),
+            small_requests: to_size(spare / 16),
+            connection_buffers: to_size(share(2)),
+            connections: to_size(share(5) / BYTES_PER_CONNECTION),
+            key_cache: to_size(share(3)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_budgets_of_a_large_state_fit_beside_its_peak() {
+        let limit = 1024 * MIB;
+        let states = (256..).map(|mebibytes| mebibytes * MIB);
+        let accepted = Vec::from_iter(states.take_while(|state| needed_bytes(*state) <= limit));
+        assert!(accepted.len() > 500);
+
+        for state in accepted {
+            let budgets = MemoryBudgets::within(Some(limit), state);
+            let requests = budgets.large_requests + 2 * budgets.small_requests;
+            let bytes = requests + budgets.connection_buffers + budgets.key_cache;
+            let connections = budgets.connections as u64 * BYTES_PER_CONNECTION;
+            assert!(predicted_peak(state) + bytes as u64 + connections <= limit);
+            assert!(budgets.large_requests >= 16 << 20 && budgets.connections >= 400);
+        }
+    }
+
+    #[test]
+    fn a_small_state_leaves_each_budget_nearly_the_whole_limit() {
+        let budgets = MemoryBudgets::within(Some(256 * MIB), MIB);
+        assert!(budgets.large_requests >= 220 << 20 && budgets.connections >= 4000);
+        assert!(needed_bytes(MIB) < 32 * MIB);
+    }
+
+    #[test]
+    fn a_state_that_exceeds_the_limit_leaves_enough_for_requests() {
+        let budgets = MemoryBudgets::within(Some(256 * MIB), 1024 * MIB);
+        assert!(budgets.large_requests >= 8 << 20 && budgets.connections >= 200);
+    }
+}
