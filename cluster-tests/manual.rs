@@ -70,6 +70,16 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "needs MinIO: cluster-tests/rigs/object-store/manual.sh",
     ),
     (
+        "repair/stores.md",
+        "",
+        "needs MinIO: cluster-tests/rigs/object-store/inspection.py",
+    ),
+    (
+        "use/keys.md",
+        "kes key ls --deleted --json",
+        "needs jq and many keys: cluster-tests/rigs/object-store/memory.py",
+    ),
+    (
         "operate/backup.md",
         "kes cluster snapshot ls --config",
         "needs MinIO: cluster-tests/rigs/object-store/snapshots.sh",

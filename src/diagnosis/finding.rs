@@ -1,5 +1,6 @@
 //! One result of a diagnosis.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use serde::Serialize;
@@ -18,7 +19,7 @@ pub enum Severity {
 
 impl Severity {
     /// Returns `Critical` if `is_critical` is set, and `Warning` otherwise.
-    pub(crate) fn critical_if(is_critical: bool) -> Self {
+    pub fn critical_if(is_critical: bool) -> Self {
         match is_critical {
             true => Self::Critical,
             false => Self::Warning,
@@ -43,10 +44,25 @@ pub struct Finding {
     /// Names of the affected keys.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub keys: BTreeSet<String>,
+    /// Name of the affected bucket of an object store, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<String>,
+    /// Some of the affected objects in that bucket.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub objects: Vec<AffectedObject>,
     /// What was found.
     pub message: String,
     /// The next step, or the section of the manual that describes it.
-    pub action: &'static str,
+    pub action: Cow<'static, str>,
+}
+
+/// One version of an object in a store.
+#[derive(Clone, Debug, Serialize)]
+pub struct AffectedObject {
+    /// Name of the object.
+    pub name: String,
+    /// ID of the version, or `None` for a current version that has no ID.
+    pub version: Option<String>,
 }
 
 impl Finding {
@@ -55,7 +71,7 @@ impl Finding {
         severity: Severity,
         code: &'static str,
         message: impl Into<String>,
-        action: &'static str,
+        action: impl Into<Cow<'static, str>>,
     ) -> Self {
         Self {
             severity,
@@ -63,8 +79,10 @@ impl Finding {
             nodes: BTreeSet::new(),
             client: None,
             keys: BTreeSet::new(),
+            bucket: None,
+            objects: Vec::new(),
             message: message.into(),
-            action,
+            action: action.into(),
         }
     }
 

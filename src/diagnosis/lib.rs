@@ -20,7 +20,7 @@ mod snapshots;
 mod tests;
 
 pub use cluster::differing_settings;
-pub use finding::{Finding, Severity};
+pub use finding::{AffectedObject, Finding, Severity};
 pub use observations::{Observations, SurveyFailure};
 pub use sites::risk_of_voter_sites;
 pub use snapshots::KeyBackup;

@@ -73,7 +73,8 @@ fn with_full_disks(finding: Finding, phase: Phase, disks: &[&str]) -> Finding {
             disks.join(", ")
         ),
         action: "free space on these disks, and the node resumes by itself; see 'A full disk' in \
-                 repair/recovery.md",
+                 repair/recovery.md"
+            .into(),
         ..finding
     }
 }

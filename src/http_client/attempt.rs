@@ -10,7 +10,7 @@ use keswick_crypto::tls::error_text::{cause_text, is_tls_mismatch};
 use keswick_resolver::Resolver;
 use keswick_telemetry::traces::{child_span, context_of};
 use reqwest::{Client, Response, Url};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 use zeroize::Zeroizing;
@@ -78,7 +78,7 @@ impl HttpClient {
             response = self.send_to(&next, request, client).await?;
         }
 
-        let answer = read(response, request.answer_bytes_max).await?;
+        let answer = read(response, request).await?;
         Ok(RemoteResponse {
             status: (self.settings.status_of)(&answer),
             asked: request.label(),
@@ -202,29 +202,28 @@ fn record_status(span: &Span, status: Option<StatusCode>) {
     }
 }
 
-async fn read(mut response: Response, limit: usize) -> Result<RemoteResponse, RemoteError> {
-    let url = response.url().clone();
+async fn read(mut response: Response, request: &Request) -> Result<RemoteResponse, RemoteError> {
+    let limit = request.answer_bytes_max;
     let announced = response
         .content_length()
         .and_then(|length| usize::try_from(length).ok());
-    let too_large = || RemoteError::TooLarge {
-        origin: origin(&url),
-        limit,
-    };
-    if announced.is_some_and(|length| length > limit) {
-        return Err(too_large());
-    }
+    let mut body = Zeroizing::new(Vec::with_capacity(announced.unwrap_or(CAPACITY).min(limit)));
 
-    let mut body = Zeroizing::new(Vec::with_capacity(announced.unwrap_or(CAPACITY)));
-    while let Some(chunk) = response
-        .chunk()
-        .await
-        .map_err(|error| convert_reqwest_error(&url, &error))?
-    {
-        if body.len() + chunk.len() > limit {
-            return Err(too_large());
+    let is_acceptable = match request.partial_read {
+        Some(time) => {
+            if let Ok(ended) = timeout(time, read_body(&mut response, &mut body, limit)).await {
+                ended?;
+            }
+            true
         }
-        secret::append(&mut body, &chunk);
+        None => {
+            announced.is_none_or(|length| length <= limit)
+                && read_body(&mut response, &mut body, limit).await?
+        }
+    };
+    if !is_acceptable {
+        let origin = origin(response.url());
+        return Err(RemoteError::TooLarge { origin, limit });
     }
 
     Ok(RemoteResponse {
@@ -234,6 +233,27 @@ async fn read(mut response: Response, limit: usize) -> Result<RemoteResponse, Re
         asked: String::new(),
         may_have_been_done: false,
     })
+}
+
+/// Appends up to `limit` bytes of the response to `body`. Returns whether that was all of them.
+async fn read_body(
+    response: &mut Response,
+    body: &mut Zeroizing<Vec<u8>>,
+    limit: usize,
+) -> Result<bool, RemoteError> {
+    loop {
+        let chunk = response.chunk().await;
+        let Some(chunk) = chunk.map_err(|error| convert_reqwest_error(response.url(), &error))?
+        else {
+            return Ok(true);
+        };
+
+        let fitting = chunk.len().min(limit - body.len());
+        secret::append(body, &chunk[..fitting]);
+        if fitting < chunk.len() {
+            return Ok(false);
+        }
+    }
 }
 
 /// Converts a reqwest error, using the message of its root cause. The outer errors only repeat the

@@ -1,5 +1,7 @@
 //! An HTTP request to a remote service, independent of the address that will receive it.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method};
@@ -35,6 +37,8 @@ pub struct Request {
     pub(crate) body: Option<Bytes>,
     pub(crate) repeat: RetryPolicy,
     pub(crate) answer_bytes_max: usize,
+    /// How long the start of the response body is read, or `None` if the whole body is needed.
+    pub(crate) partial_read: Option<Duration>,
     /// Whether a single attempt may use the whole request timeout.
     pub(crate) takes_long: bool,
     /// Whether the request changes nothing.
@@ -59,6 +63,7 @@ impl Request {
             body: None,
             repeat,
             answer_bytes_max: REMOTE_RESPONSE_BYTES_MAX,
+            partial_read: None,
             takes_long: false,
         }
     }
@@ -106,6 +111,15 @@ impl Request {
     pub fn response_bytes_max(self, answer_bytes_max: usize) -> Self {
         Self {
             answer_bytes_max,
+            ..self
+        }
+    }
+
+    /// Reads only the part of the response body that arrives within `time`, and that fits into the
+    /// maximum size. For a stream that never ends, or a body of which the start suffices.
+    pub fn with_partial_read(self, time: Duration) -> Self {
+        Self {
+            partial_read: Some(time),
             ..self
         }
     }

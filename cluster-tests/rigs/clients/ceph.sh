@@ -318,6 +318,16 @@ other=$key
 create_bucket orders
 encrypt "$key" small-0
 
+step "kes diagnose reads all objects, and finds the plain one whose name ends a page"
+diagnose_store() { AWS_ACCESS_KEY_ID=access AWS_SECRET_ACCESS_KEY=secret "$kes" diagnose --store "http://$gateway/$1" --all-objects; }
+if [ "$mode" != kv ]; then
+    prints '^orders  *2  *encrypted' diagnose_store orders
+    s3 PUT plain
+    s3 PUT 'plain/[000-998]' --data-binary '' --parallel
+    for name in 'x%20y%2B%2541' z; do s3 PUT "plain/$name" --data-binary text; done
+    rejects 'plain text in 2 of 1001 objects' diagnose_store plain
+fi
+
 for round in 1 2 3; do
     step "the same gateway process reads all objects after its node was frozen and killed, round $round"
     kill_node_during_requests

@@ -17,6 +17,7 @@ while sleep 0.5; do "$kes" key rotate objects >/dev/null || true; done &
 # Clears the environment, because SeaweedFS and boto3 would use the caller's settings. The limit guards against hangs.
 check() { # KEY SETTING=VALUE...
     env -i PATH="$PATH" HOME="$work" SSL_CERT_FILE="$SSL_CERT_FILE" AWS_EC2_METADATA_DISABLED=true \
+        KES="$kes" KES_SERVER="$second" KES_API_KEY="$KES_API_KEY" \
         timeout --foreground 900 "$python" -B cluster-tests/rigs/clients/python/seaweedfs.py "$weed" "$@"
 }
 check objects type=openbao address="$second" token="$KES_API_KEY" transit_path=transit ca_cert="$SSL_CERT_FILE"

@@ -23,6 +23,7 @@ from hosts import Hosts
 from machines import Cluster, attempt, shell, succeeds, workspace
 from move import AT_KES, KES_URL, PAGES, OldKes, block, linked_commands, start_vault, until_complete
 from processes import wait_for
+from store import assert_readable
 
 MANUAL_BLOCKS = Path(__file__).resolve().parents[1] / "common/manual-blocks.sh"
 SIDECAR_URL = "https://127.0.0.1:7370"
@@ -106,8 +107,8 @@ class Site:
 
     def endpoints(self) -> list[str]:
         """Runs the check after a restart, and returns the key server that it shows for each server."""
-        output = shell(commands("Restart MinIO", 2))
-        assert output.count("✔") == 2, output
+        output = attempt(commands("Restart MinIO", 2)).stdout
+        assert_readable(output)
         return re.findall(r"^\S+\tonline\t\d*\t(.*)", output, re.MULTILINE)
 
     def restart(self, endpoint: str = SIDECAR_URL) -> None:
@@ -323,8 +324,9 @@ def restore(site: Site) -> None:
     init, load = (re.sub(r"/mnt/backup/\S+", "backup", commands("Restore a snapshot", number, "operate/restore.md")) for number in (1, 2))
     shell(init)
     site.cluster.boot()
-    shell(load + commands("After a repair, restart MinIO"))
+    shell(load + commands("After a repair, restart MinIO", 1))
     site.restart()
+    assert_readable(attempt(commands("After a repair, restart MinIO", 2)).stdout)
 
 
 # Procedures that begin with their own store.

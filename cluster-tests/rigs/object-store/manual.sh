@@ -106,7 +106,7 @@ set_up_for_production() {
     for step in 1 2 3; do production_step "$step"; done
     start_store
     create_buckets
-    for step in 4 5 6; do production_step "$step"; done
+    for step in 4 5 6 7; do production_step "$step"; done
     check_production minio-default
 }
 

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from control_group import MemoryGroup
+from distributed import commands
 from exhaustion import findings, key_name, start_cluster
 from flood import Call, Flood
 from machines import Cluster, Machine, attempt, shell, succeeds, workspace
@@ -230,8 +231,8 @@ def full(nodes: LimitedCluster) -> None:
 
 def loop(nodes: LimitedCluster, kind: str) -> None:
     """Repeats one kind of request until the cluster is full. Then a purge must lift the refusal."""
-    names = [scattered_name(number) for number in range(2000)]
-    nodes.send(itertools.islice(nodes.creates(0), len(names)))
+    names = [f"tmp-{number}" for number in range(2000)]
+    nodes.send(Call("POST", f"/v1/key/create/{name}") for name in names)
 
     def create_and_delete(start: int) -> list[Iterator[Call]]:
         deletes = (Call("DELETE", f"/v1/key/delete/{scattered_name(number)}") for number in range(start, start + 2000))
@@ -239,9 +240,9 @@ def loop(nodes: LimitedCluster, kind: str) -> None:
 
     rotations = (Call("POST", f"/v1/key/rotate/{name}") for name in itertools.cycle(names))
     rounds = {
-        "creates": in_rounds(nodes.creates(len(names)), 2000),
+        "creates": in_rounds(nodes.creates(0), 2000),
         "rotations": in_rounds(rotations, 2000),
-        "deletions": map(create_and_delete, itertools.count(len(names), 2000)),
+        "deletions": map(create_and_delete, itertools.count(0, 2000)),
         "secrets": in_rounds(nodes.secrets(0), 200),
     }
     count, error = nodes.fill(rounds[kind], streams=30)
@@ -253,14 +254,14 @@ def loop(nodes: LimitedCluster, kind: str) -> None:
     nodes.until_saved()
 
     # Requests that were in flight at the limit have exceeded it, so one purge may not suffice.
-    nodes.send(Call("DELETE", f"/v1/key/delete/{name}") for name in names)
-    assert REFUSAL in attempt("kes key create another").stderr
-    purge = "xargs -P 64 -n 1 kes key purge --yes"
     if kind == "secrets":
         nodes.send(Call("DELETE", f"/v1/secret/metadata/s{number}", nodes.token) for number in range(128))
         purge = "seq -f secret/s%g 0 127 | xargs -P 64 -n 1 kes kv purge --yes"
     else:
-        purge = f"printf '%s\\n' {' '.join(names[:640])} | {purge}"
+        nodes.send(Call("DELETE", f"/v1/key/delete/{name}") for name in names[:256])
+        purge = commands("Purge many keys", page="use/keys.md")
+
+    assert REFUSAL in attempt("kes key create another").stderr
     measure(nodes, "purges", lambda: shell(purge))
     shell("kes key create another")
 

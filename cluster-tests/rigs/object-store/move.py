@@ -14,7 +14,7 @@ from pathlib import Path
 
 from machines import OWN_ADDRESS, Cluster, Service, attempt, shell, succeeds, workspace
 from processes import wait_for
-from store import AT_SIDECAR, Load, Store, request
+from store import AT_SIDECAR, Load, Store, assert_readable, request
 
 PAGES = Path(__file__).resolve().parents[3] / "src/docs"
 VAULT_URL = f"http://{OWN_ADDRESS}:8200"
@@ -114,8 +114,9 @@ class Move:
     def restart_minio(self, settings: str) -> None:
         self.store.settings = settings
         assert self.store.restart(), "MinIO has exited"
-        status = shell(block("mc ready store", "deploy/minio.md"))
-        assert "minio-key" in status and status.count("✔") == 2, status
+        status = attempt(("" if Path("kes-cluster").exists() else AT_KES) + block("mc ready store", "deploy/minio.md")).stdout
+        assert "minio-key" in status, status
+        assert_readable(status)
         self.store.check()
 
     def set_rules(self) -> None:

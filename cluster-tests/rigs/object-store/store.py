@@ -2,6 +2,7 @@
 
 import http.client
 import os
+import re
 import threading
 import time
 import uuid
@@ -52,6 +53,13 @@ def is_healthy(port: int) -> bool:
     return False
 
 
+def assert_readable(diagnosis: str) -> None:
+    """Checks the output of `kes diagnose --store` for a MinIO that may have plain text, and may lack rules and protection."""
+    problems = re.findall(r"^(?:critical|warning) +(.*)", diagnosis, re.MULTILINE)
+    assert "MinIO uses the key server" in diagnosis, diagnosis
+    assert all(re.search("plain text|not protected", problem) for problem in problems), diagnosis
+
+
 class Sidecar(Service):
     """Grants MinIO access through a sidecar, and runs that sidecar."""
 
@@ -93,6 +101,11 @@ class Store:
 
     def start(self) -> bool:
         """Starts the processes that don't run, as a service manager does. Returns False if one exits."""
+        self.start_processes()
+        wait_for("MinIO to start or exit", lambda: self.has_exited() or all(map(is_healthy, self.processes)))
+        return not self.has_exited()
+
+    def start_processes(self) -> None:
         disks = [f"http://{OWN_ADDRESS}:{port}$PWD/disk{port}" for port in self.processes]
         for port, process in self.processes.items():
             if not process.is_running():
@@ -101,9 +114,6 @@ class Store:
                     export MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=test-password
                     . ./{self.settings}
                     exec minio server --address :{port} {" ".join(disks) if len(disks) > 1 else f"disk{port}"}""")
-
-        wait_for("MinIO to start or exit", lambda: self.has_exited() or all(map(is_healthy, self.processes)))
-        return not self.has_exited()
 
     def has_exited(self) -> bool:
         return not all(process.is_running() for process in self.processes.values())

@@ -17,7 +17,9 @@ use crate::args::flags::{ColorFlag, ConnectionFlags, DirectoryFlag};
                   too.\n\n\
                   Examples:\n    $ kes diagnose\n    \
                   $ kes cluster diagnose --server node1:7373,node2:7373,node3:7373 --bundle \
-                  support.tar"
+                  support.tar\n    \
+                  $ kes diagnose --store myminio\n    \
+                  $ kes diagnose --store myminio/invoices --all-objects --out problems.jsonl"
 )]
 pub(crate) struct DiagnoseArgs {
     /// Also write a tar archive for a support request, without secrets
@@ -26,6 +28,24 @@ pub(crate) struct DiagnoseArgs {
     /// Examine the sidecar that runs on this host with this directory
     #[arg(long, value_name = "DIR", conflicts_with_all = ["bundle", "server", "path"])]
     pub(crate) sidecar: Option<PathBuf>,
+    /// Examine an object store instead: an alias of mc or a URL, optionally with /BUCKET/PREFIX
+    #[arg(long, value_name = "STORE", conflicts_with_all = ["bundle", "sidecar", "path"])]
+    pub(crate) store: Option<String>,
+    /// With '--store', read one byte of every version of every object, instead of a sample
+    #[arg(long, requires = "store")]
+    pub(crate) all_objects: bool,
+    /// With '--store', the number of parallel requests, from 1 to 256
+    #[arg(
+        long,
+        value_name = "N",
+        default_value = "16",
+        requires = "store",
+        value_parser = clap::value_parser!(u16).range(1..=256)
+    )]
+    pub(crate) parallel: u16,
+    /// With '--all-objects', write each object that has a problem to this new file, as JSON lines
+    #[arg(short, long, value_name = "FILE", requires = "all_objects")]
+    pub(crate) out: Option<PathBuf>,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,

@@ -3,6 +3,8 @@
 pub(crate) mod args;
 pub(crate) mod bundle;
 mod sidecar;
+#[cfg(feature = "aws")]
+mod store;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,6 +12,7 @@ use std::time::Duration;
 use keswick_api::resources::certificate_facts;
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::quote;
 use keswick_client::ClientError;
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
 use keswick_deployment::directory::comparison::Comparison;
@@ -18,6 +21,8 @@ use keswick_wire::diagnosis::CertificateFacts;
 use serde::Serialize;
 use tokio::time::timeout;
 
+#[cfg(feature = "aws")]
+use self::store::run as diagnose_store;
 use super::access::default_keys::DefaultKeys;
 use super::args::positional::Arguments;
 use super::args::{DiagnoseArgs, When};
@@ -40,6 +45,10 @@ struct Diagnosis {
 /// Runs the diagnosis. `command` is its name in usage errors.
 pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failure> {
     Arguments::new(command, &args.rest).finish()?;
+    if let Some(store) = &args.store {
+        return diagnose_store(store, args).await;
+    }
+
     let connection = match &args.sidecar {
         Some(directory) => access::sidecar::connect(directory)?,
         None => connect::connect(&args.connection)?,
@@ -92,13 +101,8 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     {
         findings.extend(comparison.findings());
     }
-    findings.sort_by_key(|finding| finding.severity);
 
-    let ok = findings
-        .iter()
-        .all(|finding| finding.severity == Severity::Note);
-    let diagnosis = Diagnosis { ok, findings };
-
+    let diagnosis = Diagnosis::new(findings);
     let output = Output::detect().with_color(args.color.color);
     match args.json {
         true => output.print_json(&diagnosis, true)?,
@@ -118,7 +122,13 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         bundle::write(path, summaries, &observed)?;
     }
 
-    ok.then_some(()).ok_or(Failure::NotReady)
+    diagnosis.result()
+}
+
+#[cfg(not(feature = "aws"))]
+fn diagnose_store(_: &str, _: &DiagnoseArgs) -> std::future::Ready<Result<(), Failure>> {
+    let problem = "'--store' needs a program that was built with the feature 'aws'";
+    std::future::ready(Err(Failure::Refused(problem.to_owned())))
 }
 
 pub(crate) fn survey_failure(error: ClientError) -> SurveyFailure {
@@ -131,6 +141,20 @@ pub(crate) fn survey_failure(error: ClientError) -> SurveyFailure {
 }
 
 impl Diagnosis {
+    fn new(mut findings: Vec<Finding>) -> Self {
+        findings.sort_by_key(|finding| finding.severity);
+        let is_note = |finding: &Finding| finding.severity == Severity::Note;
+        Self {
+            ok: findings.iter().all(is_note),
+            findings,
+        }
+    }
+
+    /// Returns the result that sets the exit code.
+    fn result(&self) -> Result<(), Failure> {
+        self.ok.then_some(()).ok_or(Failure::NotReady)
+    }
+
     fn to_text(&self, output: &Output) -> String {
         let verdict = self.ok.then(|| "No problems found\n".to_owned());
         let findings = self
@@ -150,20 +174,34 @@ fn finding_text(output: &Output, finding: &Finding) -> String {
 
     let list =
         |names: &BTreeSet<String>| Vec::from_iter(names.iter().map(String::as_str)).join(", ");
-    let headline = match finding.nodes.is_empty() {
-        true => &finding.message,
-        false => &format!("{}: {}", list(&finding.nodes), finding.message),
+    let headline = match finding
+        .bucket
+        .clone()
+        .unwrap_or_else(|| list(&finding.nodes))
+    {
+        subject if subject.is_empty() => finding.message.clone(),
+        subject => format!("{subject}: {}", finding.message),
     };
+    let objects = finding.objects.iter().map(|object| match &object.version {
+        Some(id) => ("Object", format!("{}, version {id}", quote(&object.name))),
+        None => ("Object", quote(&object.name)),
+    });
     let rows = [
-        ("Client", finding.client.as_deref().unwrap_or_default()),
-        ("Keys  ", &list(&finding.keys)),
-        ("Next  ", finding.action),
+        ("Client", finding.client.clone().unwrap_or_default()),
+        ("Keys  ", list(&finding.keys)),
     ];
+    let rows = rows
+        .into_iter()
+        .chain(objects)
+        .chain([("Next  ", finding.action.to_string())]);
 
-    let mut text = format!("{label}  {}\n", escape_for_display(headline));
-    for (name, value) in rows.iter().filter(|(_, value)| !value.is_empty()) {
+    let mut text = format!("{label}  {}\n", escape_for_display(&headline));
+    for (name, value) in rows.filter(|(_, value)| !value.is_empty()) {
         let name = output.paint(Style::FAINT, name);
-        text.push_str(&format!("          {name} {}\n", escape_for_display(value)));
+        text.push_str(&format!(
+            "          {name} {}\n",
+            escape_for_display(&value)
+        ));
     }
     text
 }

@@ -9,7 +9,7 @@ use crate::access::sidecar::configured_servers;
 
 /// Replaces the advice that only fits other servers.
 pub(super) fn adapt_advice(finding: &mut Finding) {
-    finding.action = match finding.code {
+    let action = match finding.code {
         "server_unreachable" => {
             "check that the sidecar runs. If the directory has a new API key, the sidecar still \
              serves the old one: restart sidecar and application together"
@@ -23,8 +23,9 @@ pub(super) fn adapt_advice(finding: &mut Finding) {
             "check the nodes and the firewall. For a wrong address or servers.crt, or after HTTP \
              403, repeat 'kes access grant', and install its files; see deploy/sidecar.md"
         }
-        _ => finding.action,
+        _ => return,
     };
+    finding.action = action.into();
 }
 
 /// Returns a finding if the sidecar with this `report` doesn't use the nodes of its `directory`.

@@ -19,7 +19,7 @@ pub(super) struct Credentials(StaticCredentials);
 
 impl Credentials {
     /// Trims each part, because a value from a file often ends with a line break.
-    fn new(parts: &StaticCredentials) -> Self {
+    pub(super) fn new(parts: &StaticCredentials) -> Self {
         let trim = |part: &SecretString| SecretString::new(part.expose().trim().to_owned());
         Self(StaticCredentials {
             access_key: trim(&parts.access_key),

@@ -13,6 +13,7 @@
 mod api;
 mod chain;
 mod credentials;
+pub mod inspection;
 #[cfg(test)]
 mod live_tests;
 mod open;

@@ -43,10 +43,10 @@ const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of pages in a listing. A page has up to 1,000 objects.
 const PAGES_MAX: usize = 100;
 
-const BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
+pub(super) const BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
 const CONTENT_MD5: HeaderName = HeaderName::from_static("content-md5");
-const ENCRYPTION: HeaderName = HeaderName::from_static("x-amz-server-side-encryption");
-const ENCRYPTION_KEY: HeaderName =
+pub(super) const ENCRYPTION: HeaderName = HeaderName::from_static("x-amz-server-side-encryption");
+pub(super) const ENCRYPTION_KEY: HeaderName =
     HeaderName::from_static("x-amz-server-side-encryption-aws-kms-key-id");
 
 /// A folder in a bucket of AWS or of another store with the S3 API.
@@ -139,26 +139,14 @@ impl S3Bucket {
 
         let (client, session) = self.client().await?;
         let send = |token: Arc<Token<Credentials>>| {
-            let mut request = request.clone();
-            let method = &method;
-            let url = &url;
-            async move {
-                let credentials = token.secret().checked()?;
-                let scope = (S3, self.settings.region.as_str());
-                let body = request.body_bytes();
-                // AWS rejects an unsigned `Content-MD5`. The length is left out, because a proxy
-                // may change the framing.
-                let headers = Vec::from_iter(
-                    request
-                        .text_headers()
-                        .filter(|(name, _)| *name != CONTENT_LENGTH),
-                );
-                for (name, value) in sign((method, url), scope, credentials, &headers, body)? {
-                    request = request.secret_header(name, &value)?;
-                }
-
-                client.send(&request).await
-            }
+            let request = signed(
+                request.clone(),
+                &method,
+                &url,
+                &self.settings.region,
+                token.secret(),
+            );
+            async move { client.send(&request?).await }
         };
 
         let deadline = Instant::now() + RETRY_TIME_MAX;
@@ -197,9 +185,7 @@ impl S3Bucket {
             _ if self.is_aws || !response.headers.contains_key(ENCRYPTION) => {
                 ObjectEncryption::Independent
             }
-            // MinIO sends `arn:aws:kms:NAME`, and other stores the name alone or an ARN that ends
-            // with `key/NAME`.
-            Some(id) => ObjectEncryption::Key(id.rsplit([':', '/']).take(1).collect()),
+            Some(id) => ObjectEncryption::Key(key_name(id)),
             None => ObjectEncryption::UnknownKey,
         }
     }
@@ -339,12 +325,44 @@ impl Bucket for S3Bucket {
     }
 }
 
+/// Adds the headers that authenticate `request`, which has this `method` and `url`.
+pub(super) fn signed(
+    mut request: Request,
+    method: &Method,
+    url: &str,
+    region: &str,
+    credentials: &Credentials,
+) -> Result<Request, RemoteError> {
+    // AWS rejects an unsigned `Content-MD5`. The length is left out, because a proxy may change the
+    // framing.
+    let headers = request.text_headers();
+    let headers = Vec::from_iter(headers.filter(|(name, _)| *name != CONTENT_LENGTH));
+
+    let body = request.body_bytes();
+    for (name, value) in sign(
+        (method, url),
+        (S3, region),
+        credentials.checked()?,
+        &headers,
+        body,
+    )? {
+        request = request.secret_header(name, &value)?;
+    }
+    Ok(request)
+}
+
+/// Returns the name of the key in a key ID. MinIO uses `arn:aws:kms:NAME`, and other stores the
+/// name alone, `alias/NAME`, or an ARN that ends with `key/NAME`.
+pub(super) fn key_name(id: &str) -> String {
+    id.rsplit([':', '/']).take(1).collect()
+}
+
 /// Percent-encodes the value of a query parameter.
-fn encode(value: &str) -> String {
+pub(super) fn encode(value: &str) -> String {
     Request::path_of([value]).split_off(1)
 }
 
-fn header<'a>(response: &'a RemoteResponse, name: &HeaderName) -> Option<&'a str> {
+pub(super) fn header<'a>(response: &'a RemoteResponse, name: &HeaderName) -> Option<&'a str> {
     response.headers.get(name)?.to_str().ok()
 }
 
@@ -383,6 +401,6 @@ fn explain(response: &RemoteResponse) -> Option<String> {
     ))
 }
 
-fn malformed(problem: &str) -> RemoteError {
+pub(super) fn malformed(problem: &str) -> RemoteError {
     RemoteError::Malformed(format!("the response of the object store {problem}"))
 }

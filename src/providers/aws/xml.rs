@@ -69,7 +69,7 @@ fn listed_object(element: &mut ScopedDecoder<'_, '_>) -> Option<ListedObject> {
     })
 }
 
-fn text(element: &mut ScopedDecoder<'_, '_>) -> Option<String> {
+pub(super) fn text(element: &mut ScopedDecoder<'_, '_>) -> Option<String> {
     try_data(element).ok().map(String::from)
 }
 

@@ -7,14 +7,17 @@ SeaweedFS 4.18 fails concurrent first writes, ranges and copies of encrypted obj
 tested. Neither is SSE-S3, for which SeaweedFS never calls the KMS.
 """
 
+import json
+import os
 import random
 import signal
+import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from weed import Bucket, Weed
+from weed import ACCESS_KEY, SECRET_KEY, Bucket, Weed
 
 MIB = 1 << 20
 
@@ -53,6 +56,18 @@ def search_for_plaintext(weed: Weed, objects: dict[str, bytes]) -> None:
         assert copies == int(name == PLAIN), f"{name} has {copies} unencrypted copies on disk"
 
 
+def diagnose(weed: Weed, bucket: Bucket, objects: dict[str, bytes]) -> None:
+    """Checks that `kes diagnose --store` finds the plain object, and can read all others."""
+    variables = {**os.environ, "AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
+    command = [os.environ["KES"], "diagnose", "--json", "--all-objects", "--store", weed.url("s3")]
+    report = json.loads(subprocess.run(command, env=variables, stdout=subprocess.PIPE).stdout)
+
+    [found] = report["store"]["buckets"]
+    counts = {group["state"]: group["count"] for group in found["objects"]}
+    assert (found["name"], counts) == (bucket.name, {"encrypted": len(objects) - 1, "plain": 1}), report
+    assert {finding["code"] for finding in report["findings"]} == {"bucket_without_rule", "plain_objects", "store_coverage"}, report
+
+
 def check(weed: Weed, key: str, kms: dict[str, str]) -> None:
     weed.start(kms)
     bucket = Bucket(weed, "check")
@@ -62,6 +77,7 @@ def check(weed: Weed, key: str, kms: dict[str, str]) -> None:
     search_for_plaintext(weed, objects)
     weed.start(kms)
     read_objects(Bucket(weed, bucket.name), objects)
+    diagnose(weed, bucket, objects)
     print(f"{kms['type']}, {key}: {len(objects) - 1} encrypted objects were read before and after a restart")
 
 

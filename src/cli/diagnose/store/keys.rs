@@ -1,0 +1,102 @@
+//! Looks up the keys of a store in the cluster, and chooses the command that repairs one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt as _, stream};
+use keswick_base::name::is_valid_key_name;
+use keswick_client::{Client, ClientError};
+use keswick_wire::error::KEY_NOT_FOUND;
+use keswick_wire::key::KeyDescription;
+
+use crate::identity::assignments::CONCURRENT_REQUESTS;
+
+/// The step after the repair of a key.
+const RESTART: &str =
+    "Then restart the store; see 'After a repair, restart MinIO' in deploy/minio.md";
+
+/// What the cluster knows about a key.
+pub(super) struct ClusterKey {
+    /// The current key, `None` if there is none, or why that is unknown.
+    pub(super) current: Result<Option<KeyDescription>, String>,
+    /// Whether a removed key of this name is known to be restorable.
+    has_removed_key: bool,
+}
+
+/// Looks up each of the `names`.
+pub(super) async fn look_up(
+    client: &Client,
+    names: BTreeSet<&str>,
+) -> BTreeMap<String, ClusterKey> {
+    let lookups = stream::iter(names)
+        .map(|name| async move { (name.to_owned(), ClusterKey::of(client, name).await) });
+    lookups
+        .buffer_unordered(CONCURRENT_REQUESTS)
+        .collect()
+        .await
+}
+
+impl ClusterKey {
+    async fn of(client: &Client, name: &str) -> Self {
+        if !is_valid_key_name(name) {
+            return Self {
+                current: Ok(None),
+                has_removed_key: false,
+            };
+        }
+
+        let (current, removed) = tokio::join!(
+            client.describe_key_with_versions(name),
+            client.deleted_keys(name)
+        );
+        // Ignore an error of the listing: it only makes the advice less specific.
+        let mut removed = removed.into_iter().flatten();
+        Self {
+            current: match current {
+                Ok(key) => Ok(Some(key)),
+                Err(ClientError::Api { message, .. }) if message.starts_with(KEY_NOT_FOUND) => {
+                    Ok(None)
+                }
+                Err(error) => Err(error.to_string()),
+            },
+            has_removed_key: removed.any(|key| key.name == name && key.purge_in_hours.is_some()),
+        }
+    }
+
+    /// Returns the steps that make the key `name` usable, or `None` if the cluster shows no reason
+    /// why it isn't.
+    pub(super) fn repair_of_key(&self, name: &str) -> Option<String> {
+        let step = match self.current.as_ref().ok()? {
+            Some(key) if key.state == "disabled" => format!("run 'kes key enable {name}'"),
+            Some(_) => return None,
+            None if self.has_removed_key => format!("run 'kes key restore {name}'"),
+            None => "if objects were encrypted with this key, bring it back with 'kes cluster \
+                     snapshot merge', and do not create it. If none were, use 'kes key create'"
+                .to_owned(),
+        };
+        Some(format!("{step}. {RESTART}"))
+    }
+
+    /// Returns the steps that make old objects of the key `name` readable, or `None` if the cluster
+    /// shows no reason why they aren't.
+    pub(super) fn repair_of_objects(&self, name: &str) -> Option<String> {
+        if let Some(steps) = self.repair_of_key(name) {
+            return Some(steps);
+        }
+
+        let key = self.current.as_ref().ok()?.as_ref()?;
+        let of_versions = key.versions.iter().filter_map(|version| {
+            let command = |verb| format!("'kes key version {verb} {name} {}'", version.version);
+            match &*version.state {
+                "disabled" => Some(command("enable")),
+                "removed" => Some(format!("{} and {}", command("restore"), command("enable"))),
+                _ => None,
+            }
+        });
+        let of_removed_key = self
+            .has_removed_key
+            .then(|| format!("'kes key restore --add {name}'"));
+
+        let commands = Vec::from_iter(of_removed_key.into_iter().chain(of_versions.rev()).take(3));
+        (!commands.is_empty()).then(|| format!("run {}. {RESTART}", commands.join(", or ")))
+    }
+}

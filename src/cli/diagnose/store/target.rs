@@ -1,0 +1,277 @@
+//! Finds the address and the credentials of the store that `--store` names.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use keswick_base::os::files::failed;
+use keswick_base::secret::SecretString;
+use keswick_http_client::{Roots, SecretText};
+use keswick_providers::aws::StaticCredentials;
+use keswick_providers::aws::inspection::StoreAccess;
+use serde::Deserialize;
+use zeroize::Zeroizing;
+
+use crate::failure::Failure;
+
+/// Region for signatures, unless a variable or the store names another one.
+const DEFAULT_REGION: &str = "us-east-1";
+
+/// Returns the value of an environment variable, or `None` if it is unset.
+pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// The part of a store that is examined.
+pub(super) struct Scope {
+    /// Name of the store in commands of `mc`.
+    pub(super) alias: String,
+    /// The only bucket, or `None` for all of them.
+    pub(super) bucket: Option<String>,
+    /// Start of the objects' names.
+    pub(super) prefix: String,
+}
+
+#[derive(Deserialize)]
+struct McConfig {
+    #[serde(default)]
+    aliases: BTreeMap<String, McAlias>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct McAlias {
+    url: String,
+    access_key: SecretText,
+    secret_key: SecretText,
+    session_token: Option<SecretText>,
+}
+
+/// Parses `ALIAS`, `s3://` or a URL, each followed by an optional bucket and prefix.
+pub(super) fn parse(text: &str, variables: Variables<'_>) -> Result<(StoreAccess, Scope), Failure> {
+    let variable = |name: &str| variables(name).filter(|value| !value.is_empty());
+    let split = |text: &'_ str| {
+        let (first, rest) = text.split_once('/').unwrap_or((text, ""));
+        (first.to_owned(), rest.to_owned())
+    };
+
+    let (access, alias, path) = match text.split_once("://") {
+        Some(("s3", path)) => {
+            let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
+            let endpoint =
+                endpoint.ok_or_else(|| refused("an s3:// URL needs AWS_ENDPOINT_URL"))?;
+            (
+                of_aws_variables(endpoint, &variable)?,
+                None,
+                path.to_owned(),
+            )
+        }
+        Some((scheme @ ("http" | "https"), rest)) => {
+            let (host, path) = split(rest);
+            (
+                of_aws_variables(format!("{scheme}://{host}"), &variable)?,
+                None,
+                path,
+            )
+        }
+        _ => {
+            let (alias, path) = split(text);
+            (of_alias(&alias, &variable)?, Some(alias), path)
+        }
+    };
+
+    let (bucket, prefix) = split(&path);
+    if matches!(&*bucket, "." | "..") || (bucket.is_empty() && !prefix.is_empty()) {
+        return Err(refused("the name of the bucket is invalid"));
+    }
+
+    let scope = Scope {
+        alias: alias.unwrap_or_else(|| "ALIAS".to_owned()),
+        bucket: Some(bucket).filter(|name| !name.is_empty()),
+        prefix,
+    };
+    Ok((access, scope))
+}
+
+fn of_aws_variables(endpoint: String, variable: Variables<'_>) -> Result<StoreAccess, Failure> {
+    let secret = |name| SecretString::new(variable(name).unwrap_or_default());
+    let credentials = StaticCredentials {
+        access_key: secret("AWS_ACCESS_KEY_ID"),
+        secret_key: secret("AWS_SECRET_ACCESS_KEY"),
+        session_token: secret("AWS_SESSION_TOKEN"),
+    };
+    if endpoint.contains('@') || !is_complete(&credentials) {
+        return Err(refused(
+            "a URL takes its credentials from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        ));
+    }
+
+    let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
+    Ok(StoreAccess {
+        endpoint,
+        region: region.unwrap_or_else(|| DEFAULT_REGION.to_owned()),
+        credentials,
+        roots: variable("AWS_CA_BUNDLE").map_or(Roots::System, |file| Roots::Only(file.into())),
+    })
+}
+
+fn of_alias(alias: &str, variable: Variables<'_>) -> Result<StoreAccess, Failure> {
+    let is_name = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_');
+    if alias.is_empty() || !alias.chars().all(is_name) {
+        return Err(refused(
+            "name an alias of mc, or a URL with http://, https:// or s3://",
+        ));
+    }
+
+    let directory = mc_directory(variable);
+    let (endpoint, credentials) = match variable(&format!("MC_HOST_{alias}")).map(Zeroizing::new) {
+        Some(url) => split_credentials(&url).ok_or_else(|| {
+            refused(&format!(
+                "MC_HOST_{alias} must have the form https://ACCESS:SECRET@HOST"
+            ))
+        })?,
+        None => configured_alias(alias, &directory.join("config.json"))?,
+    };
+    if !is_complete(&credentials) {
+        return Err(refused(&format!(
+            "the alias '{alias}' has no credentials; see 'mc alias set'"
+        )));
+    }
+
+    let authorities = directory.join("certs/CAs");
+    let has_authorities =
+        std::fs::read_dir(&authorities).is_ok_and(|mut files| files.next().is_some());
+    Ok(StoreAccess {
+        endpoint,
+        region: variable("MC_REGION").unwrap_or_else(|| DEFAULT_REGION.to_owned()),
+        credentials,
+        roots: match has_authorities {
+            true => Roots::SystemAnd(authorities),
+            false => Roots::System,
+        },
+    })
+}
+
+/// Returns the configuration directory of `mc`. Some packages install it as `mcli`.
+fn mc_directory(variable: Variables<'_>) -> PathBuf {
+    let home = PathBuf::from(variable("HOME").unwrap_or_default());
+    let existing = [".mc", ".mcli"]
+        .map(|name| home.join(name))
+        .into_iter()
+        .find(|path| path.exists());
+    let configured = variable("MC_CONFIG_DIR").map(PathBuf::from);
+    configured.or(existing).unwrap_or_else(|| home.join(".mc"))
+}
+
+/// Splits `SCHEME://ACCESS:SECRET[:TOKEN]@HOST` as `mc` does, which decodes nothing.
+fn split_credentials(url: &str) -> Option<(String, StaticCredentials)> {
+    let (scheme, rest) = url.split_once("://")?;
+    let (secrets, host) = rest.rsplit_once('@')?;
+    let mut parts = secrets
+        .splitn(3, ':')
+        .map(|part| SecretString::new(part.to_owned()));
+
+    let credentials = StaticCredentials {
+        access_key: parts.next()?,
+        secret_key: parts.next()?,
+        session_token: parts
+            .next()
+            .unwrap_or_else(|| SecretString::new(String::new())),
+    };
+    Some((format!("{scheme}://{host}"), credentials))
+}
+
+fn configured_alias(alias: &str, file: &Path) -> Result<(String, StaticCredentials), Failure> {
+    let unknown = || {
+        let file = file.display();
+        refused(&format!(
+            "'{alias}' is no alias in {file}, and MC_HOST_{alias} is not set"
+        ))
+    };
+    let content = match std::fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(unknown()),
+        content => Zeroizing::new(content.map_err(failed("read", file))?),
+    };
+
+    // Don't print the parser's message, which may quote a secret.
+    let mut config: McConfig = serde_json::from_slice(&content).map_err(|error| {
+        refused(&format!(
+            "{} is invalid in line {}",
+            file.display(),
+            error.line()
+        ))
+    })?;
+    let found = config.aliases.remove(alias).ok_or_else(unknown)?;
+
+    let no_token = || SecretString::new(String::new());
+    let credentials = StaticCredentials {
+        access_key: found.access_key.0,
+        secret_key: found.secret_key.0,
+        session_token: found.session_token.map_or_else(no_token, |token| token.0),
+    };
+    Ok((found.url, credentials))
+}
+
+fn is_complete(credentials: &StaticCredentials) -> bool {
+    !credentials.access_key.expose().is_empty() && !credentials.secret_key.expose().is_empty()
+}
+
+fn refused(problem: &str) -> Failure {
+    Failure::Refused(format!("--store: {problem}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the endpoint, secret key, bucket and prefix, or the error.
+    fn parsed(text: &str, home: &Path) -> String {
+        let variables = |name: &str| {
+            let value = match name {
+                "HOME" => home.to_str()?,
+                "MC_HOST_env" => "https://me:p@ss/w%20rd@minio:9000",
+                "MC_HOST_bare" => "https://hunter2@minio",
+                "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY" => "aws",
+                _ => return None,
+            };
+            Some(value.to_owned())
+        };
+
+        match parse(text, &variables) {
+            Ok((access, scope)) => {
+                let secret = access.credentials.secret_key.expose();
+                format!(
+                    "{} {secret} {:?} {}",
+                    access.endpoint, scope.bucket, scope.prefix
+                )
+            }
+            Err(failure) => failure.to_string(),
+        }
+    }
+
+    #[test]
+    fn a_store_is_an_alias_or_a_url_and_errors_quote_no_secret() {
+        let home = tempfile::tempdir().expect("a folder");
+        std::fs::create_dir(home.path().join(".mc")).expect("created");
+        let config = r#"{"aliases": {"file": {"url": "http://a", "accessKey": "b", "secretKey": "c"},
+            "local": {"url": "http://a", "accessKey": "", "secretKey": ""}}}"#;
+        std::fs::write(home.path().join(".mc/config.json"), config).expect("written");
+
+        for (text, expected) in [
+            ("env", "https://minio:9000 p@ss/w%20rd None "),
+            ("file/b/x y/", "http://a c Some(\"b\") x y/"),
+            ("http://host:1/b/", "http://host:1 aws Some(\"b\") "),
+            ("other", "'other' is no alias in"),
+            ("local", "has no credentials"),
+            ("bare", "must have the form"),
+            ("s3://b", "needs AWS_ENDPOINT_URL"),
+            ("https://me:hunter2@host", "takes its credentials from"),
+            ("me:hunter2@host", "name an alias"),
+            ("env//x", "the name of the bucket is invalid"),
+        ] {
+            let found = parsed(text, home.path());
+            assert!(
+                found.contains(expected) && !found.contains("hunter2"),
+                "{text}: {found}"
+            );
+        }
+    }
+}

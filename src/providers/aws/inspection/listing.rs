@@ -1,0 +1,305 @@
+//! Lists buckets and the versions of their objects, and reads their encryption rules.
+
+use aws_smithy_xml::decode::{Document, ScopedDecoder};
+use http::Method;
+use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
+use keswick_http_client::{RemoteError, Request};
+use percent_encoding::percent_decode_str;
+
+use super::{InspectedStore, StoreError};
+use crate::aws::s3::{encode, key_name, malformed};
+use crate::aws::xml::{field, text};
+
+/// Storage classes whose objects are in the store itself. MinIO names a remote tier instead.
+const LOCAL_CLASSES: [&str; 5] = [
+    "",
+    "STANDARD",
+    "REDUCED_REDUNDANCY",
+    "STANDARD_IA",
+    "ONEZONE_IA",
+];
+
+/// How a bucket encrypts the objects whose uploads don't ask for encryption.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BucketRule {
+    /// The bucket has no rule.
+    None,
+    /// The store chooses the key. MinIO uses its default key.
+    DefaultKey,
+    /// The rule names this key.
+    Key(String),
+}
+
+/// One version of an object, other than a delete marker.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ObjectVersion {
+    /// Name of the object.
+    pub name: String,
+    /// ID of the version, or `None` for a current version that has no ID.
+    pub id: Option<String>,
+    /// Time of the upload, in a form that sorts by time.
+    pub modified: String,
+    /// Whether the object has no content.
+    pub is_empty: bool,
+    /// Whether the content may be in a remote tier or an archive.
+    pub is_remote: bool,
+}
+
+/// The place at which a listing continues.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PageMarker {
+    key: String,
+    version: String,
+}
+
+/// One page of a listing.
+#[derive(PartialEq, Eq, Debug)]
+pub struct VersionPage {
+    /// The versions, without delete markers.
+    pub versions: Vec<ObjectVersion>,
+    /// Start of the next page, or `None` on the last page.
+    pub next: Option<PageMarker>,
+}
+
+/// Why a page can't be listed.
+#[derive(Clone, Debug)]
+pub struct ListingError {
+    /// The failure.
+    pub error: RemoteError,
+    /// Whether the store can't decrypt an object on the page. It doesn't name that object.
+    pub has_unreadable_object: bool,
+}
+
+impl From<RemoteError> for ListingError {
+    fn from(error: RemoteError) -> Self {
+        Self {
+            error,
+            has_unreadable_object: false,
+        }
+    }
+}
+
+impl InspectedStore {
+    /// Returns the names of the buckets that the credentials may see.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError`] if the store doesn't list them.
+    pub async fn buckets(&self) -> Result<Vec<String>, RemoteError> {
+        let request = Request::new(Method::GET, "/").response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let response = self.send(&Method::GET, request).await?;
+        if response.status != 200 {
+            return Err(StoreError::refusal(&response, "list the buckets"));
+        }
+
+        let path = ["ListAllMyBucketsResult", "Buckets", "Bucket", "Name"];
+        texts_at(&response.body, &path).ok_or_else(|| malformed("is not a listing of buckets"))
+    }
+
+    /// Returns the encryption rule of `bucket`.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError`] if the store reports neither a rule nor its absence.
+    pub async fn rule(&self, bucket: &str) -> Result<BucketRule, RemoteError> {
+        let response = self
+            .get(format!("{}?encryption=", Request::path_of([bucket])))
+            .await?;
+        if response.status != 200 {
+            return match StoreError::of(&response).code.as_str() {
+                "ServerSideEncryptionConfigurationNotFoundError" => Ok(BucketRule::None),
+                _ => Err(StoreError::refusal(&response, "read the encryption rule")),
+            };
+        }
+
+        let setting = |name| {
+            let path = [
+                "ServerSideEncryptionConfiguration",
+                "Rule",
+                "ApplyServerSideEncryptionByDefault",
+                name,
+            ];
+            texts_at(&response.body, &path)?
+                .into_iter()
+                .find(|text| !text.is_empty())
+        };
+        match (setting("SSEAlgorithm"), setting("KMSMasterKeyID")) {
+            (None, _) => Err(malformed("is not an encryption rule")),
+            (Some(_), None) => Ok(BucketRule::DefaultKey),
+            (Some(_), Some(id)) => Ok(BucketRule::Key(key_name(&id))),
+        }
+    }
+
+    /// Lists up to `count` versions and delete markers whose names start with `prefix`, from
+    /// `start` on.
+    ///
+    /// # Errors
+    ///
+    /// [`ListingError`] if the store doesn't return the page.
+    pub async fn versions(
+        &self,
+        bucket: &str,
+        prefix: &str,
+        start: Option<&PageMarker>,
+        count: usize,
+    ) -> Result<VersionPage, ListingError> {
+        let mut path = format!(
+            "{}?versions=&encoding-type=url&max-keys={count}&prefix={}",
+            Request::path_of([bucket]),
+            encode(prefix)
+        );
+        if let Some(PageMarker { key, version }) = start {
+            path = format!("{path}&key-marker={}", encode(key));
+            if !version.is_empty() {
+                path = format!("{path}&version-id-marker={}", encode(version));
+            }
+        }
+
+        let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let response = self.send(&Method::GET, request).await?;
+        if response.status != 200 {
+            return Err(ListingError {
+                error: StoreError::refusal(&response, "list the objects"),
+                has_unreadable_object: StoreError::of(&response).is_about_keys(),
+            });
+        }
+
+        // A page that continues where it began would be listed forever.
+        let page = version_page(&response.body);
+        let page = page.filter(|page| page.next.is_none() || page.next.as_ref() != start);
+        Ok(page.ok_or_else(|| malformed("is not a listing of versions"))?)
+    }
+}
+
+/// Returns the texts of all elements at `path`, or `None` if `body` has another root element.
+fn texts_at(body: &[u8], path: &[&str]) -> Option<Vec<String>> {
+    fn collect(element: &mut ScopedDecoder<'_, '_>, path: &[&str], texts: &mut Vec<String>) {
+        let Some((name, below)) = path.split_first() else {
+            return texts.extend(text(element));
+        };
+        while let Some(mut child) = element.next_tag() {
+            if child.start_el().local() == *name {
+                collect(&mut child, below, texts);
+            }
+        }
+    }
+
+    let mut document = Document::try_from(body).ok()?;
+    let mut root = document.root_element().ok()?;
+    let (name, below) = path.split_first()?;
+    let mut texts = Vec::new();
+    (root.start_el().local() == *name).then(|| collect(&mut root, below, &mut texts))?;
+    Some(texts)
+}
+
+/// Parses a page of versions. Returns `None` if `body` is something else, or lacks a part of the
+/// page.
+fn version_page(body: &[u8]) -> Option<VersionPage> {
+    const ROOT: &str = "ListVersionsResult";
+    // The parser stops silently at broken XML, which would leave out the later versions.
+    if !body.trim_ascii_end().ends_with(b"</ListVersionsResult>") {
+        return None;
+    }
+
+    let is_encoded = field(body, ROOT, "EncodingType").is_some_and(|kind| kind == "url");
+    let decode = |name: &str| match is_encoded {
+        true => Some(
+            percent_decode_str(&name.replace('+', " "))
+                .decode_utf8()
+                .ok()?
+                .into_owned(),
+        ),
+        false => Some(name.to_owned()),
+    };
+
+    let mut document = Document::try_from(body).ok()?;
+    let mut root = document.root_element().ok()?;
+    let mut versions = Vec::new();
+    let mut last_name = String::new();
+    while let Some(mut child) = root.next_tag() {
+        let is_version = child.start_el().local() == "Version";
+        if is_version || child.start_el().local() == "DeleteMarker" {
+            let version = object_version(&mut child)?;
+            last_name = decode(&version.name)?;
+            versions.extend(is_version.then(|| ObjectVersion {
+                name: last_name.clone(),
+                ..version
+            }));
+        }
+    }
+
+    let next = match field(body, ROOT, "IsTruncated")?.as_str() {
+        "false" => None,
+        _ => Some(PageMarker {
+            key: match field(body, ROOT, "NextKeyMarker")? {
+                // Ceph encodes the names, but not this marker.
+                key if key == last_name => key,
+                key => decode(&key)?,
+            },
+            version: field(body, ROOT, "NextVersionIdMarker").unwrap_or_default(),
+        }),
+    };
+    Some(VersionPage { versions, next })
+}
+
+fn object_version(element: &mut ScopedDecoder<'_, '_>) -> Option<ObjectVersion> {
+    let mut version = ObjectVersion::default();
+    let mut is_latest = false;
+    while let Some(mut child) = element.next_tag() {
+        match child.start_el().local() {
+            "Key" => version.name = text(&mut child)?,
+            "VersionId" => version.id = text(&mut child),
+            "IsLatest" => is_latest = text(&mut child)? == "true",
+            "LastModified" => version.modified = text(&mut child)?,
+            "Size" => version.is_empty = text(&mut child)? == "0",
+            "StorageClass" => version.is_remote = !LOCAL_CLASSES.contains(&&*text(&mut child)?),
+            _ => {}
+        }
+    }
+
+    version
+        .id
+        .take_if(|id| id.is_empty() || (is_latest && id == "null"));
+    (!version.name.is_empty()).then_some(version)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn page(content: &str) -> Option<VersionPage> {
+        version_page(format!("<ListVersionsResult>{content}</ListVersionsResult>").as_bytes())
+    }
+
+    #[test]
+    fn names_and_markers_are_decoded_only_if_the_store_has_encoded_them() {
+        for (encoding, marker, name, key) in [
+            ("url", "a+b%2B%5Bcache%5D", "a b+", "a b+[cache]"),
+            ("url", "a b+", "a b+", "a b+"),
+            ("", "a+b%2B", "a+b%2B", "a+b%2B"),
+        ] {
+            let found = page(&format!(
+                "<IsTruncated>true</IsTruncated><NextKeyMarker>{marker}</NextKeyMarker>\
+                 <Version><Key>a+b%2B</Key></Version><EncodingType>{encoding}</EncodingType>"
+            ));
+            let found = found.expect("a page");
+            assert_eq!(found.versions[0].name, name);
+            assert_eq!(found.next.expect("a marker").key, key);
+        }
+    }
+
+    #[test]
+    fn an_incomplete_page_is_no_listing() {
+        let last = "<IsTruncated>false</IsTruncated>";
+        assert!(page(last).is_some_and(|page| page.versions.is_empty()));
+        assert_eq!(page("<IsTruncated>true</IsTruncated>"), None);
+        assert_eq!(
+            page(&format!("{last}<Version><Size>1</Size></Version>")),
+            None
+        );
+        assert_eq!(
+            version_page(format!("<ListVersionsResult>{last}<Vers").as_bytes()),
+            None
+        );
+    }
+}
