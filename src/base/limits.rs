@@ -35,7 +35,7 @@ pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// Capacity of an actor's mailbox, in messages.
 pub const MAILBOX_CAPACITY: usize = 1024;
 
-/// Maximum number of keys in the cache. When it is full, a load evicts unused keys.
+/// Maximum number of keys in the cache. When it is full, unused keys are evicted.
 pub const CACHED_KEYS_MAX: usize = 1_000_000;
 
 /// Timeout for one keystore call.

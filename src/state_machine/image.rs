@@ -14,6 +14,7 @@
 //! Integers are big endian. The digest detects corruption, not forgery. Authenticity comes from the
 //! transport or from the enclosing snapshot file.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, Read, Write};
 
 use keswick_base::limits::{CLUSTER_KEYS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX};
@@ -83,6 +84,35 @@ fn lowest_version(state: &State) -> u8 {
 /// Size of the two length fields before a record's ID.
 const PREFIX_BYTES: usize = 5;
 
+/// Number of parts in which an image can be read.
+pub const PARTS: u64 = 8;
+
+/// Memory of a record in addition to its encoded size, roughly.
+const RECORD_OVERHEAD_BYTES: u64 = 256;
+
+/// The records of an image that a read keeps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Selection {
+    /// All records.
+    All,
+    /// All records, if those that can't be shared take at most this many bytes of memory.
+    AllWithin(u64),
+    /// The part with this number, which is below [`PARTS`]. Each key name is in exactly one part,
+    /// with all of its records. The records that belong to no key are in every part.
+    Part(u64),
+}
+
+impl Selection {
+    fn includes(self, id: &RecordId) -> bool {
+        let (Self::Part(number), Some(name)) = (self, id.key_name()) else {
+            return true;
+        };
+        let mut hasher = DefaultHasher::new();
+        name.hash(&mut hasher);
+        hasher.finish() % PARTS == number
+    }
+}
+
 /// Error from reading or writing a state image.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
@@ -115,6 +145,9 @@ pub enum ImageError {
     /// More data follows the end of the image.
     #[error("trailing data after the snapshot")]
     TrailingBytes,
+    /// The records exceed the limit of [`Selection::AllWithin`].
+    #[error("the snapshot differs too much from the state to be read at once")]
+    TooDifferent,
 }
 
 impl From<io::Error> for ImageError {
@@ -161,22 +194,26 @@ pub fn write<W: Write>(state: &State, writer: &mut W) -> Result<Digest32, ImageE
 ///
 /// [`ImageError`] unless `reader` holds exactly one intact image.
 pub fn read<R: Read>(reader: &mut R) -> Result<State, ImageError> {
-    read_sharing(reader, &State::default())
+    read_sharing(reader, &State::default(), Selection::All)
 }
 
-/// Reads a complete image like [`read`]. The result is the same, but it shares the records that
-/// `similar` has too, so that only the differences take memory.
+/// Reads a complete image like [`read`], and keeps the `selection` of its records. The result
+/// shares the records that `similar` has too, so that only the differences take memory.
 ///
 /// # Errors
 ///
 /// [`ImageError`] unless `reader` holds exactly one intact image.
-pub fn read_sharing<R: Read>(reader: &mut R, similar: &State) -> Result<State, ImageError> {
+pub fn read_sharing<R: Read>(
+    reader: &mut R,
+    similar: &State,
+    selection: Selection,
+) -> Result<State, ImageError> {
     let mut input = HashingReader {
         reader,
         hash: Sha256::new(),
     };
     let counts = read_head(&mut input)?;
-    let state = read_records(&mut input, &counts, similar)?;
+    let state = read_records(&mut input, &counts, similar, selection)?;
 
     let digest: Digest32 = input.hash.clone().finalize().into();
     if input.array()? != digest {
@@ -331,9 +368,11 @@ fn read_records<R: Read>(
     input: &mut HashingReader<'_, R>,
     counts: &[(RecordKind, u64)],
     similar: &State,
+    selection: Selection,
 ) -> Result<State, ImageError> {
     let mut state = similar.clone();
     let mut known = similar.records().peekable();
+    let mut unshared_bytes = 0;
     let mut last = None;
     for (kind, count) in counts {
         for _ in 0..*count {
@@ -342,11 +381,19 @@ fn read_records<R: Read>(
                 state.set_record(&absent, None)?;
             }
 
-            match known.next_if(|(other, _)| *other == id) {
-                // Decode a shared record too, to prove that a restore can read it.
-                Some((_, same)) if same == value => State::default().set_record(&id, Some(&value)),
-                _ => state.set_record(&id, Some(&value)),
-            }?;
+            if selection.includes(&id) {
+                let other = known.next_if(|(other, _)| *other == id);
+                if other.is_some_and(|(_, other)| other == value) {
+                    // Decode a shared record too, to prove that a restore can read it.
+                    State::default().set_record(&id, Some(&value))?;
+                } else {
+                    state.set_record(&id, Some(&value))?;
+                    unshared_bytes += value.len() as u64 + RECORD_OVERHEAD_BYTES;
+                }
+            }
+            if matches!(selection, Selection::AllWithin(limit) if unshared_bytes > limit) {
+                return Err(ImageError::TooDifferent);
+            }
 
             let in_order = last.as_ref().is_none_or(|last| *last < id);
             if !in_order || id.kind != *kind {

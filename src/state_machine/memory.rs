@@ -29,9 +29,9 @@ const TAG_NODE_BYTES: usize = 640;
 impl State {
     /// Returns the most memory that a node needs for this state.
     ///
-    /// A snapshot that a node reads shares its records with the state. The estimate still includes
-    /// a second copy, because all records differ after a root key rotation. It also includes the
-    /// records of future key uses, because reads create them and are never refused.
+    /// A snapshot that a node reads shares its records with the state. The estimate allows for two
+    /// thirds of them to differ. It also includes the records of future key uses, because reads
+    /// create them and are never refused.
     pub fn peak_memory_bytes(&self) -> u64 {
         let Self {
             header: _,
@@ -68,7 +68,7 @@ impl State {
             (attributes.size(), attributes.memory_bytes()),
             (aliases.size(), aliases.memory_bytes()),
         ];
-        let for_records = maps.map(|(count, bytes)| 2 * bytes + count * INDEX_BYTES);
+        let for_records = maps.map(|(count, bytes)| bytes + bytes / 3 * 2 + count * INDEX_BYTES);
 
         // A key has a record for each used version, and one for the start of the recording.
         let possible_uses = 2 * (keys.size() - secret_usage.count) + versions.size();

@@ -172,8 +172,9 @@ def names(_: Store) -> None:
     upload(f"names/{name}" for name in odd + fillers + ["zz"])
     assert Report("store/names --all-objects").expect().counts() == {"encrypted": PAGE_ENTRIES + 1}
 
+    shell("kes key disable minio-names")
     for number in range(len(odd)):
-        shell("kes key disable minio-names; rm -f names.jsonl")
+        shell("rm -f names.jsonl")
         text = attempt("kes diagnose --store store/names --all-objects --out names.jsonl").stdout
         lines = Path("names.jsonl").read_text()
         assert sorted(json.loads(line)["name"] for line in lines.split("\n")[:-1]) == sorted([*odd, *fillers, "zz"])
@@ -182,8 +183,8 @@ def names(_: Store) -> None:
         shell("kes key enable minio-names")
         fillers.append(f"more-{number}")
         client.put(f"names/{fillers[-1]}")
+        shell("kes key disable minio-names")
 
-    shell("kes key disable minio-names")
     assert not re.search("[\x00-\x09\x0b-\x1f\x7f]", attempt("kes diagnose --store $'store/names/z/\\x01'").stdout)
     shell("kes key enable minio-names")
 
@@ -202,9 +203,13 @@ def unusable_keys(_: Store) -> None:
     shell("kes key rm minio-many")
     Report("store/many").expect("store_key_unusable", "store_key_missing", "unreadable_objects").follow("store_key_missing")
 
-    shell("kes key rotate minio-many; kes key version disable minio-many 1")
+    shell("for version in 1 2; do kes key rotate minio-many; kes key version disable minio-many $version; done")
     Report("store/many").expect("unreadable_objects").follow("unreadable_objects")
     Report("store/many").expect()
+
+    shell("for step in disable rm purge; do kes key version $step --yes minio-many 1; done")
+    assert "version 1 was purged" in Report("store/many").finding("unreadable_objects")["action"]
+    shell("mc rb --force store/many")
 
 
 def changes_during_a_scan(_: Store) -> None:
@@ -259,7 +264,8 @@ def lost_version(cluster: Cluster, store: Store) -> None:
 
     for machine in cluster.machines:
         machine.node.stop()
-    Report("store/lost").finding("store_kms_unreachable")
+    report = Report("store/lost").expect("store_kms_unreachable", "unreadable_objects", "store_not_checked")
+    assert "merge" not in str(report.problems)
     shell("rm -r kes-cluster/*/data; find kes-cluster -name '*.snapshot' -delete")
     for machine in cluster.machines:
         machine.start()
@@ -271,6 +277,17 @@ def lost_version(cluster: Cluster, store: Store) -> None:
     shell("kes cluster snapshot merge newer")
     restart(store)
     Report("store/lost --all-objects").expect()
+
+
+def users(store: Store) -> None:
+    """A user needs a version of the default key that neither the configuration nor an object needs."""
+    shell(f"""kes key rotate minio-default; mc admin user add store bob {PASSWORD}
+        kes key rotate minio-default; kes key version disable --yes minio-default 2""")
+    restart(store)
+    wait_for("MinIO to load its users", lambda: Report().problems)
+    Report().expect("store_config_unreadable").follow("store_config_unreadable")
+    restart(store)
+    Report().expect()
 
 
 def default_key(store: Store) -> None:
@@ -306,7 +323,7 @@ def main() -> None:
         os.environ["MC_HOST_store"] = os.environ[f"MC_HOST_admin{PORT}"]
 
         steps: list[Callable[[Store], None]] = [set_up, rights, plain_text, names, unusable_keys, changes_during_a_scan, remote_tier]
-        for step in [*steps, partial(lost_version, cluster), default_key]:
+        for step in [*steps, partial(lost_version, cluster), users, default_key]:
             began = time.monotonic()
             step(store)
             print(f"{getattr(step, 'func', step).__name__}: passed in {time.monotonic() - began:.0f} s", flush=True)

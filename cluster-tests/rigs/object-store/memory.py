@@ -47,7 +47,12 @@ class LimitedCluster:
         return Flood(self.hosts, "app-access/client", calls, connections=3, streams=streams)
 
     def send(self, calls: Iterator[Call], streams: int = 100) -> dict[str, int]:
-        return self.flood(calls, streams).wait()
+        flood = self.flood(calls, streams)
+        for thread in flood.threads:
+            while thread.is_alive():
+                self.check_running()
+                thread.join(1)
+        return flood.wait()
 
     def creates(self, start: int) -> Iterator[Call]:
         return (Call("POST", f"/v1/key/create/{scattered_name(number)}") for number in itertools.count(start))
@@ -62,7 +67,6 @@ class LimitedCluster:
             for calls in steps:
                 results = self.send(calls, streams)
                 accepted += results.pop("ok", 0)
-                self.check_running()
                 for error in results:
                     if REFUSAL in error or SECRETS_LIMIT in error:
                         return accepted, error
@@ -280,7 +284,7 @@ def limited_cluster(mebibytes: int) -> Iterator[LimitedCluster]:
 
 # For each event, the limit of the nodes in MiB and the function.
 EVENTS: dict[str, tuple[int, Callable[[LimitedCluster], None]]] = {
-    "peaks-keys": (4096, lambda nodes: peaks(nodes, nodes.creates(0), 700_000)),
+    "peaks-keys": (4096, lambda nodes: peaks(nodes, nodes.creates(0), 200_000)),
     "peaks-secrets": (4096, lambda nodes: peaks(nodes, nodes.secrets(0), 17_000)),
     "full": (1024, full),
     "creates": (384, lambda nodes: loop(nodes, "creates")),

@@ -33,6 +33,14 @@ impl SavedKeys {
         Self(sorted)
     }
 
+    /// Combines the keys of all `parts` of a file.
+    pub(crate) fn union(parts: impl Iterator<Item = Self>) -> Self {
+        let mut sorted = Vec::from_iter(parts.flat_map(|part| part.0));
+        sorted.sort_unstable();
+        sorted.shrink_to_fit();
+        Self(sorted)
+    }
+
     fn contains(&self, fingerprint: u64) -> bool {
         self.0.binary_search(&fingerprint).is_ok()
     }

@@ -7,7 +7,7 @@ use keswick_base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX};
 use keswick_crypto::at_rest::{
     ClusterId, Epoch, Keyring, RootKeyId, Sealer, SnapshotFormatError, SnapshotHeader,
 };
-use keswick_state_machine::image::{self, ImageError};
+use keswick_state_machine::image::{self, ImageError, Selection};
 use keswick_state_machine::{
     Digest32, KeySettings, NamedKeys, Op, RecordCounts, Rejection, RemovedKey, RestoreDryRun,
     RestoreId, State, WholeKey,
@@ -113,14 +113,24 @@ impl OpenedSnapshot {
     ///
     /// [`OpenSnapshotError`] if the file cannot be read, decrypted or restored.
     pub(crate) fn open(
+        input: impl Read,
+        similar: &State,
+        seals: &RecordSealer,
+    ) -> Result<Self, OpenSnapshotError> {
+        Self::open_selection(input, similar, Selection::All, seals)
+    }
+
+    /// Opens the `selection` of a file's records like [`Self::open`]. A part must not be restored.
+    pub(crate) fn open_selection(
         mut input: impl Read,
         similar: &State,
+        selection: Selection,
         seals: &RecordSealer,
     ) -> Result<Self, OpenSnapshotError> {
         let header = SnapshotHeader::read(&mut input)?;
         let sealer = sealer_of(&header, seals)?;
         let mut image = sealer.open_snapshot(&header, input)?;
-        let state = image::read_sharing(&mut image, &similar.for_snapshot());
+        let state = image::read_sharing(&mut image, &similar.for_snapshot(), selection);
         let state = state.map_err(image_error)?;
 
         let root = state.current_root();

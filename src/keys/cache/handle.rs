@@ -167,8 +167,8 @@ impl KeyCache {
         }
     }
 
-    /// Sets the memory that the cached keys may take. May read every entry, so call it on a thread
-    /// that may block.
+    /// Sets the memory that the cached keys may take, and evicts unused keys from a full cache.
+    /// Call it about once a second, on a thread that may block.
     pub fn limit_memory(&self, bytes: usize) {
         self.shared.map.limit_memory(bytes);
     }

@@ -5,17 +5,14 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use papaya::{Guard, HashMap};
+use papaya::{Guard as _, HashMap};
 
 use super::entry::CachedKey;
 
-/// Maximum number of entries to scan for eviction when inserting into a full map.
-const EVICTION_SCAN: usize = 1024;
-
-/// Maximum number of entries to evict when inserting into a full map.
-const EVICTION_BATCH: usize = 64;
+/// Of this many unused keys, an eviction drops one.
+const UNUSED_PER_EVICTED: usize = 4;
 
 /// Map from names to cached keys, with limits on their number and their memory.
 pub(super) struct KeyMap {
@@ -24,6 +21,8 @@ pub(super) struct KeyMap {
     /// Estimated memory of all entries.
     bytes: Arc<AtomicUsize>,
     bytes_max: AtomicUsize,
+    /// Whether a key has not fit since the last eviction.
+    has_refused_key: AtomicBool,
 }
 
 /// A key whose memory is part of `total_bytes` until this value is dropped.
@@ -65,16 +64,31 @@ impl KeyMap {
             capacity,
             bytes: Arc::default(),
             bytes_max: AtomicUsize::new(usize::MAX),
+            has_refused_key: AtomicBool::new(false),
         }
     }
 
-    /// Sets the memory that the keys may take. Drops unused keys if they take clearly more.
+    /// Sets the memory that the keys may take. If they take more, or a key has not fit, evicts some
+    /// of the keys that were not used since the last call.
     pub(super) fn limit_memory(&self, bytes_max: usize) {
         self.bytes_max.store(bytes_max, Ordering::Relaxed);
-        // Allow an eighth more, because an insertion into a full map may evict a smaller key.
-        if self.bytes.load(Ordering::Relaxed) / 9 > bytes_max / 8 {
-            self.drop_unused();
+        let has_refused_key = self.has_refused_key.swap(false, Ordering::Relaxed);
+        if !has_refused_key && self.bytes.load(Ordering::Relaxed) <= bytes_max {
+            return;
         }
+
+        // Evict evenly from the whole table. If the remaining keys had similar hashes, they would
+        // not fit into a new table either, and papaya would allocate tables without end.
+        let mut unused = 0;
+        let is_kept = |_: &_, entry: &CountedKey| {
+            let is_used = entry.take_used();
+            unused += usize::from(!is_used);
+            is_used || unused % UNUSED_PER_EVICTED != 1
+        };
+
+        let guard = self.entries.guard();
+        self.entries.retain(is_kept, &guard);
+        guard.flush();
     }
 
     /// Calls `f` with the key named `name` and marks the key as used. Returns `None` if the key is
@@ -106,14 +120,15 @@ impl KeyMap {
             .is_some_and(|entry| entry.generation() == generation)
     }
 
-    /// Inserts a key. Does nothing if the map is full and no unused key can be evicted.
+    /// Inserts a key. If the map is full, only asks [`Self::limit_memory`] for an eviction.
     pub(super) fn insert(&self, name: &str, entry: Arc<CachedKey>) {
         let guard = self.entries.guard();
         let is_new = !self.entries.contains_key(name, &guard);
         let bytes = self.bytes.load(Ordering::Relaxed) + entry.memory_bytes();
         let is_full =
             self.entries.len() >= self.capacity || bytes > self.bytes_max.load(Ordering::Relaxed);
-        if is_new && is_full && !self.evict_unused(&guard) {
+        if is_new && is_full {
+            self.has_refused_key.store(true, Ordering::Relaxed);
             return;
         }
 
@@ -175,25 +190,6 @@ impl KeyMap {
     /// Returns the number of keys.
     pub(super) fn len(&self) -> usize {
         self.entries.len()
-    }
-
-    /// Evicts some unused keys and returns whether it found any. The scan clears the used flags, so
-    /// the next call can evict keys that stay idle.
-    fn evict_unused(&self, guard: &impl Guard) -> bool {
-        let mut dropped = 0;
-        for (name, entry) in self.entries.iter(guard).take(EVICTION_SCAN) {
-            if entry.take_used() {
-                continue;
-            }
-
-            self.entries.remove(name, guard);
-            dropped += 1;
-            if dropped == EVICTION_BATCH {
-                break;
-            }
-        }
-
-        dropped > 0
     }
 }
 
@@ -274,20 +270,26 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_stay_within_their_memory_and_follow_a_lower_limit() {
-        let map = KeyMap::new(1000);
-        map.limit_memory(100 * entry(0).memory_bytes());
-        for number in 0..500 {
-            map.insert(&number.to_string(), entry(0));
-            assert!(map.len() <= 100);
-        }
+    fn a_scan_of_many_keys_stays_within_the_memory_and_spares_the_busy_key() {
+        let map = KeyMap::new(usize::MAX);
+        let bytes_of = |keys: usize| keys * entry(0).memory_bytes();
+        let key = entry(0);
         map.insert("busy", entry(0));
 
-        for _ in 0..2 {
-            assert!(has(&map, "busy"));
-            map.limit_memory(10 * entry(0).memory_bytes());
+        for number in 0..200_000 {
+            if number % 1000 == 0 {
+                assert!(has(&map, "busy"));
+                map.limit_memory(bytes_of(5000));
+            }
+            map.insert(&number.to_string(), Arc::clone(&key));
         }
-        assert!(has(&map, "busy") && map.len() <= 11);
+        assert!((3000..=5000).contains(&map.len()) && has(&map, "199000"));
+
+        for _ in 0..30 {
+            assert!(has(&map, "busy"));
+            map.limit_memory(bytes_of(10));
+        }
+        assert!(has(&map, "busy") && map.len() <= 10);
     }
 
     #[test]
@@ -296,13 +298,16 @@ mod tests {
         for name in ["a", "b", "c", "d"] {
             map.insert(name, entry(0));
         }
-        map.insert("e", entry(0));
-        assert!(!has(&map, "e"), "all others are in use");
-        assert!(has(&map, "a") && has(&map, "b"));
+
+        for _ in 0..2 {
+            map.insert("e", entry(0));
+            assert!(!has(&map, "e") && has(&map, "a") && has(&map, "b"));
+            map.limit_memory(usize::MAX);
+        }
+
         map.insert("e", entry(0));
         assert!(has(&map, "e") && has(&map, "a") && has(&map, "b"));
-        assert_eq!(map.len(), 3);
         map.insert("a", entry(0));
-        assert_eq!(map.len(), 3, "a replacement needs no room");
+        assert_eq!(map.len(), 4, "a replacement needs no space");
     }
 }

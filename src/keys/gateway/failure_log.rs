@@ -108,9 +108,9 @@ impl KeystoreHandle {
             StoreError::Unreachable { .. } | StoreError::Unavailable { .. } => {
                 self.shared.failures.record(&error.to_string())
             }
-            StoreError::Overloaded { .. } | StoreError::Full { .. } => {
-                self.record_refusal(&error.to_string())
-            }
+            StoreError::Overloaded { .. }
+            | StoreError::Full { .. }
+            | StoreError::LimitReached(_) => self.record_refusal(&error.to_string()),
             StoreError::Failed { .. } => {
                 let earlier = self.shared.errors.fetch_add(1, Ordering::Relaxed);
                 earlier < ERRORS_LOGGED_MAX || self.shared.failures.record(&error.to_string())

@@ -263,10 +263,33 @@ proptest! {
         let states = [&proposals[..], earlier, &unrelated].map(state_after);
         for state in &states {
             for similar in &states {
-                let read = read_sharing(&mut image_of(state).as_slice(), similar);
+                let read = read_sharing(&mut image_of(state).as_slice(), similar, Selection::All);
                 prop_assert_eq!(&read.expect("a state"), state);
             }
         }
+    }
+
+    #[test]
+    fn each_key_is_complete_in_exactly_one_part(
+        proposals in proposals(),
+        unrelated in proposals(),
+    ) {
+        let (state, similar) = (state_after(&proposals), state_after(&unrelated));
+        let image = image_of(&state);
+
+        let mut names = Vec::new();
+        for number in 0..PARTS {
+            let part = read_sharing(&mut image.as_slice(), &similar, Selection::Part(number));
+            let part = part.expect("a part");
+            prop_assert!(part.policies().eq(state.policies()) && part.roots() == state.roots());
+            for name in part.key_names() {
+                prop_assert!(part.named_keys(name) == state.named_keys(name));
+                names.push(name.to_owned());
+            }
+        }
+
+        names.sort_unstable();
+        prop_assert!(names.iter().eq(state.key_names()));
     }
 
     #[test]

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use keswick_state_machine::image::Selection;
 use keswick_state_machine::{State, codec, image};
 use sha2::{Digest, Sha256};
 
@@ -193,7 +194,7 @@ impl RaftSnapshotFile {
     pub(crate) fn load(&self, meta: &SnapshotMeta, similar: &State) -> Result<State, DbError> {
         let mut reader = self.reader();
         expect_meta(&read_meta(&mut reader)?.0, meta)?;
-        Ok(image::read_sharing(&mut reader, similar)?)
+        Ok(image::read_sharing(&mut reader, similar, Selection::All)?)
     }
 
     /// Creates an empty temporary file. It is deleted when the last handle is dropped, unless

@@ -33,8 +33,8 @@ pub(super) enum Coverage {
 /// The settings of a store.
 pub(super) struct StoreSettings {
     pub(super) kms: Result<KmsStatus, RemoteError>,
-    /// Whether MinIO has logged that it started without its configuration.
-    pub(super) config_failure: Result<bool, RemoteError>,
+    /// The message with which MinIO has logged a start without its configuration or users, if any.
+    pub(super) start_failure: Result<Option<&'static str>, RemoteError>,
     /// Why the buckets are unknown, if they are.
     pub(super) bucket_error: Option<RemoteError>,
     pub(super) rules: BTreeMap<String, Result<BucketRule, RemoteError>>,
@@ -47,6 +47,17 @@ impl StoreSettings {
         match &self.kms {
             Ok(KmsStatus::Configured { default_key, .. }) => Some(default_key),
             _ => None,
+        }
+    }
+
+    /// Returns whether MinIO reaches no key server, so that its errors say nothing about its keys.
+    fn is_kms_down(&self) -> bool {
+        match &self.kms {
+            Ok(KmsStatus::Configured { endpoints, .. }) => {
+                !endpoints.is_empty() && !endpoints.values().any(|is_online| *is_online)
+            }
+            Ok(KmsStatus::Failing(_)) => true,
+            Ok(KmsStatus::OtherStore | KmsStatus::NotConfigured) | Err(_) => false,
         }
     }
 
@@ -87,8 +98,8 @@ fn not_checked(what: &str, cause: impl Display) -> Finding {
 
 /// Returns the finding for a store that doesn't respond.
 pub(super) fn unreachable(error: &RemoteError) -> Finding {
-    let action = "check the address of the store, and that it runs. Its certificate must be trusted \
-                  by mc, or be in AWS_CA_BUNDLE";
+    let action = "check the address of the store, and that it runs. Its certificate must be \
+                  trusted by mc, or be in AWS_CA_BUNDLE";
     Finding::new(Critical, "store_unreachable", error.to_string(), action)
 }
 
@@ -177,11 +188,13 @@ impl StoreReport {
     }
 
     fn configuration(&self) -> Option<Finding> {
-        match &self.settings.config_failure {
-            Ok(false) => None,
-            Ok(true) => {
-                let message = "MinIO has logged 'Unable to initialize config': it runs without its \
-                               users and settings, and may store new objects in plain text";
+        match &self.settings.start_failure {
+            Ok(None) => None,
+            Ok(Some(logged)) => {
+                let message = format!(
+                    "MinIO has logged '{logged}': it may run without users or settings, and store \
+                     new objects in plain text"
+                );
                 let action = self.repair_of_objects(self.settings.default_key()).unwrap_or_else(|| {
                     "restart MinIO. If the message returns, bring back its former default key or \
                      version; see 'After a repair, restart MinIO' in deploy/minio.md"
@@ -211,7 +224,11 @@ impl StoreReport {
             Finding::new(Critical, "store_key_unusable", message, action)
         };
 
-        let in_store = self.settings.key_problems.get(name);
+        let in_store = self
+            .settings
+            .key_problems
+            .get(name)
+            .filter(|_| !self.settings.is_kms_down());
         let mut findings = Vec::from_iter(match in_store {
             Some(Ok(Some(problem))) => {
                 Some(unusable(format!("MinIO cannot use {purpose}: {problem}")))
@@ -332,6 +349,9 @@ impl StoreReport {
     fn unreadable(&self, key: Option<&str>, message: String) -> Finding {
         let action = match self.settings.kms {
             Ok(KmsStatus::NotConfigured) => Some("give MinIO its key server again".to_owned()),
+            _ if self.settings.is_kms_down() => {
+                Some("let MinIO reach its key server again, and repeat the command".to_owned())
+            }
             _ => self.repair_of_objects(key.or(self.settings.default_key())),
         };
         let action = action.unwrap_or_else(|| FIND_CAUSE.to_owned());
@@ -354,7 +374,8 @@ impl StoreReport {
                 Note,
                 "store_coverage",
                 format!(
-                    "checked only a sample: {objects} in {buckets}, from the first {SAMPLE_ENTRIES} of each"
+                    "checked only a sample: {objects} in {buckets}, from the first \
+                     {SAMPLE_ENTRIES} of each"
                 ),
                 "add '--all-objects' to read every version of every object",
             ),

@@ -20,6 +20,8 @@ pub(super) struct ClusterKey {
     pub(super) current: Result<Option<KeyDescription>, String>,
     /// Whether a removed key of this name is known to be restorable.
     has_removed_key: bool,
+    /// Versions that clients have recently asked for in vain, as far as the cluster reports them.
+    refused_versions: BTreeSet<u32>,
 }
 
 /// Looks up each of the `names`.
@@ -35,12 +37,44 @@ pub(super) async fn look_up(
         .await
 }
 
+/// Adds the versions that the cluster has refused to the `keys`. No object names its key's version.
+pub(super) async fn add_refused_versions(client: &Client, keys: &mut BTreeMap<String, ClusterKey>) {
+    if !keys.values().any(|key| matches!(key.current, Ok(Some(_)))) {
+        return;
+    }
+    // Ignore the error: it only makes the advice less specific.
+    let Ok(survey) = client.survey_any().await else {
+        return;
+    };
+
+    let members = survey
+        .members
+        .iter()
+        .filter_map(|member| member.report.as_ref());
+    for problem in members
+        .chain([&survey.server])
+        .flat_map(|report| &report.clients)
+    {
+        // The version belongs to the latest of the problem's keys, which only the message names.
+        let is_meant = |name: &&String| problem.message.contains(&format!("'{name}'"));
+        if let Some(key) = problem
+            .keys
+            .iter()
+            .find(is_meant)
+            .and_then(|name| keys.get_mut(name))
+        {
+            key.refused_versions.extend(problem.version);
+        }
+    }
+}
+
 impl ClusterKey {
     async fn of(client: &Client, name: &str) -> Self {
         if !is_valid_key_name(name) {
             return Self {
                 current: Ok(None),
                 has_removed_key: false,
+                refused_versions: BTreeSet::new(),
             };
         }
 
@@ -59,6 +93,7 @@ impl ClusterKey {
                 Err(error) => Err(error.to_string()),
             },
             has_removed_key: removed.any(|key| key.name == name && key.purge_in_hours.is_some()),
+            refused_versions: BTreeSet::new(),
         }
     }
 
@@ -84,19 +119,29 @@ impl ClusterKey {
         }
 
         let key = self.current.as_ref().ok()?.as_ref()?;
-        let of_versions = key.versions.iter().filter_map(|version| {
-            let command = |verb| format!("'kes key version {verb} {name} {}'", version.version);
+        let mut refused = key
+            .versions
+            .iter()
+            .filter(|version| self.refused_versions.contains(&version.version));
+        let for_version = refused.find_map(|version| {
+            let number = version.version;
+            let command = |verb| format!("'kes key version {verb} {name} {number}'");
             match &*version.state {
-                "disabled" => Some(command("enable")),
-                "removed" => Some(format!("{} and {}", command("restore"), command("enable"))),
+                "disabled" => Some(format!("run {}. {RESTART}", command("enable"))),
+                "removed" => Some(format!(
+                    "run {} and {}. {RESTART}",
+                    command("restore"),
+                    command("enable")
+                )),
+                "erased" => Some(format!(
+                    "version {number} was purged, which no merge undoes. Keep an earlier snapshot, \
+                     and restore it into a separate cluster; see operate/restore.md"
+                )),
                 _ => None,
             }
         });
-        let of_removed_key = self
-            .has_removed_key
-            .then(|| format!("'kes key restore --add {name}'"));
 
-        let commands = Vec::from_iter(of_removed_key.into_iter().chain(of_versions.rev()).take(3));
-        (!commands.is_empty()).then(|| format!("run {}. {RESTART}", commands.join(", or ")))
+        let for_removed_key = || format!("run 'kes key restore --add {name}'. {RESTART}");
+        for_version.or_else(|| self.has_removed_key.then(for_removed_key))
     }
 }

@@ -105,6 +105,7 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         let mut names = keys_of_unreadable_objects(&buckets);
         names.retain(|name| !cluster_keys.contains_key(*name));
         cluster_keys.extend(keys::look_up(&client, names).await);
+        keys::add_refused_versions(&client, &mut cluster_keys).await;
     }
 
     let report = StoreReport {
@@ -134,13 +135,18 @@ async fn read_settings(
         .map(|name| async move { (name.clone(), store.rule(name).await) });
 
     let has_kms = matches!(kms, Ok(KmsStatus::Configured { .. }));
-    let config_failure = async { Ok(has_kms && store.has_logged_config_failure().await?) };
-    let (rules, config_failure) =
-        tokio::join!(rules.buffer_unordered(parallel).collect(), config_failure);
+    let start_failure = async {
+        match has_kms {
+            true => store.logged_start_failure().await,
+            false => Ok(None),
+        }
+    };
+    let (rules, start_failure) =
+        tokio::join!(rules.buffer_unordered(parallel).collect(), start_failure);
 
     let mut settings = StoreSettings {
         kms,
-        config_failure,
+        start_failure,
         bucket_error: buckets.err(),
         rules,
         key_problems: BTreeMap::new(),

@@ -6,8 +6,8 @@ use keswick_state_machine::{RemovedKeyRecord, RemovedStage, State};
 use super::merge_plan::plan;
 use crate::root_key::seals::{RecordSealer, SealError};
 
-/// What only an older snapshot file has.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// What only an older snapshot file has. The most serious loss sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Loss {
     /// Keys or versions that the cluster has lost.
     Keys,

@@ -8,6 +8,7 @@ use keswick_crypto::at_rest::Keyring;
 use keswick_http_client::RemoteError;
 use keswick_keystore::bucket::{Bucket, ObjectEncryption, ObjectWriter};
 use keswick_state_machine::State;
+use keswick_state_machine::image::Selection;
 use keswick_wire::diagnosis::SnapshotState;
 use tokio::runtime::Handle;
 
@@ -68,7 +69,9 @@ impl SnapshotStorage for SnapshotBucket {
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError> {
         self.upload(name, state, seals)?;
 
-        let content = self.open(name, state, seals).map_err(StorageError::from);
+        let content = self
+            .open(name, state, Selection::All, seals)
+            .map_err(StorageError::from);
         let verified = content.and_then(|(content, _)| check_read_back(content, state));
         // Ignore the error of the removal: an object without a marker doesn't count, and expires
         // like other files.
@@ -81,10 +84,11 @@ impl SnapshotStorage for SnapshotBucket {
         &self,
         name: &str,
         similar: &State,
+        selection: Selection,
         seals: &RecordSealer,
     ) -> io::Result<(FileContent, ObjectEncryption)> {
         read_object(&*self.bucket, name, &self.runtime, |input| {
-            OpenedSnapshot::open(input, similar, seals)
+            OpenedSnapshot::open_selection(input, similar, selection, seals)
         })
     }
 

@@ -19,6 +19,7 @@ use keswick_base::os::system;
 use keswick_crypto::at_rest::Keyring;
 use keswick_keystore::bucket::ObjectEncryption;
 use keswick_state_machine::State;
+use keswick_state_machine::image::Selection;
 use keswick_storage::NodeId;
 use keswick_wire::diagnosis::SnapshotState;
 
@@ -49,7 +50,7 @@ impl SnapshotDirectory {
 
         // Drop the cached pages, so that the verification reads the disk.
         system::drop_cached_pages(&output.file, 0, None);
-        check_read_back(self.open(name, state, seals)?.0, state)
+        check_read_back(self.open(name, state, Selection::All, seals)?.0, state)
     }
 
     fn create(&self, name: &str) -> io::Result<SpaceCheckingFile> {
@@ -119,11 +120,12 @@ impl SnapshotStorage for SnapshotDirectory {
         &self,
         name: &str,
         similar: &State,
+        selection: Selection,
         seals: &RecordSealer,
     ) -> io::Result<(FileContent, ObjectEncryption)> {
         let input = BufReader::new(File::open(self.path.join(name))?);
         Ok((
-            OpenedSnapshot::open(input, similar, seals),
+            OpenedSnapshot::open_selection(input, similar, selection, seals),
             ObjectEncryption::Independent,
         ))
     }

@@ -7,7 +7,7 @@ use std::io;
 use keswick_state_machine::{RecordCounts, State};
 
 use super::retention::scheduled_snapshot_time;
-use super::storage::SnapshotStorage;
+use super::storage::{SnapshotStorage, inspect_in_parts};
 use crate::root_key::seals::RecordSealer;
 use crate::snapshot::restore::loss::lacks_keys_of;
 
@@ -42,9 +42,9 @@ impl PredecessorSearch {
 
         let mut found = None;
         for name in &files {
-            if let (Ok(other), _) = storage.open(name, state, seals)?
-                && lacks_keys_of(other.state(), state, seals)
-            {
+            let lacks_keys = |other: &State, _: &_| lacks_keys_of(other, state, seals);
+            let parts = inspect_in_parts(storage, name, state, seals, lacks_keys)?;
+            if parts.is_ok_and(|parts| parts.contains(&true)) {
                 found = Some(storage.path_of(name));
                 break;
             }

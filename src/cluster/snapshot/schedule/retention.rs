@@ -15,8 +15,8 @@ use keswick_keystore::bucket::ObjectEncryption;
 use keswick_state_machine::State;
 use keswick_wire::diagnosis::{BucketEncryption, SnapshotFile, SnapshotState};
 
-use super::storage::{SnapshotStorage, StorageError};
-use crate::root_key::seals::RecordSealer;
+use super::storage::{SnapshotStorage, StorageError, inspect_in_parts};
+use crate::root_key::seals::{RecordSealer, SealError};
 use crate::snapshot::coverage::SavedKeys;
 use crate::snapshot::open::OpenSnapshotError;
 use crate::snapshot::restore::loss::{Loss, loss_since};
@@ -288,11 +288,12 @@ impl ClusterSnapshots {
             must_be_removable,
         } in group
         {
-            let opened = self.storage.open(&file.name, state, seals);
+            let loss = |old: &State, _: &_| loss_since(old, state, seals);
+            let opened = inspect_in_parts(&*self.storage, &file.name, state, seals, loss);
             let was_read = opened.is_ok();
             let mut is_needed = true;
-            let reviewed = opened.and_then(|(content, _)| {
-                let reason = content.and_then(|old| reason_to_keep(old.state(), state, seals));
+            let reviewed = opened.and_then(|losses| {
+                let reason = losses.and_then(reason_to_keep);
                 is_needed = !matches!(reason, Ok(None));
                 self.remove_or_keep(&file.name, reason, is_previous, is_expired)
             });
@@ -365,15 +366,20 @@ impl ClusterSnapshots {
         similar: &State,
         seals: &RecordSealer,
     ) -> LatestFile {
-        let opened = self
-            .storage
-            .open(name, similar, seals)
-            .map_err(OpenSnapshotError::Io);
-        match opened.and_then(|(content, encryption)| Ok((content?, encryption))) {
-            Ok((opened, encryption)) => LatestFile {
-                keys: Some(SavedKeys::of(opened.state())),
-                root_key: sole_root_key(opened.state()),
-                encryption: dependency_on(opened.state(), encryption),
+        let inspect = |part: &State, encryption: &ObjectEncryption| LatestFile {
+            keys: Some(SavedKeys::of(part)),
+            root_key: sole_root_key(part),
+            encryption: dependency_on(part, encryption.clone()),
+        };
+        let parts = inspect_in_parts(&*self.storage, name, similar, seals, inspect);
+
+        match parts.unwrap_or_else(|error| Err(OpenSnapshotError::Io(error))) {
+            Ok(parts) => LatestFile {
+                root_key: parts.iter().find_map(|part| part.root_key),
+                encryption: parts.iter().find_map(|part| part.encryption.clone()),
+                keys: Some(SavedKeys::union(
+                    parts.into_iter().filter_map(|part| part.keys),
+                )),
             },
             Err(error) => {
                 tracing::warn!(file = %self.storage.path_of(name), "the latest scheduled snapshot \
@@ -415,14 +421,13 @@ fn dependency_on(state: &State, encryption: ObjectEncryption) -> Option<BucketEn
     }
 }
 
-/// Returns the state and the reason with which a file of the cluster state `old` must be kept, or
-/// `None` if it may be removed.
+/// Returns the state and the reason with which a file must be kept, given the `losses` in each of
+/// its parts. Returns `None` if the file may be removed.
 fn reason_to_keep(
-    old: &State,
-    current: &State,
-    seals: &RecordSealer,
+    losses: Vec<Result<Option<Loss>, SealError>>,
 ) -> Result<Option<(SnapshotState, &'static str)>, OpenSnapshotError> {
-    Ok(loss_since(old, current, seals)?.map(|loss| match loss {
+    let losses: Vec<_> = losses.into_iter().collect::<Result<_, _>>()?;
+    Ok(losses.into_iter().flatten().min().map(|loss| match loss {
         Loss::Keys => (SnapshotState::LostKeys, LOST_KEYS_REASON),
         Loss::Settings => (SnapshotState::LostKeys, LOST_SETTINGS_REASON),
         Loss::Undecided => (SnapshotState::Unverified, FORGOTTEN_DELETIONS_REASON),

@@ -6,11 +6,15 @@ use std::io;
 use keswick_base::os::os_error;
 use keswick_keystore::bucket::ObjectEncryption;
 use keswick_state_machine::State;
+use keswick_state_machine::image::{ImageError, PARTS, Selection};
 use keswick_wire::diagnosis::SnapshotState;
 
 use crate::root_key::seals::RecordSealer;
 use crate::snapshot::open::{OpenSnapshotError, OpenedSnapshot};
 use crate::snapshot::save::SaveSnapshotError;
+
+/// Memory that a file may always take beside the state, without being read in parts.
+const UNSHARED_BYTES_MIN: u64 = 4 << 20;
 
 /// Why a directory or bucket has not stored a snapshot.
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +56,7 @@ pub(super) trait SnapshotStorage: Display + Send + Sync {
         &self,
         name: &str,
         similar: &State,
+        selection: Selection,
         seals: &RecordSealer,
     ) -> io::Result<(FileContent, ObjectEncryption)>;
 
@@ -63,11 +68,70 @@ pub(super) trait SnapshotStorage: Display + Send + Sync {
     fn remove(&self, name: &str) -> io::Result<()>;
 }
 
+/// What [`inspect_in_parts`] has found in each part of a file that the storage has delivered.
+pub(super) type PartResults<T> = Result<Vec<T>, OpenSnapshotError>;
+
+/// Reads the file `name`, and passes its content to `inspect`, together with the way in which an
+/// object store has encrypted it.
+///
+/// A file that differs much from the `current` state, as all do after a root key rotation, would
+/// double the node's memory. Such a file is read several times, and inspected in parts.
+pub(super) fn inspect_in_parts<T>(
+    storage: &dyn SnapshotStorage,
+    name: &str,
+    current: &State,
+    seals: &RecordSealer,
+    inspect: impl Fn(&State, &ObjectEncryption) -> T,
+) -> io::Result<PartResults<T>> {
+    let read = |selection| {
+        let (content, encryption) = storage.open(name, current, selection, seals)?;
+        io::Result::Ok(content.map(|opened| inspect(opened.state(), &encryption)))
+    };
+
+    let limit = UNSHARED_BYTES_MIN.max(current.peak_memory_bytes() / PARTS);
+    match read(Selection::AllWithin(limit))? {
+        Err(OpenSnapshotError::Image(ImageError::TooDifferent)) => {
+            (0..PARTS).map(Selection::Part).map(read).collect()
+        }
+        whole => Ok(whole.map(|result| vec![result])),
+    }
+}
+
 /// Checks that the `content` of a new file is the state that was `written`.
 pub(super) fn check_read_back(content: FileContent, written: &State) -> Result<(), StorageError> {
     match content {
         Ok(read) if read.state() == written => Ok(()),
         Ok(_) => Err(StorageError::Verification(OpenSnapshotError::Contradiction)),
         Err(error) => Err(StorageError::Verification(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snapshot::schedule::directory::SnapshotDirectory;
+    use crate::test_samples::{bootstrapped, cluster, seals};
+
+    #[test]
+    fn only_a_file_that_differs_much_from_the_state_is_read_in_parts() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let directory = SnapshotDirectory {
+            path: folder.path().to_owned(),
+            data: folder.path().to_owned(),
+            node: 1,
+        };
+        let seals = seals(&[1]);
+        let saved = cluster(&seals, 400, 14_000).for_snapshot();
+        directory.add("file", &saved, &seals).expect("written");
+
+        let keys_by_part = |current: &State| {
+            let count = |part: &State, _: &_| part.counts().keys;
+            let counts = inspect_in_parts(&directory, "file", current, &seals, count);
+            counts.expect("readable").expect("valid")
+        };
+        assert_eq!(keys_by_part(&saved), [400]);
+
+        let counts = keys_by_part(&bootstrapped(&seals));
+        assert!(counts.iter().sum::<usize>() == 400 && counts.iter().all(|count| *count < 100));
     }
 }

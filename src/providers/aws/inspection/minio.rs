@@ -17,8 +17,8 @@ const LOG_READ_TIME: Duration = Duration::from_millis(1500);
 /// Maximum size of the log that is read. MinIO keeps 10,000 entries.
 const LOG_BYTES_MAX: usize = 16 << 20;
 
-/// Start of the message that MinIO logs if it can't decrypt its configuration.
-const CONFIG_FAILURE: &[u8] = b"\"message\":\"Unable to initialize config";
+/// Starts of the messages that MinIO logs if it can't decrypt its configuration, or its users.
+const START_FAILURES: [&str; 2] = ["Unable to initialize config", "Unable to initialize IAM"];
 
 /// What a store reports about its key server.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -105,23 +105,25 @@ impl InspectedStore {
         Ok(errors.find(|error| !error.is_empty()))
     }
 
-    /// Returns whether MinIO's log shows a start without its configuration. `false` proves nothing,
-    /// because MinIO keeps only its latest entries.
+    /// Returns the message with which MinIO has logged a start without its configuration or its
+    /// users. `None` proves nothing, because MinIO keeps only its latest entries.
     ///
     /// # Errors
     ///
     /// [`RemoteError`] if the log can't be read.
-    pub async fn has_logged_config_failure(&self) -> Result<bool, RemoteError> {
+    pub async fn logged_start_failure(&self) -> Result<Option<&'static str>, RemoteError> {
         let path = "/minio/admin/v3/log?limit=10000&logType=ALL&node=";
         let request = Request::new(Method::GET, path)
             .response_bytes_max(LOG_BYTES_MAX)
             .with_partial_read(LOG_READ_TIME);
 
         let response = self.send(&Method::GET, request).await?;
-        let mut windows = response.body.windows(CONFIG_FAILURE.len());
-        match response.status {
-            200 => Ok(windows.any(|text| text == CONFIG_FAILURE)),
-            _ => Err(StoreError::refusal(&response, "read the log")),
+        if response.status != 200 {
+            return Err(StoreError::refusal(&response, "read the log"));
         }
+
+        let log = String::from_utf8_lossy(&response.body);
+        let is_logged = |start: &&str| log.contains(&format!("\"message\":\"{start}"));
+        Ok(START_FAILURES.into_iter().find(is_logged))
     }
 }
