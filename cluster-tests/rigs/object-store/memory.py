@@ -203,7 +203,6 @@ def peaks(nodes: LimitedCluster, calls: Iterator[Call], count: int) -> None:
     """Compares the peaks of idle nodes with their memory at rest."""
     shell("kes key create purged")
     measure(nodes, "creates", lambda: print(nodes.send(itertools.islice(calls, count), streams=30)))
-    nodes.until_saved()
     rest = min(memory_of(machine)[0] for machine in nodes.machines)
     print(f"at rest: {rest} MiB")
     assert max(measure_events(nodes)) <= PEAK_PER_REST_MAX * rest
