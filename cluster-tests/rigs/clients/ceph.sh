@@ -323,7 +323,7 @@ diagnose_store() { AWS_ACCESS_KEY_ID=access AWS_SECRET_ACCESS_KEY=secret "$kes" 
 if [ "$mode" != kv ]; then
     prints '^orders  *2  *encrypted' diagnose_store orders
     s3 PUT plain
-    s3 PUT 'plain/[000-998]' --data-binary '' --parallel
+    s3 PUT 'plain/[000-998]' --data-binary '' --parallel --no-progress-meter
     for name in 'x%20y%2B%2541' z; do s3 PUT "plain/$name" --data-binary text; done
     rejects 'plain text in 2 of 1001 objects' diagnose_store plain
 fi

@@ -55,13 +55,10 @@ pub(super) async fn add_refused_versions(client: &Client, keys: &mut BTreeMap<St
         .chain([&survey.server])
         .flat_map(|report| &report.clients)
     {
-        // The version belongs to the latest of the problem's keys, which only the message names.
-        let is_meant = |name: &&String| problem.message.contains(&format!("'{name}'"));
-        if let Some(key) = problem
-            .keys
-            .iter()
-            .find(is_meant)
-            .and_then(|name| keys.get_mut(name))
+        // The version may be that of another key, so the advice also checks its state.
+        for (_, key) in keys
+            .iter_mut()
+            .filter(|(name, _)| problem.keys.contains(*name))
         {
             key.refused_versions.extend(problem.version);
         }
