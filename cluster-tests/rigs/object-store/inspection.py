@@ -323,7 +323,8 @@ def main() -> None:
         os.environ["MC_HOST_store"] = os.environ[f"MC_HOST_admin{PORT}"]
 
         steps: list[Callable[[Store], None]] = [set_up, rights, plain_text, names, unusable_keys, changes_during_a_scan, remote_tier]
-        for step in [*steps, partial(lost_version, cluster), users, default_key]:
+        steps += [partial(lost_version, cluster), users, default_key]
+        for step in steps:
             began = time.monotonic()
             step(store)
             print(f"{getattr(step, 'func', step).__name__}: passed in {time.monotonic() - began:.0f} s", flush=True)
