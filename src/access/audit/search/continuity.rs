@@ -9,6 +9,7 @@ use keswick_wire::routes;
 use memchr::memmem::Finder;
 use serde_json::Value;
 
+use super::clock_steps::ClockSteps;
 use super::{LineStart, time_text};
 use crate::audit::format::line::UNRECORDED_RUN;
 
@@ -18,6 +19,9 @@ const REMARKS_MAX: usize = 100;
 /// Seconds between a stop and a start from which they get a note. The server may have run without
 /// its log.
 const LONG_STOP_SECONDS: i64 = 10 * 60;
+
+const WRONG_CLOCK: &str = "the server's clock was set back, so records of this period may have \
+                           other times; search without '--since' and '--until'";
 
 /// Finds the record of `kes cluster remove` and `replace`, and a few others.
 static MEMBER_REMOVAL: LazyLock<Finder<'_>> =
@@ -33,6 +37,7 @@ pub(super) struct Continuity {
     next_seq: u64,
     /// Time of the latest line, apart from a header that follows another line.
     previous: String,
+    clock: ClockSteps,
     is_closed: bool,
     /// Why something after the latest line can't be read.
     unreadable: Option<String>,
@@ -59,8 +64,8 @@ impl Continuity {
         from.min(to) <= &*self.until && from.max(to) >= &*self.since
     }
 
-    pub(super) fn is_before_period(&self, time: impl FnOnce() -> Option<String>) -> bool {
-        !self.since.is_empty() && time().is_some_and(|time| time < self.since)
+    pub(super) fn is_before_period(&self, time: &str) -> bool {
+        *time < *self.since
     }
 
     pub(super) fn unreadable(&mut self, problem: String) {
@@ -125,9 +130,20 @@ impl Continuity {
         self.is_closed = kind == b"close";
         if self.previous != time {
             self.covered.include(time);
+            self.check_clock(time);
             if kind != b"header" || self.previous.is_empty() {
                 time.clone_into(&mut self.previous);
             }
+        }
+    }
+
+    /// Reports a period in which the clock was wrong, if the record with this `time` ends one.
+    fn check_clock(&mut self, time: &str) {
+        let period = self.clock.add(seconds(time));
+        if let Some((from, to)) = period.map(|(from, to)| (time_text(from), time_text(to)))
+            && self.overlaps(&from, &to)
+        {
+            push(&mut self.gaps, format!("{from}Z to {to}Z: {WRONG_CLOCK}"));
         }
     }
 
@@ -190,6 +206,12 @@ impl Continuity {
         match self.gap_at_end(head) {
             Some(gap) => self.gaps.push(gap),
             None => self.notes.extend(self.note_on_end(head).map(str::to_owned)),
+        }
+
+        let is_still_behind = self.is_before_period(&time_text(Timestamp::now().seconds));
+        if let Some(since) = self.clock.behind_since().filter(|_| is_still_behind) {
+            let gap = format!("after {}Z: {WRONG_CLOCK}", time_text(since));
+            self.gaps.push(gap);
         }
 
         if self.rate_limited > 0 {

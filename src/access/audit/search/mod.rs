@@ -3,6 +3,7 @@
 //! The memory that a search needs doesn't depend on the number of records, and the log may be
 //! written in the meantime.
 
+mod clock_steps;
 mod continuity;
 mod matching;
 #[cfg(test)]
@@ -118,11 +119,30 @@ fn open(file: &Path) -> io::Result<Source> {
 }
 
 fn first_time(file: &Path) -> Option<String> {
-    Some(
-        LineStart::parse(open(file).ok()?.next().ok()??.text)?
-            .time
-            .to_owned(),
-    )
+    Some(header_of(file)?.0)
+}
+
+/// Returns the time of the first record of `file`, and whether a running server has begun the file
+/// when it ended the former one. Returns `None` if that record can't be read.
+fn header_of(file: &Path) -> Option<(String, bool)> {
+    let mut source = open(file).ok()?;
+    let line = source.next().ok()??.text;
+    let time = LineStart::parse(line)?.time.to_owned();
+
+    let header = serde_json::from_slice::<serde_json::Value>(line).unwrap_or_default();
+    Some((time, header["reason"] == "rotated"))
+}
+
+/// Returns the latest time of any record in `file`, or `None` if the file can't be read.
+fn latest_time(file: &Path) -> Option<String> {
+    let mut source = open(file).ok()?;
+    let mut latest = String::new();
+    while let Some(line) = source.next().ok()? {
+        if let Some(start) = LineStart::parse(line.text).filter(|start| *start.time > *latest) {
+            start.time.clone_into(&mut latest);
+        }
+    }
+    Some(latest)
 }
 
 /// Returns the time of the oldest record of the log whose current file is `log`, in the format of
@@ -167,11 +187,7 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
             Vec::new()
         });
 
-        let skipped = rotated
-            .iter()
-            .skip(1)
-            .take_while(|next| self.continuity.is_before_period(|| first_time(next)))
-            .count();
+        let skipped = self.count_files_before_period(&rotated);
 
         if let Some(time) = rotated.first().and_then(|file| first_time(file)) {
             self.continuity.covered.include(&time);
@@ -193,6 +209,38 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
         last.gaps.extend(self.matcher.gap());
         (self.send)(last);
         ControlFlow::Continue(())
+    }
+
+    /// Returns how many of the first `rotated` files can't have records of the period.
+    fn count_files_before_period(&self, rotated: &[PathBuf]) -> usize {
+        let is_before = |time: &str| self.continuity.is_before_period(time);
+        let Some(mut latest) = rotated.first().and_then(|file| first_time(file)) else {
+            return 0;
+        };
+
+        let mut count = 0;
+        for (index, next) in rotated.iter().enumerate().skip(1) {
+            let Some((start, is_rotation)) = header_of(next).filter(|(start, _)| is_before(start))
+            else {
+                break;
+            };
+
+            // After a restart or a step back, the header says nothing about the file before it.
+            if !is_rotation || start < latest {
+                match latest_time(&rotated[index - 1]).filter(|end| is_before(end)) {
+                    Some(end) => latest = latest.max(end),
+                    None => break,
+                }
+            }
+
+            // A file that begins with a wrong clock is read with the one before it, which shows the
+            // step back.
+            if start >= latest {
+                latest = start;
+                count = index;
+            }
+        }
+        count
     }
 
     fn read_file(&mut self, file: &Path, source: io::Result<Source>) -> ControlFlow<()> {

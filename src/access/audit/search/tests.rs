@@ -6,7 +6,11 @@ use tempfile::TempDir;
 use super::*;
 
 fn line(seq: i64, kind: &str, members: &str) -> String {
-    let (previous, time) = ("0".repeat(64), time_text(seq * 3600));
+    line_at(seq, seq, kind, members)
+}
+
+fn line_at(hour: i64, seq: i64, kind: &str, members: &str) -> String {
+    let (previous, time) = ("0".repeat(64), time_text(hour * 3600));
     format!(
         r#"{{"seq":{seq},"prev":"{previous}","type":"{kind}","time":"{time}.000000000Z"{members}}}"#
     ) + "\n"
@@ -180,5 +184,37 @@ fn a_login_does_not_match_a_longer_one() {
     }
     for wanted in ["login:jwt:rg", "login:jwt:rgw:ns", "login:jwt:rgw:ns:web"] {
         assert!(!names_client(&activity, wanted), "{wanted}");
+    }
+}
+
+#[test]
+fn a_start_with_a_wrong_clock_hides_no_record_and_is_a_gap() {
+    let request =
+        r#","identity":"0123456789","path":"/v1/status","outcome":"allowed","status":200"#;
+    // The clock of the second file is far behind, or only slightly.
+    for wrong_hour in [0, 11] {
+        let log = Log::new();
+        for (name, first, hours) in [
+            ("a.0000000000000000.zst", 0, [10, 20, 20]),
+            (MIDDLE, 3, [wrong_hour, wrong_hour, 22]),
+            ("a", 6, [30, 30, 30]),
+        ] {
+            let text = line_at(hours[0], first, "header", r#","reason":"started""#)
+                + &line_at(hours[1], first + 1, "request", request)
+                + &line_at(hours[2], first + 2, "seal", "");
+            match first {
+                0 => log.write(
+                    name,
+                    zstd::encode_all(text.as_bytes(), 1).expect("compressed"),
+                ),
+                _ => log.write(name, text),
+            }
+        }
+
+        let (count, gaps, _) = log.search(json!({"since": 15 * 3600}));
+        assert_eq!(count, 2);
+        assert!(gaps.contains("clock was set back"), "{gaps}");
+        assert!(log.search(json!({"since": 21 * 3600})).1.contains("clock"));
+        assert_eq!(log.search(json!({"since": 23 * 3600})).1, "");
     }
 }
