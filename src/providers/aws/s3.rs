@@ -390,17 +390,46 @@ fn is_temporary_error(response: &RemoteResponse) -> bool {
 fn explain(response: &RemoteResponse) -> Option<String> {
     let code = xml::field(&response.body, "Error", "Code")?;
     let message = xml::field(&response.body, "Error", "Message");
-    let region =
-        header(response, &BUCKET_REGION).filter(|_| matches!(response.status, 301 | 307 | 400));
+
+    // Garage names the region only in the body, and Google gives the cause in `Details`.
+    let region = header(response, &BUCKET_REGION)
+        .map(str::to_owned)
+        .or_else(|| xml::field(&response.body, "Error", "Region"))
+        .filter(|_| matches!(response.status, 301 | 307 | 400));
     let region = region.map(|region| format!(" (the bucket is in the region {region})"));
+    let details = xml::field(&response.body, "Error", "Details").map(|text| format!(" ({text})"));
 
     Some(format!(
-        "{code}{}: {}",
+        "{code}{}: {}{}",
         region.unwrap_or_default(),
-        message.unwrap_or_default()
+        message.unwrap_or_default(),
+        details.unwrap_or_default()
     ))
 }
 
 pub(super) fn malformed(problem: &str) -> RemoteError {
     RemoteError::Malformed(format!("the response of the object store {problem}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_has_the_region_and_the_details_of_its_body() {
+        let body = "<Error><Code>Wrong</Code><Message>no</Message><Region>garage</Region>\
+                    <Details>a header is missing</Details></Error>";
+        let response = RemoteResponse {
+            status: 400,
+            headers: Default::default(),
+            body: body.as_bytes().to_vec().into(),
+            asked: String::new(),
+            may_have_been_done: false,
+        };
+
+        assert_eq!(
+            explain(&response).as_deref(),
+            Some("Wrong (the bucket is in the region garage): no (a header is missing)")
+        );
+    }
 }
