@@ -24,7 +24,14 @@ pub fn error_prefix(url: &Url) -> String {
     proxy.map_or_else(String::new, |proxy| {
         // Cut off the user and the password, whichever characters they have.
         let address = proxy.rsplit('@').next().unwrap_or_default();
-        format!("through the proxy {address}: ")
+        // reqwest gives rustls such an address with its brackets, which is no valid server name.
+        match url.scheme() == "https" && url.host_str().is_some_and(|host| host.starts_with('[')) {
+            true => format!(
+                "through the proxy {address}, which needs a host name instead of an IPv6 address; \
+                 use one, or add the address to NO_PROXY: "
+            ),
+            false => format!("through the proxy {address}: "),
+        }
     })
 }
 
@@ -72,12 +79,15 @@ impl ProxySettings {
             })
         };
 
+        // Other programs share this variable, and it often names a SOCKS proxy. Go ignores it.
+        let for_all = proxy("ALL_PROXY").filter(|url| url.to_lowercase().starts_with("http"));
+
         let mut lists = values("NO_PROXY").into_iter().flatten();
         let exceptions = lists.find(|list| !list.is_empty()).unwrap_or_default();
 
         Self {
-            http: proxy("HTTP_PROXY").or_else(|| proxy("ALL_PROXY")),
-            https: proxy("HTTPS_PROXY").or_else(|| proxy("ALL_PROXY")),
+            http: proxy("HTTP_PROXY").or_else(|| for_all.clone()),
+            https: proxy("HTTPS_PROXY").or(for_all),
             exceptions: exceptions
                 .split(',')
                 .map(|entry| entry.trim().to_lowercase())
@@ -202,6 +212,8 @@ mod tests {
         let proxy = |url| proxy_for(url, &variables);
         assert_eq!(proxy("https://host").as_deref(), Some("https://a"));
         assert_eq!(proxy("http://host").as_deref(), Some("http://b:3128"));
+        let variables = [("ALL_PROXY", "socks5://a:1080")];
+        assert_eq!(proxy_for("https://host", &variables), None);
         let variables = [("HTTP_PROXY", "a"), ("NO_PROXY", ""), ("no_proxy", "host")];
         assert_eq!(proxy_for("http://host", &variables), None);
     }
