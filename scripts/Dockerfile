@@ -2,7 +2,8 @@
 #
 # Contains the program, the shared libraries that it needs and the usual certificate authorities; no
 # shell and no package manager. It runs as user 65532 or any other, needs a configuration in
-# /etc/kes/config.yml, and writes only to /var/lib/kes. Needs BuildKit, which is the default since Docker 23.
+# /etc/kes/config.yml, and writes only to /var/lib/kes, /var/log/kes and /var/backups/kes. Needs BuildKit,
+# which is the default since Docker 23.
 #
 # scripts/release.sh makes the image of a release without Docker, with the settings of the last stage.
 

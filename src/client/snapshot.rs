@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
+use keswick_base::os::image_volume;
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE, replaceable_target};
 use keswick_crypto::at_rest::{SNAPSHOT_HEAD_BYTES, SnapshotHeader};
 use keswick_wire::cluster::{self, SNAPSHOT_CONTENT_TYPE, SnapshotSummary};
@@ -113,6 +114,7 @@ impl Client {
     ) -> Result<SavedSnapshot, ClientError> {
         let failed = |operation| move |source| ClientError::file(operation, path, source);
         let target = replaceable_target(path).map_err(failed("open"))?;
+        image_volume::check_mounted(target.parent().unwrap_or(&target)).map_err(failed("open"))?;
         if !force {
             existing_snapshot_head(&target)?;
         }

@@ -8,6 +8,7 @@ pub mod device;
 pub mod files;
 pub mod free_space;
 pub mod host_name;
+pub mod image_volume;
 pub mod input_file;
 pub mod os_error;
 pub mod output_file;

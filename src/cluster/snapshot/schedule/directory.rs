@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use keswick_base::os::atomic_file::sync_directory;
 use keswick_base::os::free_space::free_bytes;
-use keswick_base::os::system;
+use keswick_base::os::{image_volume, system};
 use keswick_crypto::at_rest::Keyring;
 use keswick_keystore::bucket::ObjectEncryption;
 use keswick_state_machine::State;
@@ -54,6 +54,8 @@ impl SnapshotDirectory {
     }
 
     fn create(&self, name: &str) -> io::Result<SpaceCheckingFile> {
+        image_volume::check_mounted(&self.path)?;
+
         // Ignore the error: the file exists only if the node has crashed while it wrote the file.
         let _ = self.remove(name);
         let file = OpenOptions::new()

@@ -1,0 +1,36 @@
+//! Detects a directory of our container image on which no volume is mounted.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::{fs, io};
+
+/// The image has the file `DIRECTORY.needs-volume` beside such a directory. A file inside it would
+/// be copied into new volumes.
+const MARKER_EXTENSION: &str = "needs-volume";
+
+/// Directory of the image that always has a volume.
+const DATA_VOLUME: &str = "/var/lib/kes";
+
+/// Checks that files in `directory` outlive the container, if the image marks it as a mount point.
+///
+/// # Errors
+///
+/// Fails if the directory is part of the container's own file system.
+pub fn check_mounted(directory: &Path) -> io::Result<()> {
+    let is_on_root = |path: &Path| {
+        let device = |path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+        device(path) == device(Path::new("/"))
+    };
+
+    // With some storage drivers, volumes have the device of the root too, which then shows nothing.
+    let is_unmounted = directory.with_extension(MARKER_EXTENSION).exists()
+        && is_on_root(directory)
+        && !is_on_root(Path::new(DATA_VOLUME));
+    match is_unmounted {
+        true => Err(io::Error::other(
+            "the directory would disappear with the container; mount a volume or a folder of the \
+             host there",
+        )),
+        false => Ok(()),
+    }
+}
