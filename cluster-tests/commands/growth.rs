@@ -98,6 +98,15 @@ fn a_node_on_another_machine_gets_its_own_certificate() {
 }
 
 #[test]
+fn a_node_on_another_host_is_refused_with_the_way_to_three_hosts() {
+    let cluster = NewCluster::init_with_snapshots(1, &[]);
+    cluster.fails(
+        r#"ln -s "$1" kes-cluster; kes cluster add --files-only --host b.test node2"#,
+        "'Move to three hosts'",
+    );
+}
+
+#[test]
 fn the_saved_id_prevents_another_cluster() {
     let (cluster, mut server) = NewCluster::init_with_snapshots(1, &[]).start_single_node();
     let (save, other_id) = ("kes cluster save-id \"$1\"", "0".repeat(32));

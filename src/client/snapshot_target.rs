@@ -56,7 +56,9 @@ pub(crate) fn existing_snapshot_head(path: &Path) -> Result<Vec<u8>, ClientError
     let reason = match existing_start(path, SNAPSHOT_HEAD_BYTES) {
         Ok(head) if head.is_empty() => return Ok(head),
         Ok(head) => match SnapshotHeader::read(&mut head.as_slice()) {
-            Err(SnapshotFormatError::NotASnapshot) => "it is not a snapshot".to_owned(),
+            Err(SnapshotFormatError::NotASnapshot | SnapshotFormatError::SavedAsText) => {
+                "it is not a snapshot".to_owned()
+            }
             _ => return Ok(head),
         },
         Err(error) => format!("it can't be read: {}", os_error::reason(&error)),

@@ -46,7 +46,7 @@ fn other_copies(observed: &Observations<'_>) -> Vec<Finding> {
         .filter(|(_, facts)| !facts.other_copies.is_empty());
     let findings = members.map(|(name, facts)| {
         let message = format!(
-            "deleted keys are not erased from {}",
+            "keys that were deleted may still be in {}",
             facts.other_copies.join(", ")
         );
         let action = "see 'Remove a key for good' in use/keys.md before you delete such a copy";

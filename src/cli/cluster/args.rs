@@ -472,7 +472,7 @@ pub(crate) struct RecoverArgs {
 )]
 pub(crate) struct SnapshotShowArgs {
     /// Use the root keys, unseal services and object store of this configuration;
-    /// /etc/kes/config.yml unless '--key' is given
+    /// /etc/kes/config.yml unless '--key' is given, or else the root key in ./kes-cluster
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Use the root keys in this file instead. Wrapped keys need the services of '--config'

@@ -20,6 +20,8 @@ use keswick_crypto::api_key::{ApiKey, ApiKeyError};
 use keswick_crypto::random::RandomError;
 use keswick_crypto::tls::certificate::{self, CertificateError};
 use keswick_crypto::tls::pem::{self, PemError};
+use keswick_deployment::DeploymentError;
+use keswick_deployment::api_key_file::read_api_key;
 use keswick_deployment::environment_file::{CERT_FILE, KEY_FILE};
 use rustls_pki_types::CertificateDer;
 
@@ -31,6 +33,10 @@ use super::terminal::progress::ERASE_LINE;
 
 const SERVER: [&str; 3] = ["MINIO_KES_SERVER", "KES_SERVER", "MINIO_KMS_KES_ENDPOINT"];
 const API_KEY: [&str; 3] = ["MINIO_KES_API_KEY", "KES_API_KEY", "MINIO_KMS_KES_API_KEY"];
+
+/// Variable that names a file with the API key, for containers without a shell. It applies only if
+/// there are no other credentials.
+const API_KEY_FILE: &str = "KES_API_KEY_FILE";
 
 /// Variable that names the certificates to trust. Unlike `SSL_CERT_FILE`, it affects no other
 /// program.
@@ -72,6 +78,9 @@ pub(crate) enum ConnectError {
          as UTF-8"
     )]
     ApiKeyEncoding,
+    /// The file with the API key cannot be read, or has no API key.
+    #[error("reading {API_KEY_FILE}: {0}")]
+    ApiKeyFile(Box<DeploymentError>),
     /// The certificate file cannot be read.
     #[error("reading certificate file: {0}")]
     CertFile(FileError),
@@ -201,7 +210,7 @@ pub(crate) fn credentials_without_prompt() -> Option<Credentials> {
 pub(crate) fn api_key_from_environment() -> Result<ApiKey, ConnectError> {
     let settings = Settings::from_environment(&ConnectionFlags::default(), None);
     match user_input::trim_input(&settings.api_key) {
-        "" => Err(ConnectError::NoCredentials),
+        "" => settings.api_key_from_file(),
         text => parse_api_key(text),
     }
 }
@@ -293,6 +302,7 @@ fn certificates_of_minio() -> Option<Vec<CertificateDer<'static>>> {
 struct Settings {
     server: Option<String>,
     api_key: String,
+    api_key_file: Option<PathBuf>,
     key_file: PathBuf,
     cert_file: PathBuf,
 }
@@ -325,6 +335,9 @@ impl Settings {
             api_key: given(overrides.api_key)
                 .or_else(|| text(API_KEY))
                 .unwrap_or_default(),
+            api_key_file: env(API_KEY_FILE)
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from),
             key_file: path(KEY_FILE),
             cert_file: path(CERT_FILE),
         }
@@ -346,13 +359,21 @@ impl Settings {
         files::read(&self.key_file).is_ok_and(|key| pem::is_encrypted(key.expose()))
     }
 
+    fn api_key_from_file(&self) -> Result<ApiKey, ConnectError> {
+        let path = self
+            .api_key_file
+            .as_deref()
+            .ok_or(ConnectError::NoCredentials)?;
+        read_api_key(path).map_err(|error| ConnectError::ApiKeyFile(error.into()))
+    }
+
     fn credentials(&self) -> Result<Credentials, ConnectError> {
         let api_key = user_input::trim_input(&self.api_key);
         let has_api_key = !api_key.is_empty();
         let has_key_file = !self.key_file.as_os_str().is_empty();
         let has_cert_file = !self.cert_file.as_os_str().is_empty();
         match (has_api_key, has_key_file, has_cert_file) {
-            (false, false, false) => Err(ConnectError::NoCredentials),
+            (false, false, false) => self.api_key_from_file().map(Credentials::ApiKey),
             (true, true, _) => Err(ConnectError::ApiKeyAndKeyFile),
             (true, false, true) => Err(ConnectError::ApiKeyAndCertFile),
             (false, true, false) => Err(ConnectError::NoCertFile),

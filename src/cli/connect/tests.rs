@@ -22,6 +22,20 @@ fn credentials_error(variables: &[(&str, &str)]) -> Option<String> {
 }
 
 #[test]
+fn the_file_with_an_api_key_applies_only_without_other_credentials() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("admin.apikey");
+    let file = (API_KEY_FILE, path.to_str().expect("UTF-8"));
+
+    let error = credentials_error(&[file]).expect("an error");
+    assert!(error.contains("admin.apikey"), "{error}");
+    assert_eq!(credentials_error(&[file, ("KES_API_KEY", KEY)]), None);
+
+    std::fs::write(&path, KEY).expect("written");
+    assert_eq!(credentials_error(&[file]), None);
+}
+
+#[test]
 fn credential_settings_are_validated_in_order() {
     let (key, k, c) = (
         ("MINIO_KES_API_KEY", KEY),

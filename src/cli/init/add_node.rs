@@ -259,7 +259,9 @@ fn plan(
             )
         }
         (None, Some(_), Some(_)) => {
-            "the nodes of this directory run on one machine, so '--host' cannot be used".to_owned()
+            "the nodes of this directory run on one machine, so '--host' cannot be used; to move \
+             them with 'kes init --from', see 'Move to three hosts' in operate/restore.md"
+                .to_owned()
         }
         (None, None, None) => "no host specified; use '--host'".to_owned(),
         (None, None, Some(home)) => {

@@ -41,7 +41,7 @@ use super::failure::Failure;
 use super::identity::{IdentityError, api_key_line};
 use super::terminal::output::{Output, print_warnings, with_warnings};
 
-const ROOT_KEY_FILE: &str = "root.key";
+pub(crate) const ROOT_KEY_FILE: &str = "root.key";
 
 /// Runs `kes init`.
 pub(crate) fn run(args: &InitArgs) -> Result<(), Failure> {

@@ -49,6 +49,12 @@ pub enum SnapshotFormatError {
     /// The input is not a snapshot file.
     #[error("not a snapshot of a cluster")]
     NotASnapshot,
+    /// The input begins like text in UTF-16, as which some shells save a program's output.
+    #[error(
+        "not a snapshot of a cluster, but text in UTF-16; '>' in PowerShell 5 destroys a snapshot, \
+         so save it again with a file name or another shell"
+    )]
+    SavedAsText,
     /// The file has an unknown format version, most likely from a newer release.
     #[error("unsupported snapshot version {0}: this program supports only version {VERSION}")]
     UnknownVersion(u8),
@@ -80,8 +86,12 @@ impl SnapshotHeader {
     /// [`SnapshotFormatError`] if reading fails or the input is not a snapshot file of a known
     /// version.
     pub fn read<R: Read>(reader: &mut R) -> Result<Self, SnapshotFormatError> {
-        if read_array(reader)? != MAGIC {
-            return Err(SnapshotFormatError::NotASnapshot);
+        match read_array(reader)? {
+            MAGIC => {}
+            [0xff, 0xfe, b'k', 0, b'e', 0, b's', 0] => {
+                return Err(SnapshotFormatError::SavedAsText);
+            }
+            _ => return Err(SnapshotFormatError::NotASnapshot),
         }
         match read_array(reader)? {
             [VERSION] => {}

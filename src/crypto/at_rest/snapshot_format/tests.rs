@@ -223,6 +223,7 @@ fn no_chunk_is_written_after_a_write_error() {
 #[test]
 fn input_that_is_not_a_backup_is_reported() {
     let error = |bytes: &[u8]| open(bytes).expect_err("an error").to_string();
+    assert!(error(b"\xff\xfek\0e\0s\0-\0").contains("PowerShell"));
     assert_eq!(error(b""), "not a snapshot of a cluster");
     assert_eq!(error(b"kes-imag\x01"), "not a snapshot of a cluster");
     assert_eq!(
