@@ -21,7 +21,7 @@ cd "$folder"
 
 first=${DEV_CLUSTER_PORT:-7373} # node N: API port is first + 10 * (N - 1), cluster port is the next one
 [ -f root.key ] || "$kes" cluster root-key new --out root.key >/dev/null
-[ -f server.key ] || "$kes" identity new --key server.key --cert server.crt --ip 127.0.0.1 --dns localhost \
+[ -f server.key ] || "$kes" identity new --p256 --key server.key --cert server.crt --ip 127.0.0.1 --dns localhost \
     --expiry 87600h >/dev/null # 10 years, because nothing renews the certificate
 [ -f admin-apikey.txt ] || "$kes" identity >admin-apikey.txt
 admin=$(cat admin-apikey.txt)

@@ -18,7 +18,7 @@ identity() { # NAME FOLDER [OPTION...]
 }
 
 [ -f node/root.key ] || kes cluster root-key new --out node/root.key >/dev/null
-identity server node --ip 127.0.0.1 --dns localhost --dns node1 --dns node2 --dns node3
+identity server node --p256 --ip 127.0.0.1 --dns localhost --dns node1 --dns node2 --dns node3
 identity health node
 identity admin admin
 identity kes minio

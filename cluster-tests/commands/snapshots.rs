@@ -33,6 +33,29 @@ fn a_restore_warns_only_if_the_snapshot_directory_has_a_newer_file() {
     }
 }
 
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_snapshot_that_is_named_in_the_future_gets_a_warning() {
+    let (cluster, mut server) = NewCluster::init_with_snapshots(1, &[]).start_single_node();
+    cluster.succeeds("kes key create k; kes cluster snapshot save saved");
+    let id = cluster.succeeds(r#"kes cluster status | grep -Eom1 '[0-9a-f]{32}'"#);
+
+    for (year, is_future) in [(2021, false), (2999, true)] {
+        let name = format!("kes-{}-{year}0101T000000Z.snapshot", id.trim());
+        server.kill();
+        cluster.succeeds(&format!(
+            r#"rm -rf "$1"/node1/{{data,snapshots/*}}; cp saved {name}"#
+        ));
+        server = cluster.start(1);
+        cluster.succeeds("kes cluster status --wait");
+
+        for command in [r#"show --key "$1"/node1/root.key"#, "restore"] {
+            let printed = cluster.succeeds(&format!("kes cluster snapshot {command} {name} 2>&1"));
+            assert_eq!(printed.contains("is named after"), is_future, "{printed}");
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: .ci/run runs it"]
 async fn a_signal_aborts_the_upload_of_a_large_snapshot() {

@@ -784,6 +784,9 @@ pub struct DescribeResponse {
     /// Bytes of memory that the node may use. Absent if it knows of no limit. Older nodes omit this field.
     #[prost(uint64, optional, tag = "30")]
     pub memory_limit: ::core::option::Option<u64>,
+    /// How many of the first `other_copies` are inside the data directory. Older nodes omit this field.
+    #[prost(uint64, optional, tag = "31")]
+    pub copies_in_data_directory: ::core::option::Option<u64>,
 }
 /// Nested message and enum types in `DescribeResponse`.
 pub mod describe_response {

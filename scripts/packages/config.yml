@@ -13,7 +13,7 @@ admin:
   identity: disabled
 
 tls:
-  # sudo -u kes kes identity new --key /etc/kes/server.key --cert /etc/kes/server.crt --dns kes.example.org --expiry 3650d
+  # sudo -u kes kes identity new --p256 --key /etc/kes/server.key --cert /etc/kes/server.crt --dns kes.example.org --expiry 3650d
   key: /etc/kes/server.key
   cert: /etc/kes/server.crt
 

@@ -47,8 +47,8 @@ impl ClientCertificates {
         }
     }
 
-    /// Returns the certificates that are due at the Unix time `now`, most urgent first. Drops the
-    /// clients that have left or lost their rights.
+    /// Returns the certificates that are due or announced at the Unix time `now`, most urgent first.
+    /// Drops the clients that have left or lost their rights.
     pub(crate) fn due(
         &self,
         now: i64,
@@ -61,9 +61,9 @@ impl ClientCertificates {
             is_present && (presented.is_proxy || has_rights(identity))
         });
 
-        let due = table
-            .iter()
-            .filter(|(_, (presented, _))| presented.expiry.is_due(now));
+        let due = table.iter().filter(|(_, (presented, _))| {
+            presented.expiry.is_due(now) || presented.expiry.is_announced(now)
+        });
         let mut due = Vec::from_iter(due.map(|(identity, (presented, _))| {
             certificate_facts(
                 CertificateFacts::CLIENT,
@@ -73,7 +73,7 @@ impl ClientCertificates {
             )
         }));
 
-        due.sort_by_key(|certificate| certificate.expires);
+        due.sort_by_key(|certificate| (!certificate.is_due, certificate.expires));
         due
     }
 

@@ -124,6 +124,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         certificates,
         folders,
         oldest_audit_record,
+        is_certificate_announced,
     } = resource_facts(api);
 
     NodeReport {
@@ -135,7 +136,9 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         time,
         uptime: Duration::from_secs_f64(api.uptime.seconds()).as_secs(),
         not_ready: not_ready(api),
+        entered_key_shares: api.seal_status().map(|sealed| sealed.entered_shares()),
         certificate_expires: api.metrics.certificate_expiry(),
+        is_certificate_announced,
         memory: process.map_or_else(Usage::default, |process| Usage {
             used: process.heap_bytes,
             limit: memory::limit(),

@@ -39,6 +39,8 @@ pub struct Folder {
 pub struct ResourceFacts {
     /// The certificate files.
     pub certificates: Vec<CertificateFacts>,
+    /// Whether the end of the server's own certificate is announced.
+    pub is_certificate_announced: bool,
     /// The folders that exist or don't respond.
     pub folders: Vec<FolderFacts>,
     /// Time of the audit log's oldest record, if it is known.
@@ -79,8 +81,9 @@ impl Folder {
 }
 
 impl Resources {
-    /// Reads the certificate files. `now` is the Unix time. Blocks.
-    pub fn certificate_facts(&self, now: i64) -> Vec<CertificateFacts> {
+    /// Reads the certificate files, and leaves the facts about folders empty. `now` is the Unix
+    /// time. Blocks.
+    pub fn certificate_facts(&self, now: i64) -> ResourceFacts {
         let certificates = self.certificates.iter().filter_map(|(setting, path)| {
             let found = certificates_at(path);
             let (kind, expiry) = match setting.rsplit_once('.')? {
@@ -98,7 +101,21 @@ impl Resources {
             };
             Some(certificate_facts(kind, setting, expiry?, now))
         });
-        certificates.collect()
+
+        ResourceFacts {
+            certificates: certificates.collect(),
+            is_certificate_announced: self.is_certificate_announced(now),
+            ..ResourceFacts::default()
+        }
+    }
+
+    /// Returns whether the server's own certificate lasts for years, and has at most 90 days left
+    /// at the Unix time `now`. Blocks.
+    fn is_certificate_announced(&self, now: i64) -> bool {
+        let mut files = self.certificates.iter();
+        let own = files.find(|(setting, _)| setting == "tls.cert");
+        let expiry = own.and_then(|(_, path)| Expiry::of_chain(certificates_at(path).get(..1)?));
+        expiry.is_some_and(|expiry| expiry.is_announced(now))
     }
 }
 
@@ -122,6 +139,7 @@ pub fn certificate_facts(kind: &str, source: &str, expiry: Expiry, now: i64) -> 
         kind: kind.to_owned(),
         source: source.to_owned(),
         is_due: expiry.is_due(now),
+        is_announced: expiry.is_announced(now),
         expires: expiry.at,
         subject: expiry.subject,
     }

@@ -5,6 +5,8 @@ use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 
+use crate::absence::Absence;
+
 /// End of the message of [`ClusterError::DiskHung`], which other nodes receive only as text.
 pub const DISK_IS_HUNG: &str = "rejects changes, because its disk is not responding";
 
@@ -49,7 +51,7 @@ pub enum ClusterError {
     NotLeader,
     /// The leader can't be reached.
     #[error("the leader cannot be reached: {0}")]
-    LeaderUnreachable(String),
+    LeaderUnreachable(Absence),
     /// The request timed out. It may have taken effect, or may still do so.
     #[error("request to the cluster timed out")]
     TimedOut,

@@ -3,6 +3,7 @@
 //! The main types are [`name::KeyName`], [`identity::Identity`], the wrappers in [`secret`], and
 //! [`tasks::published::Published`], through which actors share their state. Start with [`name`].
 
+pub mod absence;
 pub mod clock;
 pub mod cluster_error;
 pub mod identity;

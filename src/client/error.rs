@@ -4,8 +4,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use keswick_base::absence::AbsenceCause;
 use keswick_base::os::os_error;
+use keswick_http_client::http_proxy;
+use keswick_resolver::Resolver;
 use keswick_wire::released_texts::{UNKNOWN_RESULT, strip_unknown_result};
+use reqwest::Url;
 
 /// An error returned by a client call.
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +61,8 @@ pub enum ClientError {
         cause: String,
         /// Whether no trusted authority has issued the certificate.
         has_unknown_issuer: bool,
+        /// Whether the certificate has expired or is not valid yet, by the local clock.
+        is_outside_validity: bool,
     },
     /// The server sent a redirect that the client doesn't follow.
     #[error("{method} \"{url}\": refused to follow a redirect to \"{location}\"")]
@@ -177,6 +183,26 @@ impl ClientError {
             Self::Api { status, .. } => Some(*status),
             Self::NotClustered => Some(404),
             _ => None,
+        }
+    }
+
+    /// Returns the cause of a failed connection, as far as it has its own advice.
+    pub fn absence_cause(&self) -> AbsenceCause {
+        let has_lookup_error = |url: &str| {
+            let host = Url::parse(url).map(|url| http_proxy::dialed_host(&url));
+            host.is_ok_and(|host| Resolver::system().error_of(&host).is_some())
+        };
+
+        match self {
+            Self::Tls {
+                is_outside_validity: true,
+                ..
+            } => AbsenceCause::Clock,
+            Self::Connection {
+                is_refused: true, ..
+            } => AbsenceCause::Stopped,
+            Self::Connection { url, .. } if has_lookup_error(url) => AbsenceCause::Lookup,
+            _ => AbsenceCause::Other,
         }
     }
 

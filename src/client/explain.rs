@@ -45,6 +45,7 @@ pub(crate) async fn to_client_error(
                 cause: tls_text(other, &endpoint.host),
                 has_unknown_issuer: *other
                     == rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer),
+                is_outside_validity: is_outside_validity(other),
             },
         };
     }
@@ -181,6 +182,18 @@ fn alert_text(alert: AlertDescription) -> String {
         other => return format!("alert {other:?}"),
     };
     known.to_owned()
+}
+
+fn is_outside_validity(error: &rustls::Error) -> bool {
+    matches!(
+        error,
+        rustls::Error::InvalidCertificate(
+            CertificateError::Expired
+                | CertificateError::ExpiredContext { .. }
+                | CertificateError::NotValidYet
+                | CertificateError::NotValidYetContext { .. }
+        )
+    )
 }
 
 fn tls_text(error: &rustls::Error, host: &str) -> String {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use keswick_base::absence::Absence;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::LAG_ENTRIES_MAX;
 use keswick_base::phase::Phase;
@@ -12,7 +13,7 @@ use keswick_crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH, RootKey, RootKeyId}
 use keswick_keystore::StoreError;
 use keswick_keystore::migration::CopyState;
 use keswick_raft::{
-    ClusterError, ClusterView, FeatureLevelStatus, MembershipError, RaftHandle,
+    ClusterError, ClusterView, FeatureLevelStatus, MembershipError, OtherCopies, RaftHandle,
     ReportedMemberStatus,
 };
 use keswick_state_machine::level::Level;
@@ -110,14 +111,14 @@ pub struct ClusterStatusView {
     /// The other members that responded.
     pub reachable: Vec<ReportedMemberStatus>,
     /// The members that didn't respond, each with the reason.
-    pub unreachable: Vec<(NodeId, String)>,
+    pub unreachable: Vec<(NodeId, Absence)>,
     /// Whether the disk of this node is nearly full.
     pub is_disk_full: bool,
     /// Whether this node rejects the leader, because it has committed log entries that the leader
     /// lacks.
     pub rejects_leader: bool,
     /// Paths at which the node has copies of keys that an erasure doesn't delete.
-    pub other_copies: Vec<String>,
+    pub other_copies: OtherCopies,
     /// This node's phase, which indicates whether it can serve keys. `None` if not yet known.
     pub phase: Option<Phase>,
     /// The cluster's feature level, which determines the data formats it may write.
@@ -617,7 +618,7 @@ mod tests {
             level: 0,
             clean_epoch,
             rejects_leader: false,
-            other_copies: Vec::new(),
+            other_copies: OtherCopies::default(),
         };
         // Node 5 doesn't respond, and node 4 runs an older release.
         let reachable = [answer(2, Some(3)), answer(3, Some(2)), answer(4, None)];

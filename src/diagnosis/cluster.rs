@@ -2,10 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keswick_base::limits::{
-    CLOCK_DIFFERENCE_MAX, CLUSTER_KEYS_MAX, LAG_ENTRIES_MAX, MANY_CLUSTER_KEYS,
-};
-use keswick_base::text::duration::display_seconds;
+use keswick_base::limits::{CLUSTER_KEYS_MAX, LAG_ENTRIES_MAX, MANY_CLUSTER_KEYS};
 use keswick_wire::diagnosis::Usage;
 
 use crate::finding::Severity::{Critical, Note, Warning};
@@ -17,14 +14,11 @@ use crate::observations::Observations;
 /// rolling restart of three nodes causes fewer.
 const FREQUENT_LEADER_CHANGES: usize = 4;
 
-/// Difference between two clocks from which members may reject each other's certificates.
-const DISCONNECTING_CLOCK_SECONDS: u64 = 24 * 60 * 60;
-
 /// Round-trip time in milliseconds from which a network is reported as slow.
 const SLOW_ROUND_TRIP_MS: u64 = 200;
 
 pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let lists = [clocks, settings, lagging_members, slow_links].map(|rule| rule(observed));
+    let lists = [settings, lagging_members, slow_links].map(|rule| rule(observed));
     let single = [
         different_clusters,
         leader_changes,
@@ -94,38 +88,6 @@ fn two_leaders(observed: &Observations<'_>) -> Option<Finding> {
     let action = "stop one cluster now, and keep its disks; see 'Two clusters after a recovery' in \
                   repair/recovery.md";
     Some(Finding::new(Critical, "two_leaders", message, action).on(pair))
-}
-
-/// Compares each clock with the median of three or more clocks, and otherwise with the local one.
-fn clocks(observed: &Observations<'_>) -> Vec<Finding> {
-    let clocks = observed
-        .nodes
-        .iter()
-        .filter_map(|(name, report)| Some((report.time?, *name)));
-    let mut clocks = Vec::from_iter(clocks);
-    clocks.sort_unstable();
-    let (reference, owner) = match clocks.len() {
-        ..3 => (observed.now, "the machine that runs this command"),
-        count => clocks[count / 2],
-    };
-
-    let wrong = clocks
-        .iter()
-        .filter(|(time, _)| time.abs_diff(reference) > CLOCK_DIFFERENCE_MAX.as_secs());
-    let findings = wrong.map(|&(time, name)| {
-        let direction = if time > reference {
-            "ahead of"
-        } else {
-            "behind"
-        };
-        let difference = display_seconds(time.abs_diff(reference));
-        let message = format!("its clock is {difference} {direction} that of {owner}");
-        let action = "synchronize the clock (NTP); see 'KesClockWrong' in repair/alerts.md";
-        let severity =
-            Severity::critical_if(time.abs_diff(reference) >= DISCONNECTING_CLOCK_SECONDS);
-        Finding::new(severity, "clock", message, action).on([name])
-    });
-    findings.collect()
 }
 
 /// Describes each setting that doesn't have the same value on all `nodes`, given their names and

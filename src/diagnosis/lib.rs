@@ -5,6 +5,7 @@
 //! `cluster` (about several).
 
 mod clients;
+mod clocks;
 mod cluster;
 mod erasure;
 mod finding;
@@ -19,9 +20,11 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 
+pub use clocks::CORRECT_CLOCKS;
 pub use cluster::differing_settings;
 pub use finding::{AffectedObject, Finding, Severity};
 pub use observations::{Observations, SurveyFailure};
+pub use reachability::CHECK_DATES;
 pub use sites::risk_of_voter_sites;
 pub use snapshots::KeyBackup;
 
@@ -30,6 +33,7 @@ pub fn diagnose(observed: &Observations<'_>) -> Vec<Finding> {
     let rules = [
         reachability::findings,
         readiness::findings,
+        clocks::findings,
         node::findings,
         rotations::findings,
         resources::findings,
@@ -42,6 +46,7 @@ pub fn diagnose(observed: &Observations<'_>) -> Vec<Finding> {
     let mut findings = Vec::from_iter(rules.iter().flat_map(|rule| rule(observed)));
 
     reachability::report_each_failed_voter_once(&mut findings);
+    clocks::put_before_certificates(observed, &mut findings);
     findings.sort_by_key(|finding| finding.severity);
     findings
 }

@@ -5,12 +5,12 @@ use keswick_base::limits::{PAUSES_REPORTED_FROM, SLOW_FSYNC};
 use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::{MemberFacts, NodeReport, Usage, WRAP_OR_REMOVE_SERVICE};
 
+use crate::finding::Finding;
 use crate::finding::Severity::{Critical, Note, Warning};
-use crate::finding::{Finding, Severity};
 use crate::observations::Observations;
 use crate::readiness::{CHECK_DISK, has_hung_disk};
 
-const DAY: i64 = 24 * 60 * 60;
+pub(crate) const DAY: i64 = 24 * 60 * 60;
 
 /// Number of crashes within 15 minutes that make a crash loop, as in the alert `KesCrashLooping`.
 const CRASH_LOOP_RESTARTS: usize = 3;
@@ -41,7 +41,6 @@ const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
     audit_changes,
     audit_path_conflict,
     restarts,
-    server_certificate,
     node_certificate,
     |report| pauses(report.paused_seconds),
     disk_space,
@@ -303,20 +302,6 @@ fn restarts(report: &NodeReport) -> Option<Finding> {
     let action = "if that was not intended, read the end of its previous log; see 'Exit codes' in \
                   operate/server.md";
     Some(Finding::new(severity, code, message, action))
-}
-
-fn server_certificate(report: &NodeReport) -> Option<Finding> {
-    let end = report.certificate_expires?;
-    let left = end.saturating_sub(report.time?);
-
-    let verb = if left < 0 { "expired" } else { "expires" };
-    let message = format!(
-        "the certificate in 'tls.cert' {verb} at {}",
-        Timestamp::from_seconds(end)
-    );
-    let action = "run 'kes cert renew', or replace the file; see operate/certificates.md";
-    let severity = Severity::critical_if(left < 3 * DAY);
-    (left < 14 * DAY).then(|| Finding::new(severity, "server_certificate", message, action))
 }
 
 fn node_certificate(report: &NodeReport) -> Option<Finding> {

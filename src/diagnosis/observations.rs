@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keswick_base::absence::Absence;
 use keswick_wire::diagnosis::{CertificateFacts, MemberFacts, NodeReport, Survey};
 
 /// Why a server has provided no survey.
@@ -12,7 +13,7 @@ pub enum SurveyFailure {
     /// The server has responded with this error.
     Rejected(String),
     /// The connection has failed with this error.
-    Unreachable(String),
+    Unreachable(Absence),
 }
 
 /// Everything that the queried servers have reported.

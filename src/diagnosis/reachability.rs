@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keswick_base::absence::AbsenceCause;
 use keswick_base::phase::Phase;
 use keswick_wire::diagnosis::{NodeReport, Survey, SurveyedMember};
-use keswick_wire::released_texts::{AbsenceCause, lacks_policies};
+use keswick_wire::released_texts::lacks_policies;
 
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};
@@ -15,6 +16,10 @@ use crate::sites::must_rejoin;
 /// Action for members whose names can't be looked up. A stopped container has no name either.
 const CHECK_NAME_SERVERS: &str = "check the name servers, and that the member's container or \
                                   machine runs; see 'Name servers' in repair/dependencies.md";
+
+/// Action for a server whose certificate is not valid by the local clock.
+pub const CHECK_DATES: &str = "check the clock of this machine. If it is right, renew the \
+                               certificate; see 'What expires' in operate/certificates.md";
 
 pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     let mut members = unreachable_members(observed);
@@ -81,17 +86,15 @@ pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
 /// explain all unreachable addresses, the addresses are added to the findings about these `members`
 /// instead.
 fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<Finding> {
-    let names = observed.silent_members();
-    let is_silent = |finding: &&mut Finding| {
-        finding
-            .nodes
-            .iter()
-            .all(|name| names.contains(name.as_str()))
-            && !matches!(
-                AbsenceCause::of(&finding.message),
-                Some(AbsenceCause::OtherDataDirectory)
-            )
-    };
+    // A node with another data directory does respond at the member's address.
+    let mut names = observed.silent_members();
+    for member in surveyed_members(observed) {
+        if member.absence_cause() == AbsenceCause::OtherDataDirectory {
+            names.remove(&*member.name);
+        }
+    }
+    let is_silent =
+        |finding: &&mut Finding| finding.nodes.iter().all(|name| names.contains(&**name));
     let silent = Vec::from_iter(members.iter_mut().filter(is_silent));
 
     let unreachable = observed
@@ -147,13 +150,12 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
             "server_unreachable",
             format!("does not respond to this command: {error}"),
             match observed.members().any(|(_, facts)| !facts.site.is_empty()) {
+                _ if error.cause == AbsenceCause::Clock => CHECK_DATES,
                 true => {
                     "if a takeover has excluded it, run 'kes cluster site rejoin' before you start \
                      it; otherwise see 'KesDown' in repair/alerts.md"
                 }
-                false if AbsenceCause::of(error) == Some(AbsenceCause::Lookup) => {
-                    CHECK_NAME_SERVERS
-                }
+                false if error.cause == AbsenceCause::Lookup => CHECK_NAME_SERVERS,
                 false => {
                     "check that the server runs, and the network and TLS settings; see 'KesDown' \
                      in repair/alerts.md"
@@ -180,26 +182,26 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
     }
 
     let findings = failed.into_iter().filter_map(|(name, (member, callers))| {
-        let action = match (observed.nodes.get(name), AbsenceCause::of(&member.error)) {
+        let action = match (observed.nodes.get(name), member.absence_cause()) {
             // The node's startup is blocked, and its own finding has the reason.
             (Some(report), _) if report.cluster.is_none() => return None,
-            (_, Some(AbsenceCause::Clock)) => {
+            (_, AbsenceCause::Clock) => {
                 "compare the clocks of both nodes, and synchronize them (NTP)"
             }
-            (_, Some(AbsenceCause::Sealed)) => {
+            (_, AbsenceCause::Sealed) => {
                 "enter key shares with 'kes cluster unseal'; see deploy/key-shares.md"
             }
-            (_, Some(AbsenceCause::OtherDataDirectory)) => {
+            (_, AbsenceCause::OtherDataDirectory) => {
                 "mount its volume; if that is lost, run 'kes cluster replace NAME'"
             }
-            (_, Some(AbsenceCause::Lookup)) => CHECK_NAME_SERVERS,
-            (_, Some(AbsenceCause::HungDisk)) => REPAIR_DISK,
+            (_, AbsenceCause::Lookup) => CHECK_NAME_SERVERS,
+            (_, AbsenceCause::HungDisk) => REPAIR_DISK,
             (Some(_), _) => {
                 "the node runs: check its load and the network; see 'Size and ports' in \
                  deploy/cluster.md"
             }
-            (None, Some(AbsenceCause::Stopped)) => return Some(stopped_member(member)),
-            (None, None) => {
+            (None, AbsenceCause::Stopped) => return Some(stopped_member(member)),
+            (None, AbsenceCause::Other) => {
                 "check the machine and the network; if the node runs, include its address in \
                  --server"
             }
@@ -240,7 +242,8 @@ fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
 
 /// Reports the nodes that use the last addresses of hosts, because lookups are slow or fail.
 fn lookups(observed: &Observations<'_>) -> Option<Finding> {
-    let is_reported = |problem| member_errors(observed).any(|error| error.contains(problem));
+    let is_reported =
+        |problem| surveyed_members(observed).any(|member| member.error.contains(problem));
     let problems = observed.nodes.iter().flat_map(|(name, report)| {
         report
             .lookup_problems
@@ -257,10 +260,9 @@ fn lookups(observed: &Observations<'_>) -> Option<Finding> {
     (!nodes.is_empty()).then(|| Finding::new(Warning, "name_lookup", message, action).on(nodes))
 }
 
-/// Returns the errors of the calls between members. A call that has succeeded has an empty one.
-fn member_errors<'a>(observed: &Observations<'a>) -> impl Iterator<Item = &'a str> {
-    let members = current_surveys(observed).flat_map(|survey| &survey.members);
-    members.map(|member| member.error.as_str())
+/// Returns the result of each call between members.
+fn surveyed_members<'a>(observed: &Observations<'a>) -> impl Iterator<Item = &'a SurveyedMember> {
+    current_surveys(observed).flat_map(|survey| &survey.members)
 }
 
 fn copied_members(observed: &Observations<'_>) -> Option<Finding> {
@@ -292,7 +294,7 @@ fn paused_members(observed: &Observations<'_>) -> Vec<Finding> {
     let members = observed.surveys.iter().flat_map(|survey| &survey.members);
     let silent = members.filter(|member| {
         !observed.nodes.contains_key(&*member.name)
-            && AbsenceCause::of(&member.error) != Some(AbsenceCause::Stopped)
+            && member.absence_cause() != AbsenceCause::Stopped
     });
 
     let findings = silent.filter_map(|member| {
@@ -331,18 +333,18 @@ fn quorum(observed: &Observations<'_>) -> Option<Finding> {
 }
 
 fn no_quorum_action(observed: &Observations<'_>) -> &'static str {
-    let is_lookup = |error| AbsenceCause::of(error) == Some(AbsenceCause::Lookup);
     let has_second_site = observed
         .members()
         .any(|(_, facts)| !facts.site.is_empty() && !facts.voter);
-    let has_lookup_error = member_errors(observed).any(is_lookup);
+    let has_lookup_error =
+        surveyed_members(observed).any(|member| member.absence_cause() == AbsenceCause::Lookup);
 
     if observed.nodes.values().copied().any(has_hung_disk) {
         REPAIR_DISK
     } else if observed.nodes.values().copied().any(waits_for_disk) {
         CHECK_DISK
     } else if observed.nodes.values().copied().any(has_full_disk)
-        && member_errors(observed).all(str::is_empty)
+        && surveyed_members(observed).all(|member| member.error.is_empty())
     {
         "free space on the full disks; see 'A full disk' in repair/recovery.md"
     } else if has_lookup_error && has_second_site {

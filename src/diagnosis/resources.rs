@@ -2,17 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keswick_base::clock::Timestamp;
 use keswick_base::limits::{KEY_VERSIONS_MAX, SIGNING_KEY_VERSIONS_MAX};
-use keswick_wire::diagnosis::{CertificateFacts, FolderFacts};
+use keswick_wire::diagnosis::{CertificateFacts, FolderFacts, NodeReport};
 
 use crate::finding::Finding;
-use crate::finding::Severity::Warning;
-use crate::node::high_usage;
+use crate::finding::Severity::{Critical, Note, Warning};
+use crate::node::{DAY, high_usage};
 use crate::observations::Observations;
 
 pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     let mut findings = certificates(observed);
     for (name, report) in &observed.nodes {
+        findings.extend(server_certificate(report).map(|finding| finding.on([*name])));
         findings.extend(
             report
                 .folders
@@ -26,7 +28,32 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Returns one finding for each certificate that is due, however many nodes report it.
+fn server_certificate(report: &NodeReport) -> Option<Finding> {
+    let end = report.certificate_expires?;
+    let left = end.saturating_sub(report.time?);
+    let severity = match left / DAY {
+        ..3 => Critical,
+        3..14 => Warning,
+        _ if report.is_certificate_announced => Note,
+        _ => return None,
+    };
+
+    let verb = if left < 0 { "expired" } else { "expires" };
+    let message = format!(
+        "the certificate in 'tls.cert' {verb} at {}",
+        Timestamp::from_seconds(end)
+    );
+    let action = "if it is from 'kes init', run 'kes cert renew'; otherwise see 'What expires' in \
+                  operate/certificates.md";
+    Some(Finding::new(
+        severity,
+        "server_certificate",
+        message,
+        action,
+    ))
+}
+
+/// Returns one finding for each other certificate that ends soon, however many nodes report it.
 fn certificates(observed: &Observations<'_>) -> Vec<Finding> {
     let local = observed
         .trusted_certificate
@@ -40,7 +67,10 @@ fn certificates(observed: &Observations<'_>) -> Vec<Finding> {
     });
 
     let mut findings = BTreeMap::new();
-    for (node, now, facts) in reported.chain(local).filter(|(_, _, facts)| facts.is_due) {
+    let ending = reported
+        .chain(local)
+        .filter(|(_, _, facts)| facts.is_due || facts.is_announced);
+    for (node, now, facts) in ending {
         let finding = findings
             .entry((facts.expires, &facts.source, &facts.subject))
             .or_insert_with(|| certificate(facts, now));
@@ -68,9 +98,10 @@ fn certificate(facts: &CertificateFacts, now: i64) -> Finding {
         ),
     };
 
+    let severity = if facts.is_due { Warning } else { Note };
     Finding {
         client: (facts.kind == CertificateFacts::CLIENT).then(|| facts.source.clone()),
-        ..Finding::new(Warning, code, facts.describe(now), action)
+        ..Finding::new(severity, code, facts.describe(now), action)
     }
 }
 

@@ -129,6 +129,9 @@ fn each_fact_about_a_node_yields_its_finding_and_no_other() {
     check(&[(Warning, "disk_space")], |node| {
         facts(node).free_bytes = 299;
     });
+    check(&[(Note, "server_certificate")], |node| {
+        node.is_certificate_announced = true;
+    });
     check(&[(Warning, "server_certificate")], |node| {
         node.certificate_expires = Some(NOW + 13 * DAY);
     });
@@ -259,6 +262,36 @@ fn the_wrong_clock_is_named_even_if_its_node_responds() {
 }
 
 #[test]
+fn clocks_that_all_differ_from_the_local_one_come_before_certificates() {
+    for (offset, expected) in [
+        (60, &[(Note, "clock")][..]),
+        (
+            7000 * DAY,
+            &[(Critical, "server_certificate"), (Warning, "clock")],
+        ),
+    ] {
+        let node = |name| NodeReport {
+            time: Some(NOW + offset),
+            certificate_expires: (name == "a").then_some(NOW + 3000 * DAY),
+            cluster: None,
+            ..healthy(name)
+        };
+        let mut findings = findings_of([survey(
+            node("a"),
+            ["b", "c"].map(|name| (name, Some(node(name)))),
+        )]);
+        findings.retain(|finding| ["clock", "server_certificate"].contains(&finding.code));
+
+        assert_eq!(codes(&findings), expected);
+        assert!(
+            findings
+                .iter()
+                .all(|finding| !finding.action.contains("renew"))
+        );
+    }
+}
+
+#[test]
 fn in_a_partition_the_larger_side_decides_about_the_quorum() {
     let alone = survey(healthy("a"), [("b", None), ("c", None)]);
     assert_eq!(findings_of([alone.clone()])[0].code, "no_quorum");
@@ -329,7 +362,7 @@ fn a_silent_member_is_reported_as_paused_or_as_stopped() {
         codes(&paused),
         [(Warning, "member_unreachable"), (Warning, "process_paused")]
     );
-    let stopped = findings("Connection refused (os error 111)");
+    let stopped = findings("node3.clockwork.test: Connection refused (os error 111)");
     assert_eq!(codes(&stopped), [(Warning, "member_stopped")]);
     assert!(!stopped[0].message.contains("release"));
 }
@@ -338,7 +371,7 @@ fn a_silent_member_is_reported_as_paused_or_as_stopped() {
 fn unreachable_addresses_are_findings_only_if_silent_members_do_not_explain_them() {
     let warnings = |addresses: &[&str]| {
         let seen = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
-        let failure = SurveyFailure::Unreachable("refused".to_owned());
+        let failure = SurveyFailure::Unreachable("refused".to_owned().into());
         let failures = addresses
             .iter()
             .map(|address| ((*address).to_owned(), Err(failure.clone())));

@@ -75,10 +75,7 @@ pub(crate) async fn check(config: &Config) -> ResourceFacts {
         .as_ref()
         .and_then(|cluster| device_of(&cluster.path));
 
-    let mut facts = ResourceFacts {
-        certificates: resources.certificate_facts(Timestamp::now().seconds),
-        ..ResourceFacts::default()
-    };
+    let mut facts = resources.certificate_facts(Timestamp::now().seconds);
     for folder in resources.folders {
         let mut check = FolderCheck::new(folder);
         check.start(data_device, None);
@@ -108,14 +105,10 @@ pub(crate) async fn monitor(
 
         // This fails when the runtime shuts down.
         let read = task::spawn_blocking(move || config.resources.certificate_facts(now));
-        let Ok(certificates) = read.await else {
+        let Ok(mut facts) = read.await else {
             return;
         };
 
-        let mut facts = ResourceFacts {
-            certificates,
-            ..ResourceFacts::default()
-        };
         for check in &mut checks {
             check.report(FOLDER_WAIT, &mut facts).await;
         }

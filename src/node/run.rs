@@ -17,7 +17,6 @@ use keswick_api::ingress::tls::TlsState;
 use keswick_api::{
     CertificateChain, ConfigHealth, ConfigSummary, DrainSignal, PortApis, RouteSettingsTable,
 };
-use keswick_base::clock::Timestamp;
 use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::supervision;
@@ -352,13 +351,9 @@ impl Node {
         Ok(next)
     }
 
-    /// Checks that the new certificate is currently valid, so that switching to it won't lock
-    /// clients out.
+    /// Checks that switching to the new certificate won't lock clients out.
     fn check_certificate(&self, next: &TlsState) -> Result<(), NodeError> {
-        let current = self.tls.load();
-        Ok(next
-            .validity()
-            .check_can_replace(current.validity(), Timestamp::now())?)
+        Ok(next.check_can_replace(&self.tls.load())?)
     }
 
     /// Waits until a component of the node dies. The node must then stop.

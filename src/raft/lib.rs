@@ -63,4 +63,4 @@ pub use root_keys::request::{KeyShareRequestHandler, RootKeyRequest, SealedNodeP
 pub use root_keys::used::{MemberRootKeys, last_active_root_key};
 pub use settings::Settings;
 pub use start::{ClusterNode, NodeAuthorities, NodeEnvironment, RaftNodeParts, StartError};
-pub use view::{ClusterView, MemberView, ReportedMemberStatus, Role};
+pub use view::{ClusterView, MemberView, OtherCopies, ReportedMemberStatus, Role};

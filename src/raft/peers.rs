@@ -18,6 +18,7 @@ use crate::levels::LevelSupport;
 use crate::members::settings::MemberSettings;
 use crate::members::snapshot_status::SnapshotStatus;
 use crate::requests::messages::CommittedBatch;
+use crate::view::OtherCopies;
 
 /// Future returned by a call to another node.
 pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -85,7 +86,7 @@ pub(crate) struct NodeDescription {
     /// lacks.
     pub rejects_leader: bool,
     /// Paths at which the node has copies of keys that an erasure doesn't delete.
-    pub other_copies: Vec<String>,
+    pub other_copies: OtherCopies,
     /// Bytes of memory that the node may use, if reported.
     pub memory_limit: Option<u64>,
     /// Whether the node serves no keys because it knows that it was removed or excluded.

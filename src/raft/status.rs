@@ -69,7 +69,7 @@ impl RaftHandle {
             voter: view.voters().any(|voter| voter.id == view.node_id),
             leader: stats.leader,
             rejects_leader: self.recovery().conflicts_with_leader(),
-            other_copies: self.old_records().other_copies(),
+            other_copies: self.old_records().other_copies().paths,
             former_leaders: self.writes().figures.former_leaders.within(RECENT_PERIOD),
             lags: stats.lags.into_iter().collect(),
             reads_left: stats.reads_left.map(|left| left.as_secs()),

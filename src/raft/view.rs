@@ -81,7 +81,25 @@ pub struct ReportedMemberStatus {
     /// lacks.
     pub rejects_leader: bool,
     /// Paths at which the node has copies of keys that an erasure doesn't delete.
-    pub other_copies: Vec<String>,
+    pub other_copies: OtherCopies,
+}
+
+/// The places at which a node has copies of keys that an erasure doesn't delete.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct OtherCopies {
+    /// The paths, beginning with those inside the data directory.
+    pub paths: Vec<String>,
+    /// Number of paths inside the data directory, or `None` if the node's release doesn't report
+    /// it.
+    pub inside_count: Option<u64>,
+}
+
+impl OtherCopies {
+    /// Returns the paths inside the data directory, or `None` if they are unknown.
+    pub fn inside_data_directory(&self) -> Option<Vec<String>> {
+        let count = usize::try_from(self.inside_count?).ok()?;
+        Some(self.paths.get(..count)?.to_vec())
+    }
 }
 
 /// The cluster as this node sees it.

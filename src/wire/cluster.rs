@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keswick_base::absence::AbsenceCause;
 use keswick_base::text::duration::display_seconds;
 use serde::de::MapAccess;
 use serde::{Deserialize, Serialize};
@@ -137,7 +138,15 @@ impl MemberStatus {
     /// counts as unfinished until the operator deletes them.
     pub fn blocking_copies(&self) -> impl Iterator<Item = &String> {
         let copies = self.other_copies.iter();
-        copies.filter(|path| released_texts::is_in_data_directory(path))
+        copies.filter(|path| match &self.copies_in_data_directory {
+            Some(inside) => inside.contains(path),
+            None => released_texts::is_in_data_directory(path),
+        })
+    }
+
+    /// Returns why the member doesn't respond, also for older releases.
+    pub fn absence_cause(&self) -> AbsenceCause {
+        released_texts::absence_cause(&self.cause, &self.error)
     }
 }
 
@@ -355,6 +364,10 @@ pub struct MemberStatus {
     /// Why the responding node can't reach the member; omitted if it can.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
+    /// Cause of `error`: `stopped`, `lookup`, `clock`, `sealed`, `hung_disk`,
+    /// `other_data_directory` or `other`. Omitted without an error, and by older releases.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cause: String,
     /// Whether the member's disk is too full for writes.
     pub disk_full: bool,
     /// Whether the member rejects the leader, because it has changes that the leader lacks; omitted
@@ -364,6 +377,13 @@ pub struct MemberStatus {
     /// Paths at which the node has copies of keys that an erasure doesn't delete.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub other_copies: Vec<String>,
+    /// Those of `other_copies` that are inside the data directory. Omitted without `other_copies`,
+    /// and if the member or the responding node runs an older release.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "Option::deserialize"
+    )]
+    pub copies_in_data_directory: Option<Vec<String>>,
     /// Program version of the member; empty if it doesn't respond.
     pub version: String,
     /// Highest feature level that the member supports; omitted if it doesn't respond.
@@ -672,18 +692,33 @@ mod tests {
                 applied: Some(41),
                 lag: Some(1),
                 reachable: true,
-                error: String::new(),
-                disk_full: false,
-                rejects_leader: false,
-                other_copies: Vec::new(),
                 version: "v".to_owned(),
                 level: Some(3),
                 phase: "ready".to_owned(),
-                site: String::new(),
+                ..MemberStatus::default()
             }],
             level: Some(2),
             ..ClusterStatus::default()
         }
+    }
+
+    #[test]
+    fn text_is_read_only_without_the_fields() {
+        let released = MemberStatus {
+            error: "failed to connect to clock.test:7374: Connection refused".to_owned(),
+            other_copies: vec!["/quarantine/backups".to_owned()],
+            ..MemberStatus::default()
+        };
+        assert_eq!(released.absence_cause(), AbsenceCause::Stopped);
+        assert_eq!(released.blocking_copies().count(), 1);
+
+        let current = MemberStatus {
+            cause: "lookup".to_owned(),
+            copies_in_data_directory: Some(Vec::new()),
+            ..released
+        };
+        assert_eq!(current.absence_cause(), AbsenceCause::Lookup);
+        assert_eq!(current.blocking_copies().count(), 0);
     }
 
     #[test]

@@ -10,8 +10,10 @@ mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keswick_base::absence::AbsenceCause;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::RECENT_PERIOD;
+use keswick_base::phase::Phase;
 use serde::{Deserialize, Serialize};
 
 pub use self::former_data::{FormerData, FormerSnapshot};
@@ -20,6 +22,7 @@ pub use self::secrets::{
     ConfiguredSecrets, LoadedSecrets, ROOT_KEY_AS_JOIN_SECRET, SecretFacts, WRAP_OR_REMOVE_SERVICE,
 };
 pub use self::snapshots::{BucketEncryption, ScheduledSnapshots, SnapshotFile, SnapshotState};
+use crate::released_texts;
 use crate::status::{CacheStatus, KeystoreStatus, reader};
 
 /// How much of a [`NodeReport`] is filled in.
@@ -59,11 +62,22 @@ pub struct SurveyedMember {
     pub report: Option<NodeReport>,
     /// Why the member didn't respond.
     pub error: String,
+    /// Cause of `error`: `stopped`, `lookup`, `clock`, `sealed`, `hung_disk`,
+    /// `other_data_directory` or `other`. Omitted without an error, and by older releases.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cause: String,
     /// Why the member can't connect to the server that has queried it. Empty if it can, or if that
     /// is unknown.
     pub call_back_error: String,
     /// [`NodeReport::paused_seconds`] of the member's last response to a periodic probe.
     pub paused_seconds: u64,
+}
+
+impl SurveyedMember {
+    /// Returns why the member doesn't respond, also for older releases.
+    pub fn absence_cause(&self) -> AbsenceCause {
+        released_texts::absence_cause(&self.cause, &self.error)
+    }
 }
 
 /// Facts about one server.
@@ -83,9 +97,17 @@ pub struct NodeReport {
     pub uptime: u64,
     /// All reasons why the server is not ready: the name of a phase, and details that may be empty.
     pub not_ready: BTreeMap<String, String>,
+    /// Number of entered key shares for each root key that still lacks some; omitted unless the
+    /// node's startup is blocked, and by older releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub entered_key_shares: Option<Vec<usize>>,
     /// Unix time at which the server certificate expires, if known.
     pub certificate_expires: Option<i64>,
-    /// The other certificates that the server depends on. Of clients, only the first that are due
+    /// Whether the server certificate lasts for years, and has at most 90 days left; omitted if
+    /// not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_certificate_announced: bool,
+    /// The other certificates that the server depends on. Of clients, only the first that end soon
     /// are listed.
     pub certificates: Vec<CertificateFacts>,
     /// The folders that the server writes to, other than its data directory.
@@ -133,6 +155,18 @@ impl NodeReport {
     /// That happens if the member is still starting, is slow, or runs a release without reports.
     pub fn is_partial(&self) -> bool {
         self.time.is_none()
+    }
+
+    /// Returns whether the node holds no share for any of its `split_keys` root keys, also for
+    /// older releases.
+    pub fn has_no_key_shares(&self, split_keys: usize) -> bool {
+        match &self.entered_key_shares {
+            Some(entered) => entered.len() >= split_keys && entered.iter().all(|count| *count == 0),
+            None => {
+                let details = self.not_ready.get(Phase::Sealed.as_str());
+                released_texts::has_no_key_shares(details.map_or("", String::as_str), split_keys)
+            }
+        }
     }
 }
 

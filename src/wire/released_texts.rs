@@ -3,6 +3,7 @@
 //! Released servers report these facts only as text, so the texts must not change. Error bodies
 //! and messages between nodes have no other form today either. Give a new fact a field instead.
 
+use keswick_base::absence::{Absence, AbsenceCause};
 use keswick_base::cluster_error::DISK_IS_HUNG;
 
 /// Start of the reason for a handshake that a client has ended. The name of the TLS alert follows.
@@ -37,49 +38,36 @@ pub const POLICIES_UNAVAILABLE: &str = "cluster policies are temporarily unavail
 /// End of an audit search's gap before the oldest file.
 pub const DELETED_FILES: &str = "older files were deleted or moved; '--since' limits the period";
 
-/// How operating systems word a connection to a closed port, in lowercase.
-const CONNECTION_REFUSED: &str = "connection refused";
-
-/// Why a member doesn't respond to another member.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AbsenceCause {
-    /// A certificate was rejected, possibly because of a wrong clock.
-    Clock,
-    /// The member waits for key shares.
-    Sealed,
-    /// A node with another ID has the member's address.
-    OtherDataDirectory,
-    /// No process listens at the member's address.
-    Stopped,
-    /// The member's host name can't be looked up.
-    Lookup,
-    /// A write to the member's disk does not end.
-    HungDisk,
-}
-
-impl AbsenceCause {
-    /// Returns the cause that a node has reported as `text`, or `None` for any other cause.
-    pub fn of(text: &str) -> Option<Self> {
-        let text = text.to_ascii_lowercase();
-        // Released nodes mention the clock in several ways.
-        let parts = [
-            (DISK_IS_HUNG, Self::HungDisk),
-            ("clock", Self::Clock),
-            (NODE_IS_SEALED, Self::Sealed),
-            (OTHER_DATA_DIRECTORY, Self::OtherDataDirectory),
-            (CONNECTION_REFUSED, Self::Stopped),
-            (NAME_LOOKUP, Self::Lookup),
-        ];
-
-        parts
-            .into_iter()
-            .find_map(|(part, cause)| text.contains(part).then_some(cause))
+/// Returns why a member doesn't respond, given the fields `cause` and `error` of its report.
+/// Released servers leave `cause` empty.
+pub(crate) fn absence_cause(cause: &str, error: &str) -> AbsenceCause {
+    if !cause.is_empty() {
+        return AbsenceCause::named(cause);
     }
+
+    // Each part has a space, so that no host name contains it.
+    let parts = [
+        (DISK_IS_HUNG, AbsenceCause::HungDisk),
+        ("the clock of", AbsenceCause::Clock),
+        ("clocks of both", AbsenceCause::Clock),
+        (NODE_IS_SEALED, AbsenceCause::Sealed),
+        (OTHER_DATA_DIRECTORY, AbsenceCause::OtherDataDirectory),
+        ("connection refused", AbsenceCause::Stopped),
+        (NAME_LOOKUP, AbsenceCause::Lookup),
+    ];
+    let error = error.to_ascii_lowercase();
+    let found = parts.into_iter().find(|(part, _)| error.contains(part));
+    found.map_or(AbsenceCause::Other, |(_, cause)| cause)
 }
 
-/// Returns whether the `reason` for a failed call to a node is that no process listens there.
-pub fn is_connection_refused(reason: &str) -> bool {
-    reason.to_ascii_lowercase().contains(CONNECTION_REFUSED)
+/// Converts the `message` with which another node has refused a call.
+pub fn absence_of_refusal(message: String) -> Absence {
+    let cause = match &*message {
+        NODE_IS_SEALED => AbsenceCause::Sealed,
+        _ if message.ends_with(DISK_IS_HUNG) => AbsenceCause::HungDisk,
+        _ => AbsenceCause::Other,
+    };
+    cause.with_text(message)
 }
 
 /// Returns an error `message` without its remark that the result is unknown, or `None` if it has no
@@ -112,7 +100,7 @@ pub fn is_certificate_alert(message: &str) -> bool {
 
 /// Returns whether a node holds no share for any of its `split_keys` root keys. Its `details` of
 /// the phase `sealed` say for each incomplete key: "root key ID has 0 of 3 key shares".
-pub fn has_no_key_shares(details: &str, split_keys: usize) -> bool {
+pub(crate) fn has_no_key_shares(details: &str, split_keys: usize) -> bool {
     let incomplete = details.matches(" has ").count();
     let untouched = details.matches(" has 0 of ").count();
     untouched >= split_keys.max(incomplete)

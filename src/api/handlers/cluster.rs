@@ -434,6 +434,11 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
         false => asked.is_some_and(|member| member.is_disk_full),
     };
 
+    let copies = match is_own {
+        true => Some(&overview.other_copies),
+        false => asked.map(|member| &member.other_copies),
+    };
+
     // Prefer the index that the member reports. Fall back to the index that the leader has
     // replicated to it.
     let applied = match is_own {
@@ -467,16 +472,19 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
             .filter(|_| overview.health != Health::NoQuorum)
             .map(|applied| newest_index(overview).saturating_sub(applied)),
         reachable,
-        error: failure.map_or_else(String::new, |(_, reason)| reason.clone()),
+        error: failure.map_or_else(String::new, |(_, reason)| reason.text.clone()),
+        cause: failure
+            .map_or("", |(_, reason)| reason.cause.as_str())
+            .to_owned(),
         disk_full,
         rejects_leader: match is_own {
             true => overview.rejects_leader,
             false => asked.is_some_and(|member| member.rejects_leader),
         },
-        other_copies: match is_own {
-            true => overview.other_copies.clone(),
-            false => asked.map_or_else(Vec::new, |member| member.other_copies.clone()),
-        },
+        other_copies: copies.map_or_else(Vec::new, |copies| copies.paths.clone()),
+        copies_in_data_directory: copies
+            .filter(|copies| !copies.paths.is_empty())
+            .and_then(|copies| copies.inside_data_directory()),
         version: if is_own {
             VERSION.to_owned()
         } else {

@@ -137,6 +137,7 @@ impl IngressActor {
     }
 
     fn replace_tls(&mut self, tls: TlsState) {
+        tls.warn_of_lost_intermediate(&self.tls.load());
         self.expiry
             .check_expiry(tls.validity_seconds(), &self.metrics);
         self.tls.publish(tls);

@@ -341,9 +341,25 @@ fn handshake_error(error: &io::Error) -> String {
         Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
             "tls: first record does not look like a TLS handshake".to_owned()
         }
+        Some(error) if is_about_key_type(error) => format!(
+            "tls: {error}: the client may not support the key type of this server's certificate, \
+             such as Ed25519; see 'Move to P-256' in operate/certificates.md"
+        ),
         Some(error) => format!("tls: {}", cause_text(error)),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
         None => keswick_base::os::os_error::reason(error),
+    }
+}
+
+/// Returns whether the client has offered no signature algorithm for the server's key.
+fn is_about_key_type(error: &rustls::Error) -> bool {
+    match error {
+        rustls::Error::PeerIncompatible(cause) => {
+            *cause == rustls::PeerIncompatible::NoSignatureSchemesInCommon
+        }
+        // In TLS 1.2, rustls has no variant for this.
+        rustls::Error::General(reason) => reason == "incompatible signing key",
+        _ => false,
     }
 }
 

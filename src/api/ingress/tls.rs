@@ -12,7 +12,9 @@ use keswick_base::identity::Identity;
 use keswick_base::os::os_error;
 use keswick_base::os::watched_files::WatchedFiles;
 use keswick_base::secret::SecretString;
-use keswick_crypto::tls::certificate::{has_dns_or_ip_san, validity};
+use keswick_crypto::tls::certificate::{
+    forbids_server_use, has_dns_or_ip_san, has_lost_intermediate, validity,
+};
 use keswick_crypto::tls::chain::FallbackVerifier;
 use keswick_crypto::tls::pem::{self, PemError};
 use keswick_crypto::tls::system_roots::system_roots;
@@ -69,16 +71,11 @@ const CLOCK_SKEW_MAX: i64 = 5 * 60;
 
 /// Validity period of the server certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Validity(Option<RangeInclusive<i64>>);
+struct Validity(Option<RangeInclusive<i64>>);
 
 impl Validity {
     /// Checks that a new certificate with this validity period may replace the current certificate.
-    ///
-    /// # Errors
-    ///
-    /// [`TlsError::NotValidNow`] if the new certificate is not valid at `now` but the current one
-    /// is.
-    pub fn check_can_replace(&self, current: &Self, now: Timestamp) -> Result<(), TlsError> {
+    fn check_can_replace(&self, current: &Self, now: Timestamp) -> Result<(), TlsError> {
         let is_refused = |validity: &Self| {
             let times = validity.0.as_ref();
             times.is_some_and(|times| {
@@ -112,6 +109,8 @@ pub struct TlsState {
     /// Configuration for ports that don't require a client certificate.
     open: Option<Arc<ServerConfig>>,
     pub(super) proxy: ProxySettings,
+    /// The server's certificate, followed by its issuers.
+    chain: Arc<[CertificateDer<'static>]>,
     validity: Validity,
     /// Verifier for certificates that a proxy forwards, or that older settings have accepted.
     /// `None` if certificate chains are not verified.
@@ -174,6 +173,12 @@ pub enum TlsError {
         /// End of the validity period.
         until: String,
     },
+    /// The new certificate is only for clients, unlike the current one.
+    #[error(
+        "the new TLS certificate lacks the extended key usage serverAuth; keeping the current \
+         certificate"
+    )]
+    NotForServers,
     /// rustls rejected the settings.
     #[error("invalid TLS configuration: {0}")]
     Rustls(#[from] rustls::Error),
@@ -231,8 +236,7 @@ impl TlsState {
         let is_due = std::mem::replace(was_changing, is_changing) || is_forced;
         (is_due && !is_changing).then(|| {
             let next = Self::load(&source.files, source.clients, self.proxy.clone())?;
-            next.validity
-                .check_can_replace(&self.validity, Timestamp::now())?;
+            next.check_can_replace(self)?;
             Ok(next)
         })
     }
@@ -272,6 +276,7 @@ impl TlsState {
     ) -> Result<Self, TlsError> {
         let certificate = key.end_entity_cert().ok();
         let validity = certificate.and_then(|certificate| validity(certificate).ok());
+        let chain = Arc::from(key.cert.as_slice());
         let key = Arc::new(SingleCertResolver(Arc::new(key)));
 
         let open = match clients.has_open_ports {
@@ -294,6 +299,7 @@ impl TlsState {
             config: Arc::new(server_config(provider, key, verifier)?),
             open,
             proxy,
+            chain,
             validity: Validity(validity),
             source: None,
         })
@@ -328,9 +334,35 @@ impl TlsState {
         self.validity.0.as_ref()
     }
 
-    /// Returns the certificate's validity period.
-    pub fn validity(&self) -> &Validity {
-        &self.validity
+    /// Checks that clients would not reject this certificate where they accept the `current` one.
+    ///
+    /// # Errors
+    ///
+    /// [`TlsError`] if only the current certificate is valid now, or is meant for servers.
+    pub fn check_can_replace(&self, current: &Self) -> Result<(), TlsError> {
+        if self.is_only_for_clients() && !current.is_only_for_clients() {
+            return Err(TlsError::NotForServers);
+        }
+        self.validity
+            .check_can_replace(&current.validity, Timestamp::now())
+    }
+
+    /// Returns whether the extended key usage of the certificate makes clients reject it.
+    pub fn is_only_for_clients(&self) -> bool {
+        self.chain
+            .first()
+            .is_some_and(|own| forbids_server_use(own))
+    }
+
+    /// Logs a warning if the `former` chain has an intermediate certificate, and this one has none.
+    pub(super) fn warn_of_lost_intermediate(&self, former: &Self) {
+        if has_lost_intermediate(&self.chain, &former.chain) {
+            tracing::warn!(
+                "the new certificate in 'tls.cert' is not followed by an intermediate certificate, \
+                 unlike the former one; clients that trust only the root CA reject it when they \
+                 next connect"
+            );
+        }
     }
 }
 

@@ -233,7 +233,10 @@ impl Credentials {
 
         let has_new_certificate = sidecar::create_certificate(&self.directory)?;
         if has_new_certificate {
-            changes.push(format!("created {}", sidecar::CERTIFICATE_FILE));
+            changes.push(format!(
+                "created {}; restart sidecar and application together",
+                sidecar::CERTIFICATE_FILE
+            ));
         }
 
         let config = sidecar.config(&self.key.identity(), direct);

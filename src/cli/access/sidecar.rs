@@ -6,15 +6,17 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use keswick_access::authz::policy::Policy;
+use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::shell_word;
 use keswick_client::{Client, ClientConfig, Credentials, TrustedServerCertificates};
 use keswick_config::edit;
-use keswick_crypto::api_key::ApiKey;
-use keswick_crypto::tls::certificate::CertificateRequest;
-use keswick_deployment::directory::certificates::LONG_LIFETIME;
+use keswick_crypto::tls::certificate::self_signed_without_expiry;
+use keswick_crypto::tls::certificate_key::CertificateKey;
+use keswick_crypto::tls::expiry::{Expiry, certificates_at};
+use keswick_crypto::tls::pem;
 use keswick_deployment::environment_file::{EnvironmentFile, VariableSet};
 use keswick_wire::policy_request::WritePolicyRequest;
 use serde_json::json;
@@ -23,12 +25,16 @@ use super::args::GrantArgs;
 use super::preset::SIDECAR_RULE;
 use crate::connect::{ConnectError, Connection};
 use crate::failure::Failure;
-use crate::identity::{IdentityError, key_pair};
+use crate::identity::IdentityError;
 use crate::server::args::SIDECAR_CONFIG;
-use crate::terminal::output::print_labeled_error;
+use crate::terminal::output::{print_labeled_error, print_warnings};
 
 pub(super) const CERTIFICATE_FILE: &str = "sidecar.crt";
 const KEY_FILE: &str = "sidecar.key";
+
+/// Advice for a [`CERTIFICATE_FILE`] that expires.
+pub(crate) const RENEW_CERTIFICATE: &str = "'kes cert renew' does not renew it: see 'Replace the \
+                                            certificate' in deploy/sidecar.md";
 
 const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7370);
 
@@ -291,18 +297,14 @@ pub(super) fn create_certificate(directory: &Path) -> Result<bool, Failure> {
     let key_path = directory.join(KEY_FILE);
     let certificate_path = directory.join(CERTIFICATE_FILE);
     if files::exists(&key_path)? && files::exists(&certificate_path)? {
+        print_warnings(expiry_warning(&certificate_path));
         return Ok(false);
     }
 
-    let request = CertificateRequest {
-        common_name: None,
-        dns: &[],
-        ips: &[Ipv4Addr::LOCALHOST.into()],
-        not_after: LONG_LIFETIME,
-        server_auth: true,
-    };
-    let key = ApiKey::generate().map_err(IdentityError::from)?;
-    let (key, certificate) = key_pair::encode(&key, &request)?;
+    let key = CertificateKey::generate().map_err(IdentityError::from)?;
+    let certificate = self_signed_without_expiry(&key, Ipv4Addr::LOCALHOST.into());
+    let certificate = pem::encode_certificate(&certificate.map_err(IdentityError::from)?);
+    let key = pem::encode_private_key(key.pkcs8().expose());
 
     let contents = [
         (&*certificate_path, certificate.as_bytes()),
@@ -310,6 +312,16 @@ pub(super) fn create_certificate(directory: &Path) -> Result<bool, Failure> {
     ];
     files::write_all_private(&contents, true)?;
     Ok(true)
+}
+
+/// Returns a warning if the certificate at `path` ends soon. It is never replaced unasked, because
+/// a running application trusts only that one.
+fn expiry_warning(path: &Path) -> Option<String> {
+    let expiry = Expiry::of_chain(&certificates_at(path))?;
+    expiry.is_announced(Timestamp::now().seconds).then(|| {
+        let end = Timestamp::from_seconds(expiry.at);
+        format!("{CERTIFICATE_FILE} is valid only until {end}; {RENEW_CERTIFICATE}")
+    })
 }
 
 /// Removes the sidecar's files from `directory`. Returns whether there were any.

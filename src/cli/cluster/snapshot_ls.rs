@@ -82,14 +82,22 @@ struct File {
 }
 
 impl File {
-    fn line(&self) -> String {
+    /// Describes the file. Without `has_folder`, the line fits a terminal of 100 columns.
+    fn line(&self, has_folder: bool) -> String {
         let time = format_in_local_zone(&self.time);
         let size = size(self.bytes);
+        let name = match self.path.rsplit_once('/') {
+            Some((_, name)) if !has_folder => name,
+            _ => &self.path,
+        };
+        let start = match has_folder {
+            true => format!("{time}  {size:>10}  {name}"),
+            false => format!("{time} {size:>9} {name}"),
+        };
+
         match self.state.name() {
-            state if self.state == SnapshotState::Verified || self.path.ends_with(state) => {
-                format!("{time}  {size:>10}  {}", self.path)
-            }
-            state => format!("{time}  {size:>10}  {}  ({state})", self.path),
+            state if self.state == SnapshotState::Verified || name.ends_with(state) => start,
+            state => format!("{start}  ({state})"),
         }
     }
 }
@@ -112,7 +120,7 @@ async fn list_folder(folder: BucketPath, json: bool) -> Result<(), Failure> {
     if files.is_empty() {
         print_stderr(&format!("no snapshot in {}\n", folder.folder_url()));
     }
-    let lines = files.iter().map(File::line);
+    let lines = files.iter().map(|file| file.line(!output.terminal));
     output.print(&String::from_iter(
         lines.map(|line| format!("{}\n", escape_for_display(&line))),
     ))
@@ -184,7 +192,10 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
     if args.call.json {
         output.print_json(&listing, output.terminal)?;
     } else {
-        let lines = listing.nodes.iter().flat_map(NodeFiles::lines);
+        let lines = listing
+            .nodes
+            .iter()
+            .flat_map(|node| node.lines(output.terminal));
         let lines = lines.chain([String::new(), backup.to_string()]);
         output.print(&String::from_iter(
             lines.map(|line| format!("{}\n", escape_for_display(&line))),
@@ -244,7 +255,8 @@ impl NodeFiles {
         }
     }
 
-    fn lines(&self) -> Vec<String> {
+    /// Describes the files. A terminal gets their folder only once.
+    fn lines(&self, is_terminal: bool) -> Vec<String> {
         let mut lines = vec![match &*self.host {
             "" => self.node.clone(),
             host => format!("{} on host {host}", self.node),
@@ -255,7 +267,13 @@ impl NodeFiles {
                 lines.push("    `cluster.snapshots` is not set".to_owned());
             }
             Some([]) => lines.push(format!("    no snapshot in {}", self.directory)),
-            Some(files) => lines.extend(files.iter().map(|file| format!("    {}", file.line()))),
+            Some(files) if is_terminal => {
+                lines[0] += &format!(", in {}", self.directory);
+                lines.extend(files.iter().map(|file| format!("  {}", file.line(false))));
+            }
+            Some(files) => {
+                lines.extend(files.iter().map(|file| format!("    {}", file.line(true))));
+            }
         }
 
         if self.more_files > 0 {

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use keswick_base::clock::Timestamp;
+use keswick_base::limits::CLOCK_DIFFERENCE_MAX;
 use keswick_client::Client;
 use keswick_cluster::scheduled_snapshot_time;
 use keswick_diagnosis::Observations;
@@ -41,6 +42,8 @@ pub(super) async fn report_other_snapshots(
     object: Option<&BucketPath>,
     began: Instant,
 ) {
+    warn_if_named_in_future(path);
+
     let deadline = Instant::now() + LISTING_TIMEOUT;
     let mut files = earlier_files(client, began).await;
     while !files.is_complete && Instant::now() < deadline {
@@ -74,6 +77,25 @@ pub(super) async fn report_other_snapshots(
                  {file}. {REHEARSAL_ADVICE}"
             ),
         ),
+    }
+}
+
+/// Warns if the name of the scheduled snapshot at `path` has a time in the future. Such a file
+/// sorts after all later ones.
+pub(super) fn warn_if_named_in_future(path: &Path) {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let now = Timestamp::now().seconds;
+    let limit = now.saturating_add_unsigned(CLOCK_DIFFERENCE_MAX.as_secs());
+
+    if let Some(time) = scheduled_snapshot_time(&name).filter(|time| *time > limit) {
+        let warning = format!(
+            "this snapshot is named after {}, but this machine's clock shows {}. If that clock is \
+             right, files with earlier names may be newer, and have more keys: compare them with \
+             'kes cluster snapshot show', and add their keys with 'kes cluster snapshot merge'",
+            Timestamp::from_seconds(time),
+            Timestamp::from_seconds(now)
+        );
+        print_labeled_error("WARNING:", &warning);
     }
 }
 

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
+use keswick_deployment::directory::DEFAULT_DIRECTORY;
+use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_node::{RootKeyFile, RootKeySettings, open_snapshot_file};
 use keswick_state_machine::{State, WholeKey};
 use serde::Serialize;
@@ -13,11 +15,15 @@ use serde::Serialize;
 use super::args::SnapshotShowArgs;
 use super::snapshot::label;
 use super::snapshot_bucket::BucketPath;
+use super::snapshot_newer::warn_if_named_in_future;
 use super::{file, json_text, rows};
 use crate::args::positional::Arguments;
 use crate::block_on_without_ctrl_c_handler;
 use crate::failure::Failure;
+use crate::init::ROOT_KEY_FILE;
 use crate::terminal::output::{Output, print_labeled_error};
+
+const INSTALLED_CONFIG: &str = "/etc/kes/config.yml";
 
 /// The content of a snapshot file, as `--json` prints it. All names in it are validated, and safe
 /// to print.
@@ -44,21 +50,31 @@ struct ListedKey<'a> {
     created_at: String,
 }
 
+/// Returns a root key file of `./kes-cluster`, if neither `args` nor an installed node has one.
+fn key_of_directory(args: &SnapshotShowArgs) -> Option<PathBuf> {
+    if args.config.is_some() || Path::new(INSTALLED_CONFIG).exists() {
+        return None;
+    }
+
+    let nodes = NodeConfig::read_all(Path::new(DEFAULT_DIRECTORY)).ok()?;
+    let mut files = nodes.iter().map(|node| node.directory.join(ROOT_KEY_FILE));
+    files.find(|file| file.exists())
+}
+
 /// Runs `kes cluster snapshot show`.
 pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes cluster snapshot show", &args.rest);
     let path = file(&mut arguments)?;
     arguments.finish()?;
 
-    let config = args.config.as_deref().or(args
-        .key
-        .is_none()
-        .then_some(Path::new("/etc/kes/config.yml")));
+    let key = args.key.clone().or_else(|| key_of_directory(args));
+    let config = args.config.as_deref();
+    let config = config.or(key.is_none().then_some(Path::new(INSTALLED_CONFIG)));
     let object = BucketPath::object(path, config)?;
 
     // Let Ctrl-C end the process, because reading the snapshot blocks a thread.
     block_on_without_ctrl_c_handler(async {
-        let keyring = open_root_keys(config, args.key.as_deref())
+        let keyring = open_root_keys(config, key.as_deref())
             .await
             .map_err(|error| match (&args.config, &args.key) {
                 (None, None) => format!("{error}; use '--config' or '--key'"),
@@ -75,6 +91,8 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
                 path.display()
             ))
         })?;
+
+        warn_if_named_in_future(path);
 
         let output = Output::detect();
         let content = Content::of(&state);

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keswick_base::absence::AbsenceCause;
 use keswick_base::phase::Phase;
 use keswick_client::Client;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus, RootKeyStatus};
-use keswick_wire::released_texts::AbsenceCause;
 
 use super::args::StatusArgs;
 use super::{json_text, rows};
@@ -352,9 +352,7 @@ fn cells(status: &ClusterStatus, member: &MemberStatus) -> [String; 8] {
         false => "no",
     };
     let health = match (member.reachable, member.disk_full, member.phase.as_str()) {
-        _ if AbsenceCause::of(&member.error) == Some(AbsenceCause::HungDisk) => {
-            Phase::DiskHung.as_str()
-        }
+        _ if member.absence_cause() == AbsenceCause::HungDisk => Phase::DiskHung.as_str(),
         (false, _, _) => "unreachable",
         _ if member.rejects_leader => "rejects the leader",
         _ if member.name == status.node && status.is_directory_lost() => "directory lost",

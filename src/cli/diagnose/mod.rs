@@ -132,11 +132,14 @@ fn diagnose_store(_: &str, _: &DiagnoseArgs) -> std::future::Ready<Result<(), Fa
 }
 
 pub(crate) fn survey_failure(error: ClientError) -> SurveyFailure {
+    let absence = error.absence_cause();
     match error {
         ClientError::Api { status: 404, .. } => SurveyFailure::Unsupported,
         ClientError::Api { message, .. } => SurveyFailure::Rejected(message),
-        ClientError::Connection { cause, .. } => SurveyFailure::Unreachable(cause),
-        error => SurveyFailure::Unreachable(error.to_string()),
+        ClientError::Connection { cause, .. } => {
+            SurveyFailure::Unreachable(absence.with_text(cause))
+        }
+        error => SurveyFailure::Unreachable(absence.with_text(error.to_string())),
     }
 }
 

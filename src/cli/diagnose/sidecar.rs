@@ -2,14 +2,20 @@
 
 use std::path::Path;
 
-use keswick_diagnosis::{Finding, Severity};
+use keswick_diagnosis::{CHECK_DATES, CORRECT_CLOCKS, Finding, Severity};
 use keswick_wire::diagnosis::NodeReport;
 
-use crate::access::sidecar::configured_servers;
+use crate::access::sidecar::{RENEW_CERTIFICATE, configured_servers};
 
 /// Replaces the advice that only fits other servers.
 pub(super) fn adapt_advice(finding: &mut Finding) {
     let action = match finding.code {
+        _ if finding.action == CORRECT_CLOCKS => return,
+        "server_certificate" => RENEW_CERTIFICATE,
+        "server_unreachable" if finding.action == CHECK_DATES => {
+            "check this machine's clock. If it is right, sidecar.crt has expired: see 'Replace the \
+             certificate' in deploy/sidecar.md"
+        }
         "server_unreachable" => {
             "check that the sidecar runs. If the directory has a new API key, the sidecar still \
              serves the old one: restart sidecar and application together"
@@ -20,8 +26,9 @@ pub(super) fn adapt_advice(finding: &mut Finding) {
         }
         "reload_failed" => "read the cause in the sidecar's log, correct the files, and reload",
         "keystore" | "central_server" => {
-            "check the nodes and the firewall. For a wrong address or servers.crt, or after HTTP \
-             403, repeat 'kes access grant', and install its files; see deploy/sidecar.md"
+            "check the nodes, the firewall and this machine's clock. For a wrong address or \
+             servers.crt, or after HTTP 403, repeat 'kes access grant', and install its files; see \
+             deploy/sidecar.md"
         }
         _ => return,
     };

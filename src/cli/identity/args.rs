@@ -84,7 +84,7 @@ pub(crate) enum IdentityCommand {
                   reject a server that uses it.\n\n\
                   Examples:\n    $ kes identity new --out my-app.apikey\n    \
                   $ kes identity new --key client.key --cert client.crt --expiry 365d my-app\n    \
-                  $ kes identity new --key kes.key --cert kes.crt --ip 127.0.0.1 --dns localhost \
+                  $ kes identity new --p256 --key kes.key --cert kes.crt --dns kms.example.org \
                   --expiry 3650d"
 )]
 pub(crate) struct IdentityNewArgs {
@@ -106,6 +106,9 @@ pub(crate) struct IdentityNewArgs {
     /// Validity period of the certificate, e.g. 365d; 30d by default
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) expiry: Option<GoDuration>,
+    /// Use a P-256 key, which every TLS client accepts from a server; it has no API key
+    #[arg(long)]
+    pub(crate) p256: bool,
     /// Encrypt the private key with a password
     #[arg(long)]
     pub(crate) encrypt: bool,

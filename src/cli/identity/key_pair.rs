@@ -70,15 +70,7 @@ pub(crate) fn for_client(
         not_after: lifetime,
         server_auth: false,
     };
-    encode(key, &request)
-}
-
-/// Returns `key` as a private key and a self-signed certificate, both as PEM.
-pub(crate) fn encode(
-    key: &ApiKey,
-    request: &CertificateRequest<'_>,
-) -> Result<(SecretString, String), IdentityError> {
-    let certificate = certificate::self_signed(key, request)?;
+    let certificate = certificate::self_signed(key, &request)?;
     Ok((
         pem::encode_private_key(key.to_pkcs8_der().expose()),
         pem::encode_certificate(&certificate),

@@ -16,12 +16,13 @@ use std::time::Duration;
 
 use keswick_base::identity::Identity;
 use keswick_base::os::files::{self, FileError};
-use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::secret::SecretString;
 use keswick_base::text::redaction::API_KEY_PREFIX;
 use keswick_base::text::user_input;
 use keswick_crypto::api_key::{ApiKey, ApiKeyError};
 use keswick_crypto::random::RandomError;
 use keswick_crypto::tls::certificate::{self, CertificateError, CertificateRequest};
+use keswick_crypto::tls::certificate_key::CertificateKey;
 use keswick_crypto::tls::pem::{self, PemError};
 use keswick_deployment::api_key_file::parse_api_key_file;
 use rustls_pki_types::CertificateDer;
@@ -292,9 +293,15 @@ fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
         return Err(Failure::usage("kes identity new", "too many arguments"));
     };
 
+    if let Some(files) = files.as_ref().filter(|_| args.p256) {
+        let key = CertificateKey::generate().map_err(IdentityError::from)?;
+        write_key_pair(args, files, &key)?;
+        return print_identity(&key.identity(), args.json);
+    }
+
     let key = ApiKey::generate().map_err(IdentityError::from)?;
     if let Some(files) = &files {
-        write_key_pair(args, files, &key)?;
+        write_key_pair(args, files, &CertificateKey::from(&key))?;
     }
     if let Some(path) = &args.out {
         files::write_private(path, api_key_line(&key).expose().as_bytes(), false)?;
@@ -330,6 +337,7 @@ fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Fai
     let dependent = [
         ("--encrypt", args.encrypt),
         ("--force", args.force),
+        ("--p256", args.p256),
         ("--expiry", args.expiry.is_some()),
         ("--ip", !args.ip.is_empty()),
         ("--dns", !args.dns.is_empty()),
@@ -348,7 +356,7 @@ fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Fai
 fn write_key_pair(
     args: &IdentityNewArgs,
     to: &KeyPairFiles<'_>,
-    key: &ApiKey,
+    key: &CertificateKey,
 ) -> Result<(), Failure> {
     let expiry = args.expiry.map_or(Ok(DEFAULT_EXPIRY), key_pair::lifetime)?;
     to.check_unused(args.force)?;
@@ -360,7 +368,7 @@ fn write_key_pair(
 /// client authentication.
 fn self_signed(
     args: &IdentityNewArgs,
-    key: &ApiKey,
+    key: &CertificateKey,
     not_after: Duration,
 ) -> Result<CertificateDer<'static>, IdentityError> {
     let names = args
@@ -381,13 +389,13 @@ fn self_signed(
         not_after,
         server_auth: true,
     };
-    Ok(certificate::self_signed(key, &request)?)
+    Ok(certificate::self_signed_by(key, &request)?)
 }
 
 /// Encodes the private key as PEM. With `encrypt`, prompts twice for a password and encrypts the
 /// key.
-fn key_pem(key: &ApiKey, encrypt: bool) -> Result<SecretString, IdentityError> {
-    let der: SecretBytes = key.to_pkcs8_der();
+fn key_pem(key: &CertificateKey, encrypt: bool) -> Result<SecretString, IdentityError> {
+    let der = key.pkcs8();
     if !encrypt {
         return Ok(pem::encode_private_key(der.expose()));
     }

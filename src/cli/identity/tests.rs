@@ -164,7 +164,7 @@ fn a_written_key_pair_has_the_identity_of_its_api_key() {
         format!("--key {key_file} --cert {cert_file} --ip 127.0.0.1,::1 --dns localhost my-name");
     let args = new_args(&line);
     let files = checked_files(&args).ok().flatten().expect("files");
-    write_key_pair(&args, &files, &key()).expect("written");
+    write_key_pair(&args, &files, &(&key()).into()).expect("written");
 
     assert_eq!(
         computed_identity_text(&PIPE, &key_file).ok().as_deref(),
@@ -182,7 +182,7 @@ fn a_written_key_pair_has_the_identity_of_its_api_key() {
     );
     assert_eq!(message, Some(expected));
 
-    let again = write_key_pair(&args, &files, &key())
+    let again = write_key_pair(&args, &files, &(&key()).into())
         .err()
         .map(|failure| failure.to_string());
     assert_eq!(
@@ -190,7 +190,7 @@ fn a_written_key_pair_has_the_identity_of_its_api_key() {
         Some("private key already exists. Use --force to overwrite it")
     );
     fs::remove_file(&key_file).expect("removed");
-    let again = write_key_pair(&args, &files, &key())
+    let again = write_key_pair(&args, &files, &(&key()).into())
         .err()
         .map(|failure| failure.to_string());
     assert_eq!(
@@ -210,7 +210,7 @@ fn the_key_file_is_removed_if_writing_the_certificate_fails() {
     );
     let args = new_args(&line);
     let files = checked_files(&args).ok().flatten().expect("files");
-    assert!(write_key_pair(&args, &files, &key()).is_err());
+    assert!(write_key_pair(&args, &files, &(&key()).into()).is_err());
     assert!(!key_file.exists());
 }
 

@@ -10,10 +10,11 @@ use std::fs;
 use std::path::Path;
 use std::slice;
 
+use keswick_base::clock::Timestamp;
 use keswick_base::os::files;
 use keswick_base::text::quoting::{quote, shell_word};
 use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
-use keswick_crypto::tls::certificate::is_ca;
+use keswick_crypto::tls::certificate::{CLOCK_SKEW_ALLOWANCE, is_ca};
 use keswick_deployment::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, add_trusted,
     encode_certificates, is_signed_by, names_of, new_authority, read_authority, read_certificates,
@@ -53,6 +54,7 @@ pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
 
     let configs = select(args, all, &comparison)?;
     check_differences(args, &configs, &comparison)?;
+    print_warnings(clock_warning(&comparison));
 
     let mut directory = Directory {
         path,
@@ -184,6 +186,25 @@ fn check_differences(
         }
     }
     Ok(())
+}
+
+/// Returns a warning if the clock of a node is far from the local one, which dates the
+/// certificates.
+fn clock_warning(comparison: &Comparison) -> Option<String> {
+    let now = Timestamp::now().seconds;
+    let mut reports = comparison.cluster.as_ref().ok()?.reports.iter();
+    let (name, time) = reports.find_map(|(name, report)| {
+        let time = report.time?;
+        (time.abs_diff(now) > CLOCK_SKEW_ALLOWANCE.as_secs()).then_some((name, time))
+    })?;
+
+    Some(format!(
+        "this machine's clock shows {}, but that of {name} shows {}. Correct the wrong clock before \
+         you deploy or distribute any file. If it is this machine's, repeat this command, and \
+         discard a new authority first with '--cancel'",
+        Timestamp::from_seconds(now),
+        Timestamp::from_seconds(time)
+    ))
 }
 
 /// A node whose certificate this command may replace.

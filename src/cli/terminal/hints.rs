@@ -56,6 +56,10 @@ fn hint_for_request(error: &ClientError) -> Option<&'static str> {
             "set KES_CA_FILE to the certificate of the server, or of its CA; if it is set, check \
              the port in KES_SERVER"
         }
+        ClientError::Tls {
+            is_outside_validity: true,
+            ..
+        } => keswick_diagnosis::CHECK_DATES,
         ClientError::Connection { url, .. } if !has_port(url) => {
             "an address without a port means port 443; servers listen on port 7373 by default"
         }

@@ -284,6 +284,12 @@ impl<R: Replica> RaftKeyStore<R> {
             return;
         }
 
+        // A proposal waits for a leader, so it could succeed although no member has responded about
+        // its clock. Wait for the leader first.
+        if self.raft.read_barrier().await.is_err() {
+            return recent.put_back(uses);
+        }
+
         if let Some(time) = self.raft.time_of_members().await {
             for used in &mut uses {
                 used.last.hour = corrected_hour(used.last.hour, time);

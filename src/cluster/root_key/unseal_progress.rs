@@ -32,6 +32,13 @@ pub struct NodeSealed {
     pub(super) waits_for: Option<&'static str>,
 }
 
+impl NodeSealed {
+    /// Returns the number of entered shares for each root key that still lacks some.
+    pub fn entered_shares(&self) -> Vec<usize> {
+        self.missing.iter().map(|key| key.shares).collect()
+    }
+}
+
 fn sealed_message(missing: &[UnsealProgress], waits_for: Option<&str>) -> String {
     if missing.is_empty() {
         let reason = waits_for.map(|what| format!(": waiting for {what}"));

@@ -2,16 +2,18 @@
 //! present to clients.
 
 use std::net::IpAddr;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use keswick_base::secret::SecretString;
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyUsagePurpose};
+use rcgen::{
+    BasicConstraints, CertificateParams, IsCa, Issuer, KeyUsagePurpose, PublicKeyData as _,
+};
 use rustls_pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 
-use super::certificate::{self, CertificateError, CertificateRequest, Signer, parameters, parse};
+use super::certificate::{self, CertificateError, CertificateRequest, parameters, parse};
+use super::certificate_key::CertificateKey;
 use super::pem;
-use crate::api_key::ApiKey;
 
 /// Start of the common name of every authority. The rest is derived from its key, because clients
 /// that trust two authorities select the issuer by name.
@@ -19,19 +21,22 @@ const NAME_PREFIX: &str = "Keswick authority ";
 
 /// A private key with its self-signed CA certificate.
 pub struct Authority {
-    key: ApiKey,
+    key: CertificateKey,
     certificate: CertificateDer<'static>,
 }
 
 impl Authority {
-    /// Creates an authority with a new key.
+    /// Creates an authority with a new P-256 key.
     ///
     /// # Errors
     ///
     /// [`CertificateError`] if the lifetime is too long, or the random number generator fails.
     pub fn generate(lifetime: Duration) -> Result<Self, CertificateError> {
-        let key = ApiKey::generate()?;
-        let certificate = own_parameters(&key, lifetime)?.self_signed(&Signer::new(&key));
+        Self::with_key(CertificateKey::generate()?, lifetime)
+    }
+
+    fn with_key(key: CertificateKey, lifetime: Duration) -> Result<Self, CertificateError> {
+        let certificate = own_parameters(&key, lifetime)?.self_signed(&key);
         let certificate = certificate
             .map_err(CertificateError::Signing)?
             .der()
@@ -43,7 +48,7 @@ impl Authority {
     /// authorities of other programs.
     pub fn from_pem(text: &[u8]) -> Option<Self> {
         let private_key = zeroize::Zeroizing::new(pem::private_key(text, None).ok()?);
-        let key = pem::api_key_from_pkcs8(private_key.secret_der())?;
+        let key = CertificateKey::from_pkcs8(private_key.secret_der())?;
         let certificate = pem::certificates(text).ok()?.pop()?;
         let is_pair = certificate::identity_of(&certificate).ok()? == key.identity();
         (is_pair && has_keswick_issuer(&certificate)).then_some(Self { key, certificate })
@@ -51,7 +56,7 @@ impl Authority {
 
     /// Returns the private key, followed by the certificate.
     pub fn to_pem(&self) -> SecretString {
-        let key = pem::encode_private_key(self.key.to_pkcs8_der().expose());
+        let key = pem::encode_private_key(self.key.pkcs8().expose());
         SecretString::new([key.expose(), &pem::encode_certificate(&self.certificate)].concat())
     }
 
@@ -60,38 +65,45 @@ impl Authority {
         &self.certificate
     }
 
-    /// Signs a certificate for `key`. It expires with the authority at the latest.
+    /// Creates a key and its certificate. The key has the type of the authority's key, which the
+    /// clients already accept.
+    ///
+    /// The certificate expires with the authority at the latest. It is valid from the authority's
+    /// start, so that clients accept it even if the local clock is ahead.
     ///
     /// # Errors
     ///
     /// [`CertificateError`] if a DNS name is not ASCII or the lifetime is too long.
-    pub fn sign(
+    pub fn issue(
         &self,
-        key: &ApiKey,
         request: &CertificateRequest<'_>,
-    ) -> Result<CertificateDer<'static>, CertificateError> {
-        let end = Duration::from_secs(certificate::not_after(&self.certificate)?.unsigned_abs());
-        let mut params = parameters(key, request)?;
-        params.not_after = params.not_after.min((SystemTime::UNIX_EPOCH + end).into());
+    ) -> Result<(CertificateKey, CertificateDer<'static>), CertificateError> {
+        let key = self.key.generate_alike()?;
+
+        let period = parse(&self.certificate)?.validity().clone();
+        let mut params = parameters(&key, request)?;
+        params.not_before = period.not_before.to_datetime();
+        params.not_after = params.not_after.min(period.not_after.to_datetime());
 
         // Strict clients, such as Python 3.13, require the key identifiers that these two settings
         // add.
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
 
-        let issuer = Issuer::new(
-            own_parameters(&self.key, Duration::ZERO)?,
-            Signer::new(&self.key),
-        );
-        let signed = params.signed_by(&Signer::new(key), &issuer);
-        Ok(signed.map_err(CertificateError::Signing)?.der().clone())
+        let issuer = Issuer::new(own_parameters(&self.key, Duration::ZERO)?, &self.key);
+        let signed = params.signed_by(&key, &issuer);
+        let certificate = signed.map_err(CertificateError::Signing)?.der().clone();
+        Ok((key, certificate))
     }
 }
 
 /// Returns the contents of the certificate of the authority with `key`. The name and the key
 /// identifier must never change, because signed certificates refer to the stored certificate by
 /// them.
-fn own_parameters(key: &ApiKey, lifetime: Duration) -> Result<CertificateParams, CertificateError> {
+fn own_parameters(
+    key: &CertificateKey,
+    lifetime: Duration,
+) -> Result<CertificateParams, CertificateError> {
     let name = format!("{NAME_PREFIX}{:.16}", key.identity().as_str());
     let request = CertificateRequest {
         common_name: Some(&name),
@@ -105,8 +117,7 @@ fn own_parameters(key: &ApiKey, lifetime: Duration) -> Result<CertificateParams,
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.extended_key_usages.clear();
-    params.key_identifier_method =
-        rcgen::KeyIdMethod::PreSpecified(key.public_key()[..20].to_vec());
+    params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(key.der_bytes()[..20].to_vec());
     Ok(params)
 }
 
@@ -187,6 +198,7 @@ impl ServerNames {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api_key::ApiKey;
 
     const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -213,13 +225,34 @@ mod tests {
                 not_after: days * DAY,
                 server_auth: true,
             };
-            let signed = authority
-                .sign(&ApiKey::generate().expect("a key"), &request)
-                .expect("signed");
+            let (_, signed) = authority.issue(&request).expect("signed");
             assert_eq!(ServerNames::of(&signed).as_ref(), Ok(&names));
             let [end, last] = [&signed, authority.certificate()]
                 .map(|der| certificate::not_after(der).expect("a time"));
             assert_eq!(end.cmp(&last), expected);
+        }
+    }
+
+    #[test]
+    fn a_new_authority_uses_p256_and_a_released_one_keeps_ed25519() {
+        let released = CertificateKey::from(&ApiKey::generate().expect("a key"));
+        for (authority, algorithm) in [
+            (Authority::generate(DAY), &rcgen::PKCS_ECDSA_P256_SHA256),
+            (Authority::with_key(released, DAY), &rcgen::PKCS_ED25519),
+        ] {
+            let text = authority.expect("an authority").to_pem();
+            let authority = Authority::from_pem(text.expose().as_bytes()).expect("read again");
+            let request = CertificateRequest {
+                common_name: None,
+                dns: &[],
+                ips: &[],
+                not_after: DAY,
+                server_auth: true,
+            };
+
+            let (key, signed) = authority.issue(&request).expect("signed");
+            assert_eq!([authority.key.algorithm(), key.algorithm()], [algorithm; 2]);
+            assert_eq!(certificate::identity_of(&signed), Ok(key.identity()));
         }
     }
 }

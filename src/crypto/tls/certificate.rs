@@ -7,13 +7,11 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
-use aws_lc_rs::signature::Ed25519KeyPair;
 use keswick_base::identity::Identity;
 use rcgen::string::{Ia5String, PrintableString};
 use rcgen::{
     CertificateParams, CustomExtension, DistinguishedName, DnType, DnValue,
-    ExtendedKeyUsagePurpose, KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, SerialNumber,
-    SignatureAlgorithm, SigningKey,
+    ExtendedKeyUsagePurpose, KeyUsagePurpose, SanType, SerialNumber,
 };
 use rustls_pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
@@ -23,12 +21,13 @@ use x509_parser::oid_registry::{
 };
 use x509_parser::prelude::FromDer;
 
+use super::certificate_key::CertificateKey;
 use crate::api_key::ApiKey;
 use crate::random::{self, RandomError};
 
 /// How long before its creation a certificate is valid, so that machines whose clock is behind
 /// accept it.
-const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(60 * 60);
+pub const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(60 * 60);
 
 /// Latest Unix time that X.509 can represent: the end of the year 9999.
 const LAST_TIME_SECONDS: u64 = 253_402_300_799;
@@ -60,6 +59,9 @@ pub enum CertificateError {
     /// Generating the serial number failed.
     #[error(transparent)]
     Random(#[from] RandomError),
+    /// Generating a private key failed.
+    #[error("x509: failed to generate a private key")]
+    KeyGeneration,
     /// The certificate cannot be signed.
     #[error("x509: failed to sign the certificate: {0}")]
     Signing(rcgen::Error),
@@ -81,7 +83,7 @@ pub struct CertificateRequest<'a> {
     pub server_auth: bool,
 }
 
-/// Creates a self-signed, non-CA X.509 v3 certificate for `key`.
+/// Creates a self-signed, non-CA X.509 v3 certificate for the API key `key`.
 ///
 /// # Errors
 ///
@@ -90,22 +92,62 @@ pub fn self_signed(
     key: &ApiKey,
     request: &CertificateRequest<'_>,
 ) -> Result<CertificateDer<'static>, CertificateError> {
-    let mut params = parameters(key, request)?;
+    self_signed_by(&CertificateKey::from(key), request)
+}
+
+/// Like [`self_signed`], but for a key of any type.
+///
+/// # Errors
+///
+/// [`CertificateError`] if a DNS name is not ASCII or the lifetime is too long.
+pub fn self_signed_by(
+    key: &CertificateKey,
+    request: &CertificateRequest<'_>,
+) -> Result<CertificateDer<'static>, CertificateError> {
+    sign_itself(key, parameters(key, request)?)
+}
+
+/// Creates a self-signed certificate for a server at `ip`, which is valid from 1970 to 9999. A
+/// client that trusts only this certificate gains nothing from an expiry.
+///
+/// # Errors
+///
+/// [`CertificateError`] if the random number generator fails.
+pub fn self_signed_without_expiry(
+    key: &CertificateKey,
+    ip: IpAddr,
+) -> Result<CertificateDer<'static>, CertificateError> {
+    let request = CertificateRequest {
+        common_name: None,
+        dns: &[],
+        ips: &[ip],
+        not_after: Duration::ZERO,
+        server_auth: true,
+    };
+
+    let mut params = parameters(key, &request)?;
+    params.not_before = SystemTime::UNIX_EPOCH.into();
+    params.not_after = (SystemTime::UNIX_EPOCH + Duration::from_secs(LAST_TIME_SECONDS)).into();
+    sign_itself(key, params)
+}
+
+fn sign_itself(
+    key: &CertificateKey,
+    mut params: CertificateParams,
+) -> Result<CertificateDer<'static>, CertificateError> {
     // Avoid `IsCa::ExplicitNoCa`, which would add a subject key identifier.
     let mut no_ca = CustomExtension::from_oid_content(&BASIC_CONSTRAINTS, EMPTY_SEQUENCE.to_vec());
     no_ca.set_criticality(true);
     params.custom_extensions = vec![no_ca];
 
-    let certificate = params
-        .self_signed(&Signer::new(key))
-        .map_err(CertificateError::Signing)?;
+    let certificate = params.self_signed(key).map_err(CertificateError::Signing)?;
     Ok(certificate.der().clone())
 }
 
 /// Converts `request` for `key`, without the extension that says whether the certificate is that of
 /// a CA.
 pub(super) fn parameters(
-    key: &ApiKey,
+    key: &CertificateKey,
     request: &CertificateRequest<'_>,
 ) -> Result<CertificateParams, CertificateError> {
     let now = SystemTime::now();
@@ -149,7 +191,7 @@ pub fn validity(der: &CertificateDer<'_>) -> Result<RangeInclusive<i64>, Certifi
 }
 
 /// Builds a subject that has only a common name, encoded as PrintableString if possible.
-fn subject(common_name: Option<&str>, key: &ApiKey) -> DistinguishedName {
+fn subject(common_name: Option<&str>, key: &CertificateKey) -> DistinguishedName {
     let name = common_name.map_or_else(|| key.identity().as_str().to_owned(), str::to_owned);
     let value = match PrintableString::try_from(name.as_str()) {
         Ok(printable) => DnValue::PrintableString(printable),
@@ -177,38 +219,6 @@ fn alternative_names(request: &CertificateRequest<'_>) -> Result<Vec<SanType>, C
     }
     names.extend(request.ips.iter().copied().map(SanType::IpAddress));
     Ok(names)
-}
-
-/// Signs certificates without copying the secret key. rcgen's own key pair type keeps a copy that
-/// is never wiped.
-pub(super) struct Signer {
-    key_pair: Ed25519KeyPair,
-    public_key: [u8; 32],
-}
-
-impl Signer {
-    pub(super) fn new(key: &ApiKey) -> Self {
-        Self {
-            key_pair: key.key_pair(),
-            public_key: key.public_key(),
-        }
-    }
-}
-
-impl PublicKeyData for Signer {
-    fn der_bytes(&self) -> &[u8] {
-        &self.public_key
-    }
-
-    fn algorithm(&self) -> &'static SignatureAlgorithm {
-        &PKCS_ED25519
-    }
-}
-
-impl SigningKey for Signer {
-    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
-        Ok(self.key_pair.sign(message).as_ref().to_vec())
-    }
 }
 
 /// Returns the raw bytes of a certificate's SubjectPublicKeyInfo.
@@ -269,6 +279,26 @@ pub fn has_dns_or_ip_san(certificate_der: &[u8]) -> Result<bool, CertificateErro
             .any(|name| matches!(name, GeneralName::DNSName(_) | GeneralName::IPAddress(_)))),
         Some(_) => Err(CertificateError::InvalidExtension(NAME)),
     }
+}
+
+/// Returns whether the extended key usage of a certificate rules out its use by a server.
+pub fn forbids_server_use(certificate_der: &[u8]) -> bool {
+    parse(certificate_der).is_ok_and(|parsed| {
+        let usage = parsed.extended_key_usage().ok().flatten();
+        usage.is_some_and(|usage| !usage.value.server_auth && !usage.value.any)
+    })
+}
+
+/// Returns whether the `renewed` chain seems to lack an intermediate certificate. That is so if the
+/// `former` chain has one, and `renewed` is only a certificate that a CA has issued.
+pub fn has_lost_intermediate(
+    renewed: &[CertificateDer<'_>],
+    former: &[CertificateDer<'_>],
+) -> bool {
+    let has_other_issuer = |der: &CertificateDer<'_>| {
+        parse(der).is_ok_and(|parsed| parsed.issuer() != parsed.subject())
+    };
+    matches!(renewed, [own] if has_other_issuer(own)) && former.iter().skip(1).any(has_other_issuer)
 }
 
 pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {

@@ -25,6 +25,13 @@ const OWN_AUTHORITIES_MAX: usize = 20;
 /// operator could react in time.
 const SHORT_LIFETIME_MAX: i64 = DAY + 2 * 60 * 60;
 
+/// Shortest lifetime of a certificate whose end is announced early. Its renewal is so rare that the
+/// operator has to learn the steps.
+const LONG_LIFETIME_MIN: i64 = 2 * 365 * DAY;
+
+/// How long before its end a certificate with a long lifetime is announced.
+const ANNOUNCEMENT: i64 = 90 * DAY;
+
 /// The end of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expiry {
@@ -34,11 +41,13 @@ pub struct Expiry {
     pub at: i64,
     /// Unix time from which the certificate should be replaced.
     due_from: i64,
+    has_long_lifetime: bool,
 }
 
 impl Expiry {
     fn of(certificate: &X509Certificate<'_>) -> Self {
         let at = end(certificate);
+        let lifetime = at - certificate.validity().not_before.timestamp();
         // Replacing an authority takes longer, because all its users are involved.
         let notice_max = if certificate.is_ca() {
             90 * DAY
@@ -49,16 +58,23 @@ impl Expiry {
         Self {
             subject: truncate(&certificate.subject().to_string(), SUBJECT_BYTES_MAX).to_owned(),
             at,
-            due_from: match at - certificate.validity().not_before.timestamp() {
+            due_from: match lifetime {
                 ..=SHORT_LIFETIME_MAX => i64::MAX,
                 lifetime => at - (lifetime / 10).min(notice_max),
             },
+            has_long_lifetime: lifetime >= LONG_LIFETIME_MIN,
         }
     }
 
     /// Returns whether the certificate should be replaced at the Unix time `now`.
     pub fn is_due(&self, now: i64) -> bool {
         now >= self.due_from
+    }
+
+    /// Returns whether the certificate lasts for years, and has at most 90 days left at the Unix
+    /// time `now`.
+    pub fn is_announced(&self, now: i64) -> bool {
+        self.has_long_lifetime && now >= self.at - ANNOUNCEMENT
     }
 
     /// Returns the certificate of `chain` that is due first, or `None` if none can be parsed.
@@ -147,7 +163,8 @@ mod tests {
 
     use super::*;
     use crate::api_key::ApiKey;
-    use crate::tls::certificate::{CertificateRequest, Signer, parameters};
+    use crate::tls::certificate::{CertificateRequest, parameters};
+    use crate::tls::certificate_key::CertificateKey;
 
     /// Returns a certificate that is valid for the first `days` of 1970.
     fn certificate_of(key: &ApiKey, days: u64, is_ca: bool) -> CertificateDer<'static> {
@@ -158,14 +175,15 @@ mod tests {
             not_after: Duration::ZERO,
             server_auth: false,
         };
-        let mut params = parameters(key, &request).expect("parameters");
+        let key = CertificateKey::from(key);
+        let mut params = parameters(&key, &request).expect("parameters");
         params.not_before = SystemTime::UNIX_EPOCH.into();
         params.not_after = (SystemTime::UNIX_EPOCH + Duration::from_secs(days * 86_400)).into();
         if is_ca {
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         }
         params
-            .self_signed(&Signer::new(key))
+            .self_signed(&key)
             .expect("a certificate")
             .der()
             .clone()
@@ -200,6 +218,15 @@ mod tests {
             ])),
             Some(90)
         );
+    }
+
+    #[test]
+    fn only_a_certificate_of_several_years_is_announced() {
+        for (days, announced) in [(398, None), (825, Some(735)), (3650, Some(3560))] {
+            let expiry = Expiry::of_chain(&[certificate(days, false)]).expect("an expiry");
+            let first = (0..5000).find(|day| expiry.is_announced(day * DAY));
+            assert_eq!(first, announced);
+        }
     }
 
     #[test]

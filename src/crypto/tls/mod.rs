@@ -2,6 +2,7 @@
 
 pub mod authority;
 pub mod certificate;
+pub mod certificate_key;
 pub mod chain;
 pub mod error_text;
 pub mod expiry;

@@ -25,6 +25,10 @@ const NAME_CONSTRAINT: &str = "a name constraint of a CA does not permit the cer
                                constraints permit all DNS names and IP addresses of the \
                                certificate, and concern nothing else";
 
+const SIGNATURE_ALGORITHM: &str = "a certificate of the chain has a signature that is not \
+                                   supported; issue it with SHA-256, SHA-384 or SHA-512, and for \
+                                   RSA-PSS with an ordinary RSA key and a salt as long as the hash";
+
 /// Replaces the `error` for `certificate` with one that names the cause and the remedy, if the
 /// cause is an unsupported feature. Returns any other error unchanged.
 pub fn explain(error: Error, certificate: &CertificateDer<'_>) -> Error {
@@ -39,6 +43,10 @@ pub fn explain(error: Error, certificate: &CertificateDer<'_>) -> Error {
             ANY_USAGE
         }
         CertificateError::UnhandledCriticalExtension => CRITICAL_EXTENSION,
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            SIGNATURE_ALGORITHM
+        }
         CertificateError::Other(OtherError(cause)) => match cause.downcast_ref() {
             Some(webpki::Error::UnsupportedCriticalExtension) => CRITICAL_EXTENSION,
             Some(webpki::Error::NameConstraintViolation) => NAME_CONSTRAINT,
@@ -53,4 +61,19 @@ fn has_any_usage(certificate: &CertificateDer<'_>) -> bool {
     X509Certificate::from_der(certificate).is_ok_and(
         |(_, parsed)| matches!(parsed.extended_key_usage(), Ok(Some(usage)) if usage.value.any),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unsupported_signature_is_named_without_its_bytes() {
+        let error = CertificateError::UnsupportedSignatureAlgorithmContext {
+            signature_algorithm_id: vec![6, 9, 42],
+            supported_algorithms: Vec::new(),
+        };
+        let text = explain(error.into(), &CertificateDer::from(Vec::new())).to_string();
+        assert!(text.contains("RSA-PSS") && !text.contains("42"), "{text}");
+    }
 }

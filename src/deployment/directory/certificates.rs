@@ -11,9 +11,9 @@ use keswick_base::clock::Timestamp;
 use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::quote;
-use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
 use keswick_crypto::tls::certificate::{self, CertificateRequest};
+use keswick_crypto::tls::certificate_key::CertificateKey;
 use keswick_crypto::tls::pem;
 use keswick_crypto::tls::server_verifier::TrustedServerVerifier;
 use keswick_http_client::tls::presented_chain;
@@ -59,7 +59,8 @@ pub fn read_authority(path: &Path) -> Result<Option<Authority>, DeploymentError>
     let authority = Authority::from_pem(files::read(path)?.expose());
     authority.map(Some).ok_or_else(|| {
         DeploymentError::Refused(format!(
-            "'{}' is damaged, or not from 'kes init'; restore the file, or move it away",
+            "'{}' is damaged, from a newer release, or not from 'kes init'; restore the file, or \
+             update this program. Move it away only if no copy works",
             path.display()
         ))
     })
@@ -105,8 +106,8 @@ pub fn add_trusted(directory: &Path, certificate: &Certificate) -> Result<(), De
 }
 
 /// Returns whether a client with the `trusted` certificates accepts `chain` for `host`, or for any
-/// of its names without a `host`. Ignores the expiry, because an expired certificate can be
-/// renewed.
+/// of its names without a `host`. Ignores the dates, because an expired certificate can be
+/// renewed, and the local clock may be wrong.
 pub fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Option<&str>) -> bool {
     let verify = || {
         let (own, issuers) = chain.split_first()?;
@@ -119,9 +120,11 @@ pub fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Option<&st
                 .replace('*', "any"),
         };
 
-        let seconds = certificate::not_after(own)
-            .ok()?
-            .min(Timestamp::now().seconds);
+        let period = certificate::validity(own).ok()?;
+        let seconds = Timestamp::now()
+            .seconds
+            .max(*period.start())
+            .min(*period.end());
         let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds.unsigned_abs()));
 
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -217,18 +220,20 @@ pub fn new_key_pair(
         server_auth: true,
     };
 
-    let key = ApiKey::generate()?;
-    let chain = match authority {
-        None => certificate::self_signed(&key, &request).map(|own| vec![own]),
+    let (key, chain) = match authority {
+        None => {
+            let key = CertificateKey::generate()?;
+            let own = certificate::self_signed_by(&key, &request)?;
+            (key, vec![own])
+        }
         Some(authority) => {
             check_lifetime(authority, warnings)?;
-            authority
-                .sign(&key, &request)
-                .map(|own| vec![own, authority.certificate().clone()])
+            let (key, own) = authority.issue(&request)?;
+            (key, vec![own, authority.certificate().clone()])
         }
     };
 
-    Ok((pem::encode_private_key(key.to_pkcs8_der().expose()), chain?))
+    Ok((pem::encode_private_key(key.pkcs8().expose()), chain))
 }
 
 /// Returns when `certificate` expires.
@@ -238,17 +243,26 @@ pub fn expiry(certificate: &Certificate) -> Result<Timestamp, DeploymentError> {
     )?))
 }
 
-/// Fails if `authority` has expired, and warns if it shortens the lifetime of a new certificate.
+/// Fails if `authority` is not valid now, and warns if it shortens the lifetime of a new
+/// certificate.
 fn check_lifetime(
     authority: &Authority,
     warnings: &mut Vec<String>,
 ) -> Result<(), DeploymentError> {
-    let end = expiry(authority.certificate())?;
+    let period = certificate::validity(authority.certificate())?;
+    let [start, end, now] =
+        [*period.start(), *period.end(), Timestamp::now().seconds].map(Timestamp::from_seconds);
+
     let advice = "replace it with 'kes cert renew --new-authority'";
-    let seconds_left = end.seconds - Timestamp::now().seconds;
-    if seconds_left <= 0 {
+    let seconds_left = end.seconds - now.seconds;
+    let problem = match seconds_left {
+        ..=0 => Some(format!("expired at {end}")),
+        _ => (now.seconds < start.seconds).then(|| format!("is not valid before {start}")),
+    };
+    if let Some(problem) = problem {
         return Err(DeploymentError::Refused(format!(
-            "the certificate authority expired at {end}; {advice}"
+            "the certificate authority {problem}. This machine's clock shows {now}; if that is \
+             right, {advice}"
         )));
     }
 

@@ -1,9 +1,9 @@
 //! Decides whether a running node may be restarted.
 
+use keswick_base::absence::AbsenceCause;
 use keswick_base::phase::Phase;
 use keswick_wire::cluster::ClusterStatus;
 use keswick_wire::diagnosis::NodeReport;
-use keswick_wire::released_texts::{AbsenceCause, has_no_key_shares};
 
 /// The phases in which a node serves no key, not even from its cache.
 const PHASES_WITHOUT_SERVICE: [Phase; 7] = [
@@ -90,13 +90,7 @@ fn costs_quorum(status: &ClusterStatus, name: &str) -> bool {
 /// share. `split_keys` is the number of its root keys that have shares.
 pub fn serves_nothing(report: &NodeReport, split_keys: usize) -> bool {
     let is_in = |phase: &Phase| report.not_ready.contains_key(phase.as_str());
-
-    let sealed = report
-        .not_ready
-        .get(Phase::Sealed.as_str())
-        .map_or("", String::as_str);
-
-    PHASES_WITHOUT_SERVICE.iter().any(is_in) && has_no_key_shares(sealed, split_keys)
+    PHASES_WITHOUT_SERVICE.iter().any(is_in) && report.has_no_key_shares(split_keys)
 }
 
 /// Describes the members besides `except` that can't serve requests, or returns `None` if all can.
@@ -107,7 +101,7 @@ pub fn unhealthy_members(status: &ClusterStatus, except: &[String]) -> Option<St
         .filter(|member| !except.contains(&member.name));
     let problems = Vec::from_iter(others.filter_map(|member| {
         let problem = match &*member.phase {
-            _ if AbsenceCause::of(&member.error) == Some(AbsenceCause::OtherDataDirectory) => {
+            _ if member.absence_cause() == AbsenceCause::OtherDataDirectory => {
                 "it lacks its data; mount its volume, or run 'kes cluster replace'"
             }
             _ if !member.reachable => &member.error,
@@ -210,6 +204,15 @@ mod tests {
                 expected,
                 "{phase:?} {details}"
             );
+        }
+
+        for (entered, split_keys, expected) in [(0, 1, true), (0, 2, false), (1, 1, false)] {
+            let report = NodeReport {
+                not_ready: [(Phase::Sealed.as_str().to_owned(), String::new())].into(),
+                entered_key_shares: Some(vec![entered]),
+                ..NodeReport::default()
+            };
+            assert_eq!(serves_nothing(&report, split_keys), expected);
         }
     }
 }

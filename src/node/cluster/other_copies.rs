@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task::spawn_blocking;
-use keswick_raft::RaftHandle;
+use keswick_raft::{OtherCopies, RaftHandle};
 use keswick_state_machine::State;
 use keswick_storage::copies_kept_by_repairs;
 use keswick_wire::diagnosis::ScheduledSnapshots;
@@ -30,7 +30,9 @@ pub(super) async fn watch(
         if let Ok(mut found) = spawn_blocking(move || left_by_repairs(&data, &name)).await {
             // Scheduled snapshots are wanted, so they need no mention until a key is gone.
             if raft.local().with_state(State::may_have_deleted_keys) {
-                found.extend(Option::as_ref(&scheduled.load()).map(|own| own.directory.clone()));
+                found
+                    .paths
+                    .extend(Option::as_ref(&scheduled.load()).map(|own| own.directory.clone()));
             }
             raft.old_records().set_other_copies(found);
         }
@@ -39,17 +41,23 @@ pub(super) async fn watch(
     }
 }
 
-/// Returns the sorted paths of the copies in and beside the data directory of node `name`. Blocks.
-fn left_by_repairs(data: &Path, name: &str) -> Vec<String> {
+/// Returns the copies in and beside the data directory of node `name`. Blocks.
+fn left_by_repairs(data: &Path, name: &str) -> OtherCopies {
     let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
-    let mut found = match copies_kept_by_repairs(&data) {
+    let mut inside = match copies_kept_by_repairs(&data) {
         Ok(names) => Vec::from_iter(names.iter().map(|name| data.join(name))),
         // A directory that can't be listed may contain copies.
         Err(_) => vec![data.join("before-recovery*"), data.join("quarantine")],
     };
+    inside.sort();
 
-    found.extend(former_directory::all(&data));
-    found.extend(former_directory::snapshots(&data, name));
-    found.sort();
-    Vec::from_iter(found.iter().map(|path| path.display().to_string()))
+    let mut beside = former_directory::all(&data);
+    beside.extend(former_directory::snapshots(&data, name));
+    beside.sort();
+
+    let paths = inside.iter().chain(&beside);
+    OtherCopies {
+        paths: paths.map(|path| path.display().to_string()).collect(),
+        inside_count: Some(inside.len() as u64),
+    }
 }

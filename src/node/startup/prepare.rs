@@ -148,6 +148,13 @@ impl NonKeystoreConfig {
         warnings.extend(policies::unmatched_rule_warnings(&policies));
         warnings.extend(skipped_pem_warnings(config));
         warnings.extend(routes::unmatched_path_warnings(config));
+        if tls.is_only_for_clients() {
+            warnings.push(
+                "the certificate in 'tls.cert' lacks the extended key usage serverAuth, so clients \
+                 reject this server"
+                    .to_owned(),
+            );
+        }
 
         if let Some(cluster) = &config.cluster {
             if cluster.migrate {

@@ -18,7 +18,7 @@ use keswick_base::tasks::published::Published;
 
 use crate::local_node::LocalNode;
 use crate::members::keystore_probe::ProbeHandler;
-use crate::members::probes::{ReportedPauses, RoundTrips};
+use crate::members::probes::{KnownTime, ReportedPauses, RoundTrips};
 use crate::members::settings::LastReports;
 use crate::members::sites::MissingEntries;
 use crate::members::snapshot_status::SnapshotStatus;
@@ -38,6 +38,8 @@ pub struct Members {
     last_reports: LastReports,
     pub(crate) round_trips: Published<RoundTrips>,
     reported_pauses: Published<ReportedPauses>,
+    /// `None` until the probes begin.
+    known_time: Published<Option<KnownTime>>,
     checkpoints: Checkpoints,
     missing_entries: Published<MissingEntries>,
     /// Handles probes with which other nodes check that this node uses the same external keystore.
@@ -59,6 +61,7 @@ impl Members {
             last_reports: LastReports::default(),
             round_trips: Published::new(RoundTrips::default()),
             reported_pauses: Published::new(ReportedPauses::default()),
+            known_time: Published::new(None),
             checkpoints: Checkpoints::default(),
             missing_entries: Published::new(MissingEntries::new()),
             keystore_probe: OnceLock::new(),

@@ -136,6 +136,44 @@ impl MembersTime {
             has_majority: agreed.is_some(),
         }
     }
+
+    /// Like [`Self::of`], where the first of the `times` is this node's. Without a majority, its
+    /// time `without_jumps` votes instead. A node whose clock has jumped can't open connections, so
+    /// it may reach too few members to be outvoted.
+    fn despite_jump(mut times: Vec<i64>, without_jumps: Option<i64>, members: usize) -> Self {
+        let by_clocks = Self::of(&times, members);
+        let Some(own) = without_jumps.filter(|_| !by_clocks.has_majority && members > 2) else {
+            return by_clocks;
+        };
+
+        times[0] = own;
+        let corrected = Self::of(&times, members);
+        if corrected.has_majority {
+            corrected
+        } else {
+            by_clocks
+        }
+    }
+}
+
+/// A Unix time that a majority has confirmed, or else this node's time at its start.
+#[derive(Clone, Copy)]
+pub(crate) struct KnownTime {
+    seconds: i64,
+    known_at: Instant,
+}
+
+impl KnownTime {
+    fn new(seconds: i64) -> Self {
+        let known_at = Instant::now();
+        Self { seconds, known_at }
+    }
+
+    /// Returns the present Unix time by the monotonic clock.
+    fn now(self) -> i64 {
+        let elapsed = self.known_at.elapsed().as_secs();
+        self.seconds.saturating_add_unsigned(elapsed)
+    }
 }
 
 impl Members {
@@ -155,12 +193,16 @@ impl Members {
             times.extend(probe.map(|probe| probe.member_time));
         }
 
-        MembersTime::of(&times, view.members.len())
+        let without_jumps = self.known_time.load().map(KnownTime::now);
+        MembersTime::despite_jump(times, without_jumps, view.members.len())
     }
 
     /// Probes the other members again and again. `wall_clock` returns this node's time. Never
     /// returns.
     pub async fn watch_clocks_and_round_trips(self: Arc<Self>, wall_clock: fn() -> Timestamp) {
+        let remember = |seconds| self.known_time.publish(Some(KnownTime::new(seconds)));
+        remember(wall_clock().seconds);
+
         let mut differing = BTreeSet::new();
         loop {
             sleep(PROBE_INTERVAL).await;
@@ -174,6 +216,13 @@ impl Members {
             differing.retain(|name: &String| view.member(name).is_some());
             for probe in &probes {
                 probe.log_clock_change(&mut differing);
+            }
+
+            let times = probes.iter().map(|probe| probe.member_time);
+            let times = Vec::from_iter(times.chain([wall_clock().seconds]));
+            let time = MembersTime::of(&times, view.members.len());
+            if time.has_majority {
+                remember(time.seconds);
             }
 
             let round_trips = &self.round_trips;
@@ -224,6 +273,20 @@ mod tests {
             own_time: 0,
             member_time,
             paused_seconds: 7,
+        }
+    }
+
+    #[test]
+    fn a_node_whose_clock_has_jumped_agrees_with_the_one_member_that_it_reaches() {
+        for (times, without_jumps, members, expected) in [
+            (vec![9000, 100], 101, 3, (101, true)),
+            (vec![9000, 100], 9000, 3, (9000, false)),
+            (vec![9000], 100, 3, (9000, false)),
+            (vec![9000, 100], 100, 2, (9000, false)),
+            (vec![9000, 100, 9000], 100, 3, (9000, true)),
+        ] {
+            let time = MembersTime::despite_jump(times, Some(without_jumps), members);
+            assert_eq!((time.seconds, time.has_majority), expected);
         }
     }
 

@@ -53,13 +53,17 @@ impl Members {
             Either::Right((status, report)) => report.await.ok_or(status),
         };
         let report = report.or_else(|status| status.into_status().map(partial_report));
+        let absence = report.as_ref().err();
 
         SurveyedMember {
             name: member.member.name.clone(),
             address: member.member.cluster_address.clone(),
             voter: member.is_voter,
             paused_seconds: self.reported_pauses.load().seconds_of(&member.member.name),
-            error: report.as_ref().err().cloned().unwrap_or_default(),
+            error: absence.map_or_else(String::new, ToString::to_string),
+            cause: absence
+                .map_or("", |absence| absence.cause.as_str())
+                .to_owned(),
             report: report.ok(),
             call_back_error: String::new(),
         }

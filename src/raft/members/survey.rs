@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_base::absence::{Absence, AbsenceCause};
 use keswick_resolver::{Resolver, split_address};
 use keswick_storage::NodeId;
 use keswick_wire::released_texts::OTHER_DATA_DIRECTORY;
@@ -48,7 +49,7 @@ pub(crate) enum MemberResponse {
     /// The member has excluded this node from the cluster.
     Excludes,
     /// The member's status is unknown, for the given reason.
-    Absent(String),
+    Absent(Absence),
 }
 
 impl MemberResponse {
@@ -61,7 +62,7 @@ impl MemberResponse {
         timeout: Duration,
     ) -> Self {
         let address = &member.member.cluster_address;
-        let mut reason = String::new();
+        let mut reason = Absence::default();
         for _ in 0..attempts {
             reason = match peers.describe(address, timeout).await {
                 Ok(status) if status.id == member.id => return Self::Present(Box::new(status)),
@@ -79,8 +80,8 @@ impl MemberResponse {
                 }
                 Err(ClusterError::Excluded) => return Self::Excludes,
                 Err(ClusterError::LeaderUnreachable(reason)) => reason,
-                Err(ClusterError::TimedOut) => format!("no response within {timeout:?}"),
-                Err(error) => error.to_string(),
+                Err(ClusterError::TimedOut) => format!("no response within {timeout:?}").into(),
+                Err(error) => error.to_string().into(),
             };
         }
 
@@ -88,10 +89,10 @@ impl MemberResponse {
     }
 
     /// Returns the member's status, or the reason why it is unknown.
-    pub(crate) fn into_status(self) -> Result<NodeDescription, String> {
+    pub(crate) fn into_status(self) -> Result<NodeDescription, Absence> {
         match self {
             Self::Present(status) => Ok(*status),
-            Self::Excludes => Err(ClusterError::Excluded.to_string()),
+            Self::Excludes => Err(ClusterError::Excluded.to_string().into()),
             Self::Absent(reason) => Err(reason),
         }
     }
@@ -113,12 +114,13 @@ impl MemberResponse {
 }
 
 /// Explains why another node than the member responds at `address`.
-fn other_node_reason(address: &str) -> String {
+fn other_node_reason(address: &str) -> Absence {
     // A stopped container loses its name, and another container may get its last IP address.
     let host = split_address(address).map_or(address, |(host, _)| host);
     match Resolver::system().error_of(host) {
-        Some(error) => error.to_string(),
-        None => format!("the node at {address} {OTHER_DATA_DIRECTORY}"),
+        Some(error) => AbsenceCause::Lookup.with_text(error.to_string()),
+        None => AbsenceCause::OtherDataDirectory
+            .with_text(format!("the node at {address} {OTHER_DATA_DIRECTORY}")),
     }
 }
 
@@ -184,7 +186,7 @@ impl Members {
 
     /// Queries the other members. Returns the status of those that respond, and for each other one
     /// the reason why it doesn't.
-    pub async fn member_reports(&self) -> (Vec<ReportedMemberStatus>, Vec<(NodeId, String)>) {
+    pub async fn member_reports(&self) -> (Vec<ReportedMemberStatus>, Vec<(NodeId, Absence)>) {
         let mut reachable = Vec::new();
         let mut unreachable = Vec::new();
         for (member, answer) in self.survey_members().await.responses {

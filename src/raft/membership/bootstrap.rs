@@ -18,10 +18,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::absence::{Absence, AbsenceCause};
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_storage::{Member, NodeId};
-use keswick_wire::released_texts::is_connection_refused;
 use openraft::error::{InitializeError, RaftError};
 use tokio::time::Instant;
 
@@ -35,6 +35,7 @@ use crate::membership::wildcard_addresses::{WildcardAddress, check_address};
 use crate::peers::{NodeDescription, NodeRef, PeerClient};
 use crate::requests::retry::until_view_changes;
 use crate::settings::Settings;
+use crate::view::OtherCopies;
 
 /// Pause between two attempts to query the initial members.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(500);
@@ -240,7 +241,7 @@ impl fmt::Display for UnreachableFounder {
 }
 
 /// An initial member's name, address, and response or error message.
-type FounderResponse = (String, String, Result<NodeDescription, String>);
+type FounderResponse = (String, String, Result<NodeDescription, Absence>);
 
 /// What a node without data does next, based on the initial members' responses.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -395,7 +396,7 @@ async fn query_founders(
                 duplicates: Vec::new(),
                 expects_cluster: settings.expects_cluster(),
                 rejects_leader: false,
-                other_copies: Vec::new(),
+                other_copies: OtherCopies::default(),
                 memory_limit: None,
                 has_left: false,
                 has_quorum: false,
@@ -412,7 +413,7 @@ async fn query_founders(
         let answer = answer.map_err(|error| match error {
             // Omit "the leader cannot be reached" from the message, because there is no leader yet.
             ClusterError::LeaderUnreachable(reason) => reason,
-            error => error.to_string(),
+            error => error.to_string().into(),
         });
         (name.clone(), address.clone(), answer)
     });
@@ -469,8 +470,8 @@ fn decide(
         let reason = answer.as_ref().err()?;
         Some(UnreachableFounder {
             name: name.clone(),
-            reason: Some(reason.clone()),
-            closed_address: is_connection_refused(reason).then(|| address.clone()),
+            reason: Some(reason.text.clone()),
+            closed_address: (reason.cause == AbsenceCause::Stopped).then(|| address.clone()),
         })
     });
     let missing: Vec<UnreachableFounder> = missing.collect();
@@ -613,7 +614,7 @@ mod tests {
             duplicates: Vec::new(),
             expects_cluster: false,
             rejects_leader: false,
-            other_copies: Vec::new(),
+            other_copies: OtherCopies::default(),
             memory_limit: None,
             has_left: false,
             has_quorum: false,
@@ -628,7 +629,7 @@ mod tests {
 
     fn silent(name: &str) -> FounderResponse {
         let reason = "it has another root key".to_owned();
-        (name.to_owned(), format!("{name}:1"), Err(reason))
+        (name.to_owned(), format!("{name}:1"), Err(reason.into()))
     }
 
     #[test]

@@ -261,7 +261,7 @@ impl StoredClusterInfo {
             {
                 rejecting.push(RejectingMember {
                     name: other.member.name.clone(),
-                    reason: reason.clone(),
+                    reason: reason.text.clone(),
                 });
             }
         }

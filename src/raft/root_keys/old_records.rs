@@ -26,6 +26,7 @@ use crate::members::Members;
 use crate::peers::NodeDescription;
 use crate::recovery::Recovery;
 use crate::view::MemberView;
+use crate::view::OtherCopies;
 
 /// How often a node checks whether its disk needs cleaning after a root key rotation or key purge.
 const OLD_RECORDS_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,7 +77,7 @@ pub struct OldRecords {
     recovery: Arc<Recovery>,
     /// Whether this node is rewriting its database. Reported to other nodes.
     pub(crate) renews_database: AtomicBool,
-    other_copies: Published<Vec<String>>,
+    other_copies: Published<OtherCopies>,
 }
 
 impl OldRecords {
@@ -92,18 +93,18 @@ impl OldRecords {
             elections: Arc::clone(elections),
             recovery: Arc::clone(recovery),
             renews_database: AtomicBool::new(false),
-            other_copies: Published::new(Vec::new()),
+            other_copies: Published::new(OtherCopies::default()),
         })
     }
 
     /// Returns the paths at which this node has copies of keys that an erasure doesn't delete.
-    pub fn other_copies(&self) -> Vec<String> {
-        Vec::clone(&self.other_copies.load())
+    pub fn other_copies(&self) -> OtherCopies {
+        OtherCopies::clone(&self.other_copies.load())
     }
 
     /// Sets the result of [`Self::other_copies`].
-    pub fn set_other_copies(&self, paths: Vec<String>) {
-        self.other_copies.publish(paths);
+    pub fn set_other_copies(&self, copies: OtherCopies) {
+        self.other_copies.publish(copies);
     }
 
     /// Returns the current root key epoch if this node's disk is clean, and 0 otherwise. A clean

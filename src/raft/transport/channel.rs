@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
+use keswick_base::absence::AbsenceCause;
 use keswick_storage::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -17,6 +18,7 @@ use tower::util::BoxCloneSyncService;
 
 use super::tls::{
     ClusterTls, Peer, PeerCertificateError, PresentedCertificate, TlsError, handshake_failure,
+    may_be_due_to_clock,
 };
 use crate::limits::{CLUSTER_CONNECT_TIMEOUT, CLUSTER_CONNECTION_AGE_MAX};
 
@@ -78,6 +80,15 @@ pub enum DialError {
 }
 
 impl DialError {
+    /// Returns the cause, as far as it has its own advice.
+    pub(super) fn cause(&self) -> AbsenceCause {
+        match self {
+            Self::Handshake(_, error) if may_be_due_to_clock(error) => AbsenceCause::Clock,
+            _ if self.is_refused() => AbsenceCause::Stopped,
+            _ => AbsenceCause::Other,
+        }
+    }
+
     /// Returns whether the machine has responded that no process listens on the port.
     pub(super) fn is_refused(&self) -> bool {
         matches!(self, Self::Tcp(_, error) if error.kind() == io::ErrorKind::ConnectionRefused)

@@ -317,7 +317,7 @@ fn membership_result(
     let log_id = answer.map_err(|error| membership_error(&error))?;
     log_id
         .map(convert::log_id_from)
-        .ok_or_else(|| ClusterError::LeaderUnreachable("empty response".to_owned()).into())
+        .ok_or_else(|| ClusterError::LeaderUnreachable("empty response".to_owned().into()).into())
 }
 
 fn client(channel: Channel) -> ControlServiceClient<Channel> {

@@ -2,6 +2,7 @@
 //! details.
 
 use bytes::Bytes;
+use keswick_wire::released_texts::absence_of_refusal;
 use prost::Message as _;
 use tonic::{Code, Status};
 
@@ -156,7 +157,7 @@ pub(super) fn cluster_error(error: &CallError) -> ClusterError {
         }
     };
     let Some((kind, text)) = refusal_of(status) else {
-        return ClusterError::LeaderUnreachable(status.message().to_owned());
+        return ClusterError::LeaderUnreachable(absence_of_refusal(status.message().to_owned()));
     };
 
     match kind {
@@ -179,7 +180,7 @@ pub(super) fn cluster_error(error: &CallError) -> ClusterError {
         | Kind::NoSuchMember
         | Kind::Conflict
         | Kind::Unreachable
-        | Kind::Unspecified => ClusterError::LeaderUnreachable(text),
+        | Kind::Unspecified => ClusterError::LeaderUnreachable(absence_of_refusal(text)),
     }
 }
 

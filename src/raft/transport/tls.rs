@@ -446,6 +446,20 @@ pub(super) fn handshake_failure(error: &io::Error) -> String {
     reason.unwrap_or_else(|| error.to_string())
 }
 
+/// Returns whether a wrong clock of either node may have caused a failed handshake.
+pub(super) fn may_be_due_to_clock(error: &io::Error) -> bool {
+    use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
+    matches!(
+        error.get_ref().and_then(|inner| inner.downcast_ref()),
+        Some(
+            rustls::Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. })
+                | rustls::Error::AlertReceived(
+                    AlertDescription::CertificateExpired | AlertDescription::CertificateUnknown
+                )
+        )
+    )
+}
+
 /// Explains the TLS alert with which the other node rejected this one. Returns `None` for alerts
 /// without a known cause.
 fn explain_peer_alert(alert: AlertDescription) -> Option<&'static str> {

@@ -18,6 +18,9 @@ pub struct CertificateFacts {
     pub expires: i64,
     /// Whether it is time to replace the certificate.
     pub is_due: bool,
+    /// Whether the certificate lasts for years, and has at most 90 days left; omitted if not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_announced: bool,
 }
 
 impl CertificateFacts {

@@ -144,7 +144,9 @@ impl CampaignController {
             Some((caller, original)) if caller != original => {
                 self.0.copies.record(node, caller, member);
                 Err(ClusterError::LeaderUnreachable(
-                    "another process of the member responds at its address".to_owned(),
+                    "another process of the member responds at its address"
+                        .to_owned()
+                        .into(),
                 ))
             }
             _ => {

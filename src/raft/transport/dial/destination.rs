@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::absence::{Absence, AbsenceCause};
 use keswick_resolver::{Resolver, split_address};
 use keswick_storage::NodeId;
 
@@ -44,17 +45,28 @@ impl Route {
             .await;
     }
 
-    /// Returns the `reason` for a failed connection, with the error of the lookup if there is one.
-    pub(super) fn explain(&self, reason: &impl ToString) -> String {
-        match split_address(&self.map.route(&self.address)) {
-            Ok((host, _)) => Resolver::system().explain(host, reason.to_string()),
-            Err(_) => reason.to_string(),
-        }
+    /// Returns the reason for a failed connection, with the error of the lookup if there is one.
+    pub(super) fn explain(&self, error: &DialError) -> Absence {
+        self.with_lookup_error(error.cause().with_text(error.to_string()))
     }
 
     /// Describes that no connection was opened within `timeout`.
-    pub(super) fn explain_timeout(&self, timeout: Duration) -> String {
-        self.explain(&format!("no connection within {timeout:?}"))
+    pub(super) fn explain_timeout(&self, timeout: Duration) -> Absence {
+        self.with_lookup_error(format!("no connection within {timeout:?}").into())
+    }
+
+    fn with_lookup_error(&self, absence: Absence) -> Absence {
+        let address = self.map.route(&self.address);
+        let Ok((host, _)) = split_address(&address) else {
+            return absence;
+        };
+
+        let resolver = Resolver::system();
+        let cause = match absence.cause {
+            AbsenceCause::Other if resolver.error_of(host).is_some() => AbsenceCause::Lookup,
+            cause => cause,
+        };
+        cause.with_text(resolver.explain(host, absence.text))
     }
 
     async fn open_with_timeout(&self, address: &str) -> Result<Connection, DialError> {

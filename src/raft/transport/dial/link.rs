@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
+use keswick_base::absence::Absence;
 use keswick_base::tasks::task;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -28,7 +29,7 @@ const REPLACEMENT_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(in crate::transport) enum CallError {
     /// No connection could be opened, so the node didn't receive the call.
     #[error("the node cannot be reached: {0}")]
-    Unreachable(String),
+    Unreachable(Absence),
     /// The call timed out. The node may have executed it, or may still do so.
     #[error("no answer within {0:?}")]
     TimedOut(Duration),
@@ -213,7 +214,7 @@ impl Link {
                 }
                 Err(error) => {
                     let address = &route.address;
-                    let reason = route.explain(error);
+                    let reason = route.explain(error).text;
                     if lock(&failures).record(&reason, Instant::now()) {
                         tracing::warn!(
                             "no connection to the member at {address} can be opened: {reason}"

@@ -27,6 +27,7 @@ use crate::transport::refusal::{cluster_error, is_exclusion};
 use crate::transport::root_keys::ids_from;
 use crate::transport::traced::{call_span, inject_trace_context};
 use crate::transport::{convert, proto};
+use crate::view::OtherCopies;
 
 /// Time in which an excluded node that has just started learns of its exclusion, if it still calls
 /// this cluster.
@@ -342,7 +343,7 @@ fn description(
     answer: proto::DescribeResponse,
     proven: NodeId,
 ) -> Result<NodeDescription, ClusterError> {
-    let garbled = |reason: &str| ClusterError::LeaderUnreachable(reason.to_owned());
+    let garbled = |reason: &str| ClusterError::LeaderUnreachable(reason.to_owned().into());
     // Treat an unknown status as already initialized, so that no new cluster is bootstrapped by
     // mistake.
     let is_fresh = answer.state() == State::Fresh;
@@ -388,7 +389,10 @@ fn description(
             duplicates,
             expects_cluster: answer.expects_cluster,
             rejects_leader: answer.rejects_leader,
-            other_copies: answer.other_copies,
+            other_copies: OtherCopies {
+                paths: answer.other_copies,
+                inside_count: answer.copies_in_data_directory,
+            },
             memory_limit: answer.memory_limit,
             has_left: answer.has_left,
             has_quorum: answer.has_quorum,
@@ -454,6 +458,7 @@ mod tests {
             expects_cluster: true,
             rejects_leader: true,
             other_copies: Vec::new(),
+            copies_in_data_directory: None,
             memory_limit: None,
             raise_level_after_seconds: 6,
         };

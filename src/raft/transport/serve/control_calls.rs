@@ -68,7 +68,8 @@ impl ControlService for NodeServer {
             duplicates: description.duplicates,
             expects_cluster: description.expects_cluster,
             rejects_leader: description.rejects_leader,
-            other_copies: description.other_copies,
+            copies_in_data_directory: description.other_copies.inside_count,
+            other_copies: description.other_copies.paths,
             memory_limit: description.memory_limit,
             has_left: description.has_left,
             has_quorum: description.has_quorum,
@@ -291,7 +292,7 @@ impl ControlService for NodeServer {
             .call_back(caller, Some(request.process_id), timeout)
             .await
         {
-            Err(ClusterError::LeaderUnreachable(reason)) => reason,
+            Err(ClusterError::LeaderUnreachable(reason)) => reason.text,
             // Other errors occur over a working connection, for example if the caller's disk is
             // slow.
             _ => String::new(),

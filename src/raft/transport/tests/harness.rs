@@ -37,6 +37,7 @@ use crate::transport::dial::{DialAddressMapper, Dialer, TcpConnector};
 use crate::transport::network::{Network, NodeClient};
 use crate::transport::serve::{ControlRpc, NodeServer, RpcFuture};
 use crate::transport::tls::{Authority, ClusterTls};
+use crate::view::OtherCopies;
 use crate::view::QuorumContactTracker;
 
 /// Timeout that is longer than any step of a test may take.
@@ -139,7 +140,7 @@ impl ControlRpc for StubControlService {
                 duplicates: Vec::new(),
                 expects_cluster: false,
                 rejects_leader: false,
-                other_copies: Vec::new(),
+                other_copies: OtherCopies::default(),
                 memory_limit: None,
                 has_left: false,
                 has_quorum: false,

@@ -130,7 +130,7 @@ async fn any_node_can_be_described_but_only_the_intended_one_is_called() {
     let Err(ClusterError::LeaderUnreachable(reason)) = wrong else {
         panic!("{wrong:?}");
     };
-    assert!(reason.contains("expected node"), "{reason}");
+    assert!(reason.text.contains("expected node"), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -159,7 +159,7 @@ async fn refusals_keep_their_error_kind() {
     let Err(ClusterError::LeaderUnreachable(reason)) = asked else {
         panic!("{asked:?}");
     };
-    assert!(reason.contains("shutting down"), "{reason}");
+    assert!(reason.text.contains("shutting down"), "{reason}");
     let asked = one
         .dialer
         .admit(leader, "three", "three:1", true, SHORT)
@@ -247,7 +247,7 @@ async fn an_open_connection_is_rejected_once_its_root_key_is_untrusted() {
     let Err(ClusterError::LeaderUnreachable(reason)) = ask().await else {
         panic!("the old key counts");
     };
-    assert!(reason.contains("certificate"), "{reason}");
+    assert!(reason.text.contains("certificate"), "{reason}");
     // The first node switches too, and must replace its open connection, which uses the old key.
     one.tls
         .replace_authorities(authorities(&[8, 7]))
