@@ -136,6 +136,16 @@ step "the manual: connect from this machine"
     for server in ${KES_SERVER//,/ }; do KES_SERVER=$server has_first_key; done
 )
 
+step "the manual: renew an expired certificate"
+compose stop node1 node2 node3
+compose run --rm --entrypoint sh init -c 'cd /secrets/node &&
+    kes identity new --force --p256 --expiry 0s --key server.key --cert server.crt --dns node1,node2,node3 && cp server.crt ../admin'
+compose up -d --no-deps node1 node2 node3
+retry 120 fails_with "'What expires'" has_first_key
+follow "$manual" 'Renew the certificate'
+check_cluster
+[ -z "$has_object_store" ] || [ "$(mc cat store/bucket/hello)" = hello ]
+
 step "a volume is removed"
 volume=$(docker inspect -f '{{range .Mounts}}{{if eq .Destination "/var/lib/kes"}}{{.Name}}{{end}}{{end}}' "$(docker compose ps -q node2)")
 compose rm -sf node2

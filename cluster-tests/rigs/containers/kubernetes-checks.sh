@@ -113,6 +113,12 @@ install_release() { # NODES [SETTING...]
     check_cluster "$1"
 }
 
+create_own_ca() {
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=my-ca -keyout ca.key -out ca.crt 2>/dev/null
+    k create secret tls my-ca --key ca.key --cert ca.crt >/dev/null
+    KES_CA_FILE=$PWD/ca.crt
+}
+
 scenario_upgrades() {
     prepare_release
     install_release 3 'snapshots: {enabled: false}'
@@ -274,10 +280,8 @@ scenario_scaling() {
 scenario_recovery() {
     prepare_release
     step "certificates from the manual's init container"
-    openssl req -x509 -newkey ed25519 -nodes -subj /CN=my-ca -keyout ca.key -out ca.crt 2>/dev/null
-    k create secret tls my-ca --key ca.key --cert ca.crt >/dev/null
-    KES_CA_FILE=$PWD/ca.crt
-    install_release 3 "$(commands "$manual" Certificates yaml)"
+    create_own_ca
+    install_release 3 "$(commands "$manual" 'Your own init container' yaml)"
     local members
 
     step "a volume is lost"
@@ -313,6 +317,55 @@ scenario_recovery() {
 
 # Posts to a path of the Vault API at the Service.
 vault() { curl --silent --show-error --fail-with-body --cacert tls.crt "$KES_SERVER/v1/$1" -d "${@:2}"; } # PATH BODY [OPTION...]
+
+expired_dates='-not_before 20100101000000Z -not_after 20200101000000Z'
+# Prints a self-signed certificate again, with dates in the past.
+# shellcheck disable=SC2086 # the dates are four arguments
+expired_copy() { openssl x509 -in "$1.crt" -key "$1.key" $expired_dates; } # NAME
+# Replaces the pods, which then have expired certificates, as after years of running.
+restart_with_expired_certificates() {
+    k delete pod -l app.kubernetes.io/component=node >/dev/null
+    k rollout status --timeout 10m statefulset/keswick >/dev/null
+    retry 180 fails_with "'What expires'" has_first_key
+}
+set_secret() { k create secret generic "$@" --type kubernetes.io/tls --dry-run=client -o yaml | kubectl apply -f - >/dev/null 2>&1; }
+trusts_nodes() { openssl s_client -connect keswick.kms.svc:7373 -CAfile ca.crt -verify_return_error </dev/null >/dev/null; }
+
+scenario_certificates() {
+    step "the certificate of the Secret expires"
+    prepare_release
+    install_release 1
+    expired_copy tls >expired.crt
+    mv expired.crt tls.crt
+    set_secret keswick-tls --from-file tls.crt --from-file tls.key
+    restart_with_expired_certificates
+    follow 'Renew the Secret' 1
+    follow 'Renew the Secret' 2 >/dev/null
+    retry 300 has_first_key
+    check_cluster 1
+
+    step "the certificate of the init container expires"
+    prepare_release
+    create_own_ca
+    # A file of the Secret can add other dates.
+    # shellcheck disable=SC2016 # the container expands it
+    install_release 1 "$(commands "$manual" 'Your own init container' yaml | sed 's|-days 3650|& $(cat /ca/dates \|\| true)|')"
+    set_secret my-ca --from-file tls.crt=ca.crt --from-file tls.key=ca.key --from-literal "dates=$expired_dates"
+    restart_with_expired_certificates
+    set_secret my-ca --from-file tls.crt=ca.crt --from-file tls.key=ca.key --from-literal dates=
+    follow 'Your own init container' 1 >/dev/null
+    check_cluster 1
+
+    # The sandbox has no cert-manager. Like its Secret, this one has the renewed CA, whose key is the same.
+    step "the exported CA expires"
+    k patch secret keswick-tls -p "{\"data\": {\"ca.crt\": \"$(base64 -w 0 ca.crt)\"}}" >/dev/null
+    expired_copy ca >expired.crt
+    mv expired.crt ca.crt
+    fails_with 'has expired' trusts_nodes
+    follow cert-manager 1
+    trusts_nodes
+    has_first_key
+}
 
 scenario_login() {
     prepare_release

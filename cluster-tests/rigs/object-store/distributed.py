@@ -18,6 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+import manual_pages
 from contents import BUCKETS, PASSWORD, Client, Facts, Version, assert_same, fill, is_healthy, markers_on_disks, new_marker
 from hosts import Hosts
 from machines import Cluster, attempt, shell, succeeds, workspace
@@ -25,7 +26,6 @@ from move import AT_KES, KES_URL, PAGES, OldKes, block, linked_commands, start_v
 from processes import wait_for
 from store import assert_readable
 
-MANUAL_BLOCKS = Path(__file__).resolve().parents[1] / "common/manual-blocks.sh"
 SIDECAR_URL = "https://127.0.0.1:7370"
 ENCRYPTION = "x-amz-server-side-encryption"
 KEY_ID = f"{ENCRYPTION}-aws-kms-key-id"
@@ -36,7 +36,7 @@ NEW_IN_A_COPY = ("etag", "last-modified", "LastModified", "x-amz-version-id", "e
 
 def commands(title: str, number: int = 0, page: str = "deploy/minio.md", language: str = "sh") -> str:
     """Returns the blocks of a section, or the one with that number. The hosts have no user `kes`, and another path for its files."""
-    text = shell(f". {MANUAL_BLOCKS}; commands {shlex.join([str(PAGES / page), title, language, str(number)])}")
+    text = manual_pages.commands(page, title, number, language)
     return re.sub(r"/etc/kes-access/\w+", f"{Path.cwd()}/host/access", text).replace(" -o kes -g kes", "")
 
 
@@ -211,7 +211,7 @@ def copy_objects(bucket: str, in_shell: str = "bash", setting: str = "", limit: 
     """Pastes the blocks of "Encrypt old objects". Returns what the second block prints, and its errors."""
     find, copy = (commands("Encrypt old objects", number) for number in (1, 2))
     script = setting + find.replace("store/bucket", f"store/{bucket}") + "echo COPY\n" + copy.replace("5GiB", limit)
-    done = attempt(f". {MANUAL_BLOCKS}; paste_into {in_shell} {shlex.quote(script)}")
+    done = attempt(f". {manual_pages.BLOCKS}; paste_into {in_shell} {shlex.quote(script)}")
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout.partition("COPY\n")[2], done.stderr
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Tests that curl, Go, Java and Python accept the certificates of `kes init` and `kes cert renew` with their default
 # checks, and reject them if they trust only another cluster. Needs Go and a JDK 17 or newer; install.sh has the Pythons.
+# A client without Ed25519 must reach a node and a sidecar.
 # Usage: cluster-tests/rigs/tls-clients/check.sh KES PYTHON...
 #
 # Each client reads lines of the form `TRUSTED_FILE URL`, and requests each URL on a new connection with the identity in
@@ -56,6 +57,18 @@ start_nodes 1 2 3
 admin access grant clients --preset monitor --out access --server "$(address 1)" >/dev/null
 openssl pkcs12 -export -inkey access/client.key -in access/client.crt -passout pass:test-password -out access/client.p12
 check_clients
+
+step "a client without Ed25519"
+admin access grant store --keys 'store-*' --sidecar >/dev/null
+start sidecar "$kes" sidecar store-access
+# These are the default signature algorithms of BoringSSL, and thus of Envoy.
+connects_without_ed25519() { # ADDRESS TRUSTED_FILE
+    client openssl s_client -connect "$1" -CAfile "$2" -verify_return_error -verify_ip 127.0.0.1 -brief </dev/null 2>&1 \
+        -sigalgs ecdsa_secp256r1_sha256:ecdsa_secp384r1_sha384:rsa_pss_rsae_sha256:rsa_pss_rsae_sha384:rsa_pkcs1_sha256
+}
+retry 120 mentions 'Verification: OK' connects_without_ed25519 "$(address 1)" kes-cluster/servers.crt
+retry 120 mentions 'Verification: OK' connects_without_ed25519 127.0.0.1:7370 store-access/sidecar.crt
+shut_down sidecar
 
 step "after a renewal, also with the files from before it"
 renew >/dev/null
