@@ -12,6 +12,9 @@ mod vault;
 
 use self::reader::Manual;
 
+const MOVE: &str = "needs hosts and MinIO: cluster-tests/rigs/object-store/three_hosts.py";
+const SUCCESSOR: &str = "needs hosts and MinIO: cluster-tests/rigs/object-store/renewals.py";
+
 /// Command blocks that are not run here: page, start of the block, and reason.
 const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     (
@@ -148,6 +151,36 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "use/signing.md",
         "",
         "needs cosign: cluster-tests/rigs/signing/check.sh",
+    ),
+    ("repair/recovery.md", "hosts=(", SUCCESSOR),
+    ("repair/recovery.md", "admin=$(", SUCCESSOR),
+    (
+        "repair/recovery.md",
+        ". kes-cluster/admin.env\nkes cluster status --wait",
+        SUCCESSOR,
+    ),
+    ("repair/recovery.md", "mkdir minio-access", SUCCESSOR),
+    (
+        "operate/certificates.md",
+        "openssl req",
+        "needs a CA: cluster-tests/rigs/object-store/renewals.py",
+    ),
+    (
+        "operate/restore.md",
+        "kes cluster snapshot save moved",
+        MOVE,
+    ),
+    ("operate/restore.md", "mkdir kept", MOVE),
+    (
+        "operate/restore.md",
+        ". kes-cluster/admin.env\nkes cluster status --wait",
+        MOVE,
+    ),
+    ("operate/restore.md", "kes access grant minio", MOVE),
+    (
+        "deploy/one-machine.md",
+        "",
+        "needs Docker: cluster-tests/rigs/containers/one-machine.sh",
     ),
     (
         "deploy/containers.md",
