@@ -472,6 +472,11 @@ fn explain_peer_alert(alert: AlertDescription) -> Option<&'static str> {
             "the other node reports that the certificate of this node is not valid now: the clock \
              of one of the two is wrong",
         ),
+        // Nodes offer only Ed25519, and the port for clients usually has another type of key.
+        AlertDescription::HandshakeFailure => Some(
+            "the other side has no node certificate; use the port for other nodes (7374 by \
+             default), not the port for clients",
+        ),
         // Nodes send this alert for an unexpected node ID. Older releases send it for all causes.
         AlertDescription::CertificateUnknown => Some(
             "the other node does not accept the certificate of this node; that is normal for a \
