@@ -140,6 +140,22 @@ fn a_renewal_refuses_certificates_that_are_not_from_the_directory() {
 }
 
 #[test]
+fn a_replacement_without_the_new_key_does_not_pretend_to_succeed() {
+    let cluster = NewCluster::init(1);
+    let renew = r#"kes cert renew --directory "$1""#;
+    cluster.succeeds(&format!(
+        r#"{renew} --new-authority; rm "$1/next-authority.key""#
+    ));
+
+    for flag in ["--switch", "--drop-old"] {
+        cluster.fails(&format!("{renew} {flag}"), "is missing");
+    }
+    cluster.succeeds(&format!(
+        "{renew} --new-authority; {renew} --switch; {renew} --drop-old"
+    ));
+}
+
+#[test]
 fn a_renewal_for_another_machine_says_what_to_copy_and_when_it_is_cut_short() {
     let cluster = NewCluster::init(1);
     cluster.succeeds(&format!(

@@ -47,8 +47,8 @@ impl ClientCertificates {
         }
     }
 
-    /// Returns the certificates that are due or announced at the Unix time `now`, most urgent first.
-    /// Drops the clients that have left or lost their rights.
+    /// Returns the certificates that are due or announced at the Unix time `now`, most urgent
+    /// first. Drops the clients that have left or lost their rights.
     pub(crate) fn due(
         &self,
         now: i64,

@@ -17,8 +17,8 @@ const COMPARE_BOTH: &str = "find out which clock is wrong, and synchronize it (N
                             'KesClockWrong' in repair/alerts.md";
 
 /// Action for a finding about a certificate while a clock is far off.
-pub const CORRECT_CLOCKS: &str = "a wrong clock can cause this: correct the clocks, and repeat this \
-                                  command before you change a certificate";
+pub const CORRECT_CLOCKS: &str = "a wrong clock can cause this: correct the clocks, and repeat \
+                                  this command before you change a certificate";
 
 /// Codes of the findings that a wrong clock can cause.
 const CERTIFICATE_CODES: [&str; 8] = [

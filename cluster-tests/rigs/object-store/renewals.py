@@ -31,8 +31,8 @@ P256 = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 
 
 def years_ago(years: int) -> str:
-    """Returns the prefix for a command whose clock is behind."""
-    return f"FAKETIME_DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 faketime -f -{years}y"
+    """Returns the prefix for a command whose clock is behind, or ahead if `years` is negative."""
+    return f"FAKETIME_DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 faketime -f {-years:+}y"
 
 
 def presented(address: str, part: str = "") -> str:
@@ -251,6 +251,26 @@ def sidecar() -> None:
     assert "9999" in presented("127.0.0.1:7370", "-noout -enddate")
 
 
+def clocks() -> None:
+    """Authorities that a wrong clock has dated lock nobody out, and stay with nobody."""
+    site = Site()
+    with site.under_load():
+        shell(f"{years_ago(-1)} kes cert renew --new-authority")
+        until_printed("is not valid before", f"{years_ago(-1)} kes cert renew --switch")
+        shell(f"kes cert renew --cancel; {years_ago(1)} kes cert renew --new-authority")
+        for step in site.authority_steps()[1:4]:
+            step()
+        shell("kes cert renew --drop-old")
+        site.update_sidecar()
+    site.restart_sidecar()
+    site.store.check()
+
+    site.age(-2)
+    replace_expired_authority(site)
+    site.until_readable()
+    shell("cmp kes-cluster/servers.crt minio-access/servers.crt")
+
+
 def create_ca() -> None:
     shell(f"{years_ago(5)} openssl req -x509 {P256} -days 9000 -subj /CN=ca -keyout ca.key -out ca.crt")
 
@@ -343,7 +363,7 @@ def token() -> None:
 
 EVENTS = {
     event.__name__.replace("_", "-"): event
-    for event in (move, successor, late_successor, node, authority, sidecar, own_ca, self_signed, client, token)
+    for event in (move, successor, late_successor, node, authority, sidecar, clocks, own_ca, self_signed, client, token)
 }
 
 

@@ -14,11 +14,11 @@ use keswick_base::clock::Timestamp;
 use keswick_base::os::files;
 use keswick_base::text::quoting::{quote, shell_word};
 use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
-use keswick_crypto::tls::certificate::{CLOCK_SKEW_ALLOWANCE, is_ca};
+use keswick_crypto::tls::certificate::{CLOCK_SKEW_ALLOWANCE, is_ca, validity};
 use keswick_deployment::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, add_trusted,
-    encode_certificates, is_signed_by, names_of, new_authority, read_authority, read_certificates,
-    subject, verifies,
+    encode_certificates, is_own_authority, is_signed_by, names_of, new_authority, read_authority,
+    read_certificates, subject, verifies,
 };
 use keswick_deployment::directory::comparison::{Comparison, Subject};
 use keswick_deployment::directory::deployed::Deployed;
@@ -79,11 +79,17 @@ pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
     let has_next = files::exists(&path.join(NEXT_AUTHORITY_FILE))?;
     let text = match &directory.authority {
         _ if args.new_authority => directory.introduce_authority()?,
-        _ if args.switch && has_next => directory.switch_authority()?,
+        _ if args.switch && has_next => directory.switch_authority(&comparison)?,
         _ if args.drop_old && has_next => {
             return Err(refused(
                 "the nodes do not use the new authority yet; use '--switch' first",
             ));
+        }
+        Some(authority) if (args.switch || args.drop_old) && directory.has_successor(authority) => {
+            return Err(refused(&format!(
+                "{} is missing; put it back, or begin again with '--new-authority'",
+                directory.shown(NEXT_AUTHORITY_FILE)
+            )));
         }
         Some(authority) if args.drop_old => directory.drop_old(authority, args.force)?,
         Some(authority) if args.switch && directory.has_only(authority) => {
@@ -192,19 +198,40 @@ fn check_differences(
 /// certificates.
 fn clock_warning(comparison: &Comparison) -> Option<String> {
     let now = Timestamp::now().seconds;
-    let mut reports = comparison.cluster.as_ref().ok()?.reports.iter();
-    let (name, time) = reports.find_map(|(name, report)| {
-        let time = report.time?;
-        (time.abs_diff(now) > CLOCK_SKEW_ALLOWANCE.as_secs()).then_some((name, time))
-    })?;
+    let (name, time) = node_clocks(comparison)
+        .find(|(_, time)| time.abs_diff(now) > CLOCK_SKEW_ALLOWANCE.as_secs())?;
 
     Some(format!(
-        "this machine's clock shows {}, but that of {name} shows {}. Correct the wrong clock before \
-         you deploy or distribute any file. If it is this machine's, repeat this command, and \
-         discard a new authority first with '--cancel'",
+        "this machine's clock shows {}, but that of {name} shows {}. Correct the wrong clock \
+         before you deploy or distribute any file. If it is this machine's, repeat this command, \
+         and discard a new authority first with '--cancel'",
         Timestamp::from_seconds(now),
         Timestamp::from_seconds(time)
     ))
+}
+
+/// Fails if the `next` authority is not valid yet for a node, which would serve its certificate
+/// after a restart.
+fn check_has_begun(next: &Authority, comparison: &Comparison) -> Result<(), Failure> {
+    let start = validity(next.certificate()).map_or(i64::MIN, |period| *period.start());
+    match node_clocks(comparison).find(|(_, time)| *time < start) {
+        None => Ok(()),
+        Some((name, time)) => Err(refused(&format!(
+            "the new authority is not valid before {}, but the clock of {name} shows {}. If that \
+             is right, use '--cancel', and then '--new-authority'",
+            Timestamp::from_seconds(start),
+            Timestamp::from_seconds(time)
+        ))),
+    }
+}
+
+/// Returns the name and the Unix time of each node that has responded.
+fn node_clocks(comparison: &Comparison) -> impl Iterator<Item = (&String, i64)> {
+    let reports = comparison
+        .cluster
+        .iter()
+        .flat_map(|cluster| &cluster.reports);
+    reports.filter_map(|(name, report)| Some((name, report.time?)))
 }
 
 /// A node whose certificate this command may replace.
@@ -384,12 +411,24 @@ impl Directory<'_> {
             .any(|der| self.is_outdated(authority, der))
     }
 
+    /// Returns whether the file for clients has a later authority than `authority`.
+    fn has_successor(&self, authority: &Authority) -> bool {
+        let from_current = self
+            .trusted
+            .iter()
+            .skip_while(|der| *der != authority.certificate());
+        from_current
+            .skip(1)
+            .any(|der| is_own_authority(der) && der != authority.certificate())
+    }
+
     /// Makes the next authority the current one, and renews the certificates with it.
-    fn switch_authority(&self) -> Result<String, Failure> {
+    fn switch_authority(&self, comparison: &Comparison) -> Result<String, Failure> {
         let from = self.path.join(NEXT_AUTHORITY_FILE);
         let to = self.path.join(AUTHORITY_FILE);
         let next = read_authority(&from)?.ok_or_else(|| refused("there is no new authority"))?;
         self.check_trusted(&next)?;
+        check_has_begun(&next, comparison)?;
 
         fs::rename(&from, &to).map_err(files::failed("rename", &from))?;
         files::sync_parent(&to)?;

@@ -172,20 +172,20 @@ pub fn is_superseded(
     chain: &[Certificate],
     trusted: &[Certificate],
 ) -> bool {
-    // A new authority is appended, which orders those of the same second.
-    let order = |der: &Certificate| {
-        let start = certificate::validity(der)
-            .ok()
-            .map(|period| *period.start());
-        (start, trusted.iter().position(|other| other == der))
+    // A new authority is appended. Its date and its place must agree, because a wrong clock may
+    // have set the date. A date in the future shows nothing.
+    let start = |der: &Certificate| {
+        let start = *certificate::validity(der).ok()?.start();
+        (start <= Timestamp::now().seconds).then_some(start)
     };
+    let place = |der: &Certificate| trusted.iter().position(|other| other == der);
+    let is_before = |other| start(authority) <= start(other) && place(authority) < place(other);
 
     let in_use = trusted
         .iter()
         .find(|der| **der != chain[0] && verifies(std::slice::from_ref(der), chain, None));
     is_own_authority(authority)
-        && in_use
-            .is_some_and(|in_use| !has_keswick_issuer(in_use) || order(authority) < order(in_use))
+        && in_use.is_some_and(|in_use| !has_keswick_issuer(in_use) || is_before(in_use))
 }
 
 /// Returns whether `authority` has signed `certificate`.
