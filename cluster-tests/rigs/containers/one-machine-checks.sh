@@ -88,7 +88,8 @@ prints minio-default kes audit search --key minio-default
 fails_with 'deletion is not allowed' kes key rm minio-default
 [ -z "$(docker port "$(compose ps -q keswick)")" ]
 retry 180 sh -c 'docker compose run --rm kes cluster snapshot show "$(ls kes-snapshots/*.snapshot | tail -n 1)" | grep minio-default'
-retry 180 prints 'No problems found' kes diagnose
+follow 'Back up'
+retry 180 mentions 'No problems found' kes diagnose
 
 step "restarts in either order"
 for order in 'keswick minio' 'minio keswick'; do
@@ -125,17 +126,26 @@ compose down -v
 mkdir ~/new-store
 cp -r kes-cluster minio-access kes-snapshots ./*.yml ~/new-store
 cd ~/new-store
-printf 'FROM keswick:production\nCOPY kes-released /usr/bin/kes\n' | docker build -q -t keswick:released -f - /data/bin >/dev/null
-# The release's command line lacks KES_API_KEY_FILE, so only the node gets its image.
-echo 'services: { keswick: { image: "keswick:released" } }' >compose.override.yml
+# The snapshot of another cluster, whose ID sorts last.
+echo other >kes-snapshots/kes-ffffffffffffffffffffffffffffffff-20200101T000000Z.snapshot
+# The release's command line lacks KES_API_KEY_FILE, so it keeps the current image.
+docker tag keswick:production keswick:cli
+echo 'services: { kes: { image: "keswick:cli" } }' >compose.override.yml
+printf 'FROM keswick:cli\nCOPY kes-released /usr/bin/kes\n' | docker build -q -t keswick:production -f - /data/bin >/dev/null
 restore new-machine
-released=$(kes cluster status --json | jq -r '.members[0].version')
+version() { kes cluster status --wait --json | jq -r '.members[0].version'; }
+released=$(version)
 
-step "the upgrade"
-rm compose.override.yml
-follow Upgrade
-[ "$(kes cluster status --json | jq -r '.members[0].version')" != "$released" ]
+step "the upgrade, the way back, and the upgrade again"
+follow Upgrade 1
+follow Upgrade 2
+[ "$(version)" != "$released" ]
 check_store upgraded
+follow Upgrade 3
+[ "$(version)" = "$released" ]
+follow Upgrade 2
+[ "$(version)" != "$released" ]
+check_store upgraded-again
 
 step "no snapshot goes to the container's own file system"
 in_image=(docker run --user "$(id -u)" --volume "$PWD/kes-cluster/node1:/etc/kes:ro" --volume "$PWD:/project" --workdir /project
