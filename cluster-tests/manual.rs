@@ -154,11 +154,7 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     ),
     ("repair/recovery.md", "hosts=(", SUCCESSOR),
     ("repair/recovery.md", "admin=$(", SUCCESSOR),
-    (
-        "repair/recovery.md",
-        ". kes-cluster/admin.env\nkes cluster status --wait",
-        SUCCESSOR,
-    ),
+    ("repair/recovery.md", ". kes-cluster/admin.env", SUCCESSOR),
     ("repair/recovery.md", "mkdir minio-access", SUCCESSOR),
     (
         "operate/certificates.md",
@@ -171,11 +167,7 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         MOVE,
     ),
     ("operate/restore.md", "mkdir kept", MOVE),
-    (
-        "operate/restore.md",
-        ". kes-cluster/admin.env\nkes cluster status --wait",
-        MOVE,
-    ),
+    ("operate/restore.md", ". kes-cluster/admin.env", MOVE),
     ("operate/restore.md", "kes access grant minio", MOVE),
     (
         "deploy/one-machine.md",

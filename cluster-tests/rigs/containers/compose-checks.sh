@@ -141,7 +141,8 @@ compose stop node1 node2 node3
 compose run --rm --entrypoint sh init -c 'cd /secrets/node &&
     kes identity new --force --p256 --expiry 0s --key server.key --cert server.crt --dns node1,node2,node3 && cp server.crt ../admin'
 compose up -d --no-deps node1 node2 node3
-retry 120 fails_with "'What expires'" has_first_key
+retry 120 fails_with 'has expired' has_first_key
+fails_with "'What expires'" kes diagnose
 follow "$manual" 'Renew the certificate'
 check_cluster
 [ -z "$has_object_store" ] || [ "$(mc cat store/bucket/hello)" = hello ]

@@ -326,7 +326,8 @@ expired_copy() { openssl x509 -in "$1.crt" -key "$1.key" $expired_dates; } # NAM
 restart_with_expired_certificates() {
     k delete pod -l app.kubernetes.io/component=node >/dev/null
     k rollout status --timeout 10m statefulset/keswick >/dev/null
-    retry 180 fails_with "'What expires'" has_first_key
+    retry 180 fails_with 'has expired' has_first_key
+    fails_with "'What expires'" kes diagnose
 }
 set_secret() { k create secret generic "$@" --type kubernetes.io/tls --dry-run=client -o yaml | kubectl apply -f - >/dev/null 2>&1; }
 trusts_nodes() { openssl s_client -connect keswick.kms.svc:7373 -CAfile ca.crt -verify_return_error </dev/null >/dev/null; }
