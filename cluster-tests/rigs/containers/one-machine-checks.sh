@@ -9,7 +9,7 @@ if [ "$EUID" = 0 ]; then
     . cluster-tests/rigs/containers/engine.sh
     groupadd docker
     useradd --create-home --uid 1234 --groups docker alice
-    start_docker
+    start_docker --group docker
     stand_in minio:sandbox 'COPY minio mc /usr/bin/' 'ENV MINIO_CALLHOME_ENABLE=off MINIO_UPDATE=off' 'ENTRYPOINT ["minio"]'
     chmod -R a+rX /data/{bin,project} && chmod a+rx / /data && ln -s /data/project ~alice/keswick
     exec setpriv --reuid alice --regid alice --init-groups env HOME=/home/alice bash "$0"
