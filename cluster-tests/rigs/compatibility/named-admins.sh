@@ -15,7 +15,8 @@ start() { # PROGRAM DIRECTORY
     retry 60 "$1" cluster upgrade
 }
 
-"$kes" init current >/dev/null
+# The release can read only its own type of authority.
+./released init current >/dev/null
 start "$kes" current
 "$kes" access grant alice --preset admin >/dev/null
 KES_API_KEY=$(<alice-access/apikey) "$kes" key create by-alice
