@@ -149,8 +149,10 @@ async fn a_prepared_takeover_is_cancelled_if_the_first_site_has_returned() {
 #[ignore = "slow: .ci/run runs it"]
 async fn a_prepared_takeover_is_cancelled_if_another_node_has_taken_over() {
     let mut cluster = start(2).await;
-    cluster.nodes[1].stop();
+    // `node3` must have no entry that `node2` lacks, or it would rightly reject that leader.
     cluster.nodes[2].stop();
+    create_everywhere(&cluster, "last").await;
+    cluster.nodes[1].stop();
     prepare(&cluster.nodes[2], &["--force"]);
     lose_first_site(&mut cluster, &["--force"]).await;
     cluster.nodes[1].kes_ok("cluster site end-takeover --yes");
