@@ -120,7 +120,7 @@ impl<'a> Site<'a> {
     /// Makes the lines of `files` the root key file of each node.
     fn install(&self, files: &str) {
         self.reader.assert_works(&format!(
-            "cat {files} | tee kes-cluster/*/root.key; kes reload"
+            "cat {files} | tee kes-cluster/*/root.key >/dev/null; kes reload"
         ));
     }
 
@@ -168,6 +168,9 @@ impl<'a> Site<'a> {
                     self.shares
                 ));
             }
+
+            // A member counts as healthy a moment before it opens its port for clients.
+            self.reader.until_servers_run();
             self.reader
                 .assert_works("kes cluster status --wait; kes key dek my-key");
             failing.for_each(|index| self.services[index].0.unseal());
