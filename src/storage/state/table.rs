@@ -9,7 +9,7 @@ use crate::db::Tables;
 use crate::db::table::{Batch, Table};
 use crate::error::DbError;
 use crate::limits::DB_BATCH_BYTES;
-use crate::log::table::{encode, entries_after, get, next_index, parse_entry};
+use crate::log::table::{encode, entries_after, get, next_index, parse_entry, put};
 use crate::state::applied::AppliedState;
 use crate::state::checksum::StateChecksum;
 use crate::state::packed_records::PackedRecords;
@@ -21,6 +21,17 @@ pub(crate) const GENERATION: &[u8] = b"generation";
 /// Table key under which the `Position` is stored. It can't collide with a record ID, which never
 /// starts with a zero byte.
 const POSITION: &[u8] = &[0];
+
+/// Largest change that is written as one atomic batch, in bytes of old and new records, unless the
+/// state is much larger. sled needs about eight times this amount of memory for a batch.
+const ATOMIC_CHANGE_BYTES: u64 = 6 << 20;
+
+/// A change is also written as one batch if the state is this many times larger. That bounds the
+/// cost of writing the whole state instead.
+const STATE_PER_ATOMIC_CHANGE: u64 = 64;
+
+/// What each changed record adds to the size of a change, besides its values.
+const RECORD_OVERHEAD_BYTES: usize = 128;
 
 /// Metadata stored with the state: last applied log ID, membership and checksum.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -111,7 +122,6 @@ impl UndecodedState {
         tables: &Tables,
     ) -> Result<LoadedState, DbError> {
         let mut loaded = self.load()?;
-        let table = tables.state(loaded.generation)?;
 
         for stored in entries_after(tables, loaded.applied.last_applied)? {
             let (key, value) = stored?;
@@ -122,7 +132,8 @@ impl UndecodedState {
             }
 
             let (applied, changes, _) = loaded.applied.apply(vec![entry])?;
-            store_changes(&table, &changes.into_records(), &applied)?;
+            let records = changes.into_records();
+            loaded.generation = store_changes(tables, loaded.generation, &records, &applied)?;
             loaded.applied = applied;
         }
 
@@ -157,27 +168,29 @@ pub(crate) fn position(table: &Table) -> Result<Position, DbError> {
     Ok(stored.unwrap_or_default())
 }
 
-/// Sets or removes a record, and updates the checksum `tally`.
+/// Sets or removes a record, and updates the checksum `tally`. Returns the size of the old value.
 pub(crate) fn change_record(
     batch: &mut Batch,
     table: &Table,
     tally: &mut StateChecksum,
     id: &[u8],
     value: Option<&[u8]>,
-) -> Result<(), DbError> {
+) -> Result<usize, DbError> {
     // Count the parts first, because that is much cheaper than reading a record that doesn't exist.
     let known = table.stored_part_count(id)?;
-    if known > 0
-        && let Some(old) = table.get(id)?
-    {
-        tally.subtract(id, &old);
+    let old = if known > 0 { table.get(id)? } else { None };
+    if let Some(old) = &old {
+        tally.subtract(id, old);
     }
 
-    let Some(value) = value else {
-        return batch.remove(table, id);
-    };
-    tally.add(id, value);
-    batch.put_without_lookup(known, id, value)
+    match value {
+        Some(value) => {
+            tally.add(id, value);
+            batch.put_without_lookup(known, id, value)?;
+        }
+        None => batch.remove(table, id)?,
+    }
+    Ok(old.map_or(0, |old| old.len()))
 }
 
 /// Writes the whole applied state to an empty table. The log position is written last.
@@ -197,21 +210,53 @@ pub(crate) fn store_all(table: &Table, applied: &AppliedState) -> Result<(), DbE
     table.apply(batch)
 }
 
-/// Atomically writes the changed records and the new log position.
+/// Atomically writes the changed records and the new log position to the active state table, which
+/// has the number `generation`. Returns the number of the table that is active afterwards.
+///
+/// A change that is too large for one batch, such as the removal of a secret with many versions, is
+/// stored by writing the whole state to a new table.
 pub(crate) fn store_changes(
-    table: &Table,
+    tables: &Tables,
+    generation: u64,
     records: &[(Vec<u8>, Option<Vec<u8>>)],
     applied: &AppliedState,
-) -> Result<(), DbError> {
+) -> Result<u64, DbError> {
+    let table = tables.state(generation)?;
+    let share_of_state = applied.state.peak_memory_bytes() / STATE_PER_ATOMIC_CHANGE;
+    let bytes_max = ATOMIC_CHANGE_BYTES.max(share_of_state);
+
     let mut batch = Batch::default();
+    let mut replaced_bytes = 0;
     // Read the checksum from the table: the database may have been renewed since the last write.
-    let mut tally = position(table)?.tally;
+    let mut tally = position(&table)?.tally;
     for (id, value) in records {
-        change_record(&mut batch, table, &mut tally, id, value.as_deref())?;
+        let old_bytes = change_record(&mut batch, &table, &mut tally, id, value.as_deref())?;
+        replaced_bytes += old_bytes + RECORD_OVERHEAD_BYTES;
+        if (batch.bytes() + replaced_bytes) as u64 > bytes_max {
+            drop((batch, table));
+            return store_in_next_table(tables, generation, applied);
+        }
     }
 
-    put_position(&mut batch, table, applied, tally)?;
-    table.apply(batch)
+    put_position(&mut batch, &table, applied, tally)?;
+    table.apply(batch)?;
+    Ok(generation)
+}
+
+/// Writes the whole state to a new table, makes that table active, and removes the table `old`.
+/// Returns the new generation number.
+///
+/// The engine keeps the order of writes in a crash, so the active table is always complete. A start
+/// removes the other one.
+fn store_in_next_table(tables: &Tables, old: u64, applied: &AppliedState) -> Result<u64, DbError> {
+    let generation = old + 1;
+    store_all(&tables.state(generation)?, applied)?;
+
+    let encoded = encode("the generation of the state", &generation)?;
+    put(&tables.meta, GENERATION, &encoded)?;
+
+    tables.drop_state(old)?;
+    Ok(generation)
 }
 
 /// Adds the state's metadata to `batch`: last applied log ID, membership and checksum.

@@ -9,8 +9,8 @@
 //! [`StateWriter::store`] and an fsync. Requests therefore don't wait for this table, and all
 //! changes within [`STATE_WRITE_PAUSE`] are written as one batch.
 //!
-//! A Raft snapshot is installed into a new generation, which a single write then makes current. A
-//! crash leaves either the old or the new state, never a mixture.
+//! A Raft snapshot, or a change that is too large for one batch, goes to a new generation, which a
+//! single write then makes current. A crash leaves either the old or the new state, never a mixture.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -199,19 +199,24 @@ impl Shared {
             return Ok(());
         };
 
-        let table = tables.state(self.stored().generation)?;
+        let former = self.stored().generation;
         let records = changes.into_records();
-        store_changes(&table, &records, &applied)?;
+        let generation = store_changes(tables, former, &records, &applied)?;
 
         // Forward the changes to a database renewal only after they are stored. Otherwise the new
-        // database could be ahead of its log position and apply them twice.
-        for (id, value) in &records {
-            self.disk
-                .change_recorder()
-                .record_change(id, value.as_deref());
+        // database could be ahead of its log position and apply them twice. After a change of the
+        // generation, the renewal starts again.
+        if generation == former {
+            let recorder = self.disk.change_recorder();
+            for (id, value) in &records {
+                recorder.record_change(id, value.as_deref());
+            }
         }
 
-        self.stored().applied = applied;
+        *self.stored() = LastWrittenStateInfo {
+            generation,
+            applied,
+        };
         self.disk.reached(Step::Applied);
         Ok(())
     }

@@ -4,6 +4,7 @@ mod corruption;
 mod crash;
 mod failure;
 mod golden;
+mod large_changes;
 mod policies;
 mod raft;
 mod renewal;
