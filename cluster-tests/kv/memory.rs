@@ -13,9 +13,9 @@ use crate::harness::server::api_settings::AWS_KMS_API;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// A limit that suffices for about a dozen large secrets.
-const SMALL_LIMIT: u32 = 25 << 20;
+const SMALL_LIMIT: u32 = 26 << 20;
 
-const REFUSAL: &str = "the cluster is full: a node needs 26 MiB of memory";
+const REFUSAL: &str = "the cluster is full: a node needs 27 MiB of memory";
 
 fn limit_memory(node: &Node, bytes: u32) {
     node.run
@@ -72,6 +72,15 @@ async fn the_smallest_member_ends_the_growth_until_a_purge_or_a_higher_limit() {
     }
     assert_decrypts(&node.dial(), "old", &ciphertext).await;
 
+    // The limit of a member counts while that member is down.
+    cluster.nodes[2].stop();
+    let refused = "new keys, versions and secrets are refused";
+    assert!(cluster.nodes[0].kes_error("diagnose").contains(refused));
+    cluster.nodes[2].start();
+    cluster.until_all_ready().await;
+
+    let node = &cluster.nodes[0];
+    let kv = KvClient::admin(node);
     kv.remove("s0").await;
     assert_kes(node, "key create new", 1, &[REFUSAL]);
     node.kes_ok("kv purge --yes secret/s0");

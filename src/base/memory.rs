@@ -17,6 +17,10 @@ const IDLE_BYTES: u64 = 24 * MIB;
 /// that the allocator keeps.
 const CACHE_BYTES_MAX: u64 = 104 * MIB;
 
+/// Up to their maximum, the caches take this many times the size of the state. They fill early, and
+/// a rewrite of the database opens a second one.
+const CACHE_BYTES_PER_STATE_BYTE: u64 = 5;
+
 /// Memory that a full cluster leaves for requests, connections and the key cache. A cluster whose
 /// state is smaller than twice this amount leaves half the size of its state.
 const SERVING_BYTES: u64 = 64 * MIB;
@@ -54,7 +58,8 @@ pub fn needed_bytes(state_bytes: u64) -> u64 {
 
 /// Returns the peak of a server that has no clients.
 fn predicted_peak(state_bytes: u64) -> u64 {
-    IDLE_BYTES + state_bytes + CACHE_BYTES_MAX.min(state_bytes)
+    let cache_bytes = CACHE_BYTES_MAX.min(CACHE_BYTES_PER_STATE_BYTE * state_bytes);
+    IDLE_BYTES + state_bytes + cache_bytes
 }
 
 /// What a server's memory limit leaves for its clients. Each user also has a fixed maximum.

@@ -209,18 +209,20 @@ fn kv_limit(observed: &Observations<'_>) -> Option<Finding> {
     Some(Finding::new(Warning, "kv_limit", message, action))
 }
 
-/// Compares the memory that the state needs with the smallest limit of a member that predicts it.
+/// Compares the memory that the state needs with the smallest limit of a member, even of an absent
+/// one.
 fn memory_limit(observed: &Observations<'_>) -> Option<Finding> {
     let needed = observed
         .members()
         .filter_map(|(_, facts)| facts.needed_memory);
-    let limits = observed.nodes.iter().filter_map(|(name, report)| {
-        report.cluster.as_ref()?.needed_memory?;
-        Some((*name, report.memory.limit?))
-    });
+    let limits = observed
+        .members()
+        .flat_map(|(_, facts)| &facts.memory_limits)
+        .map(|(name, limit)| (name.as_str(), *limit));
+    let limits = BTreeSet::from_iter(limits);
     let (needed, limit) = high_usage(&Usage {
         used: needed.max()?,
-        limit: limits.clone().map(|(_, limit)| limit).min(),
+        limit: limits.iter().map(|(_, limit)| *limit).min(),
     })?;
 
     let effect = match needed > limit {
@@ -237,6 +239,7 @@ fn memory_limit(observed: &Observations<'_>) -> Option<Finding> {
 
     let severity = Severity::critical_if(needed > limit);
     let smallest = limits
+        .into_iter()
         .filter(|(_, own)| *own == limit)
         .map(|(name, _)| name);
     Some(Finding::new(severity, "memory_limit", message, action).on(smallest))

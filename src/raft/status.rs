@@ -80,6 +80,7 @@ impl RaftHandle {
                 .map(|required| required.release),
             keys: stats.keys,
             needed_memory: Some(stats.needed_memory_bytes),
+            memory_limits: self.members().memory_limits(),
             directory: self.local().storage.directory().display().to_string(),
             directory_lost: self.local().storage.is_directory_lost(),
             free_bytes: stats.storage.free_bytes,

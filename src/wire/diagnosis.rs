@@ -312,6 +312,8 @@ pub struct MemberFacts {
     /// Bytes of memory that each member needs for a start or a snapshot. `None` if the node runs a
     /// release that doesn't predict it.
     pub needed_memory: Option<u64>,
+    /// Bytes of memory that each member may use, as it has last reported them.
+    pub memory_limits: BTreeMap<String, u64>,
     /// Description of a second cluster with the same ID, if there is one.
     pub duplicate: Option<String>,
     /// Names of the members of which a copy runs at another address.

@@ -264,9 +264,31 @@ def loop(nodes: LimitedCluster, kind: str) -> None:
         nodes.send(Call("DELETE", f"/v1/key/delete/{name}") for name in names[:256])
         purge = commands("Purge many keys", page="use/keys.md")
 
+    # The removal of keys with many versions frees the memory that was reserved for records of their use.
+    if kind == "rotations":
+        nodes.fill(in_rounds(nodes.creates(0), 200), streams=30)
     assert REFUSAL in attempt("kes key create another").stderr
     measure(nodes, "purges", lambda: shell(purge))
     shell("kes key create another")
+    nodes.until("new databases", lambda: all(map(rewrites, nodes.machines)))
+
+
+def large_removal(nodes: LimitedCluster) -> None:
+    """Removes, restores and purges a secret with many versions. Each of these changes all versions at once."""
+    writes = itertools.repeat(Call("POST", "/v1/secret/data/large", nodes.token, SECRET), 2000)
+    assert Flood(nodes.hosts, "app-access/client", writes, connections=1, streams=1).wait() == {"ok": 2000}
+
+    def remove() -> None:
+        assert nodes.send(iter([Call("DELETE", "/v1/secret/metadata/large", nodes.token)])) == {"ok": 1}
+
+    measure(nodes, "removal", remove)
+    measure(nodes, "start of all nodes", nodes.kill_all)
+    measure(nodes, "restore", lambda: shell("kes kv restore secret/large; kes key create after-restore"))
+    assert " 2000 " in shell("kes kv ls")
+
+    remove()
+    measure(nodes, "purge", lambda: shell("kes kv purge --yes secret/large"))
+    nodes.until("new databases", lambda: all(map(rewrites, nodes.machines)))
 
 
 @contextmanager
@@ -290,6 +312,8 @@ EVENTS: dict[str, tuple[int, Callable[[LimitedCluster], None]]] = {
     "rotations": (384, lambda nodes: loop(nodes, "rotations")),
     "deletions": (384, lambda nodes: loop(nodes, "deletions")),
     "secrets": (384, lambda nodes: loop(nodes, "secrets")),
+    "small-limit": (128, lambda nodes: loop(nodes, "secrets")),
+    "large-removal": (256, large_removal),
 }
 
 

@@ -1,10 +1,13 @@
 //! Compares the memory that the replicated state needs with the limits that the members report.
 //! Consensus never depends on the result.
 
+use std::collections::BTreeMap;
+
 use keswick_base::memory::needed_bytes;
 use keswick_state_machine::State;
 
 use crate::members::Members;
+use crate::view::ClusterView;
 
 /// The smallest memory limit of all members.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,21 +24,34 @@ impl Members {
         self.memory_limit.publish(bytes);
     }
 
-    /// Returns the smallest memory limit of the members, or `None` if none has reported one. The
-    /// last report of an unreachable member counts, because that member has to start again.
+    /// Returns the memory limits that the members have reported, by their names. The last report of
+    /// an unreachable member counts, because that member has to start again.
+    pub fn memory_limits(&self) -> BTreeMap<String, u64> {
+        let view = self.local.view();
+        let limits = self.limits_of_members(&view);
+        limits.map(|(bytes, name)| (name.clone(), bytes)).collect()
+    }
+
+    /// Returns the smallest of the [`Self::memory_limits`], or `None` if there is none.
     pub fn smallest_memory_limit(&self) -> Option<MemoryLimit> {
         let view = self.local.view();
-        let limits = view.members.iter().filter_map(|member| {
+        let (bytes, name) = self.limits_of_members(&view).min()?;
+        Some(MemoryLimit {
+            member: name.clone(),
+            bytes,
+        })
+    }
+
+    fn limits_of_members<'a>(
+        &self,
+        view: &'a ClusterView,
+    ) -> impl Iterator<Item = (u64, &'a String)> {
+        view.members.iter().filter_map(|member| {
             let bytes = match member.id == view.node_id {
                 true => **self.memory_limit.load(),
                 false => self.last_reports.of(member.id)?.memory_limit,
             };
             Some((bytes?, &member.member.name))
-        });
-
-        limits.min().map(|(bytes, name)| MemoryLimit {
-            member: name.clone(),
-            bytes,
         })
     }
 
