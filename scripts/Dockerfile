@@ -15,8 +15,8 @@ COPY src src
 COPY scripts/packages/image-root.sh /usr/bin/
 # Shown by `kes --version` and `/version`.
 ARG KES_COMMIT
-# The cargo profile: `optimized` is for production, and `trial` compiles quickly.
-ARG KES_PROFILE=optimized
+# The cargo profile: `release` is for production, and `trial` compiles quickly.
+ARG KES_PROFILE=release
 # Caches of the machine that builds: the crates that were fetched, and what was compiled of them. What
 # was compiled of another checkout must not be taken for this one, and cargo looks at times only.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \

@@ -12,12 +12,12 @@ for tool in cargo git go python3 strip; do command -v $tool >/dev/null || fail "
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 install_nfpm "$target/release-tools/bin"
-[ -n "$program" ] || cargo build --profile optimized --locked --bin kes
+[ -n "$program" ] || cargo build --release --locked --bin kes
 
 umask 022
 files=$(mktemp -d)
 trap 'scripts/testing/isolate.sh rm -rf "$files" 2>/dev/null || echo "you can delete $files"' EXIT
-strip -o "$files/kes" "${program:-$target/optimized/kes}"
+strip -o "$files/kes" "${program:-$target/release/kes}"
 write_documentation "$files/kes" "$(rustc --print host-tuple)" "$files"
 cp scripts/packages/{kes.service,kes-sidecar@.service,config.yml} "$files"
 

@@ -7,11 +7,15 @@
 # Needs rustup, Go, Python with `venv`, and Debian or Ubuntu, because apt downloads the image's C library. All other
 # tools are downloaded in pinned versions. ARCHS=amd64 builds for a single architecture, which must be this machine's.
 # MAINTAINER='NAME <ADDRESS>' sets the maintainer of the packages (default: the author of the commit).
+#
+# If rustup can't download the standard libraries, micromamba installs another compiler. Such a build is only for tests:
+# it has the file NOT-FOR-PUBLICATION, and the scripts that sign and publish refuse it.
 set -euo pipefail
 dist=${1:+$(realpath -m "$1")}
 # Resolve symbolic links, so that $PWD matches the paths that the compilers see.
 cd -P "$(dirname "$0")/.."
 . scripts/release/common.sh
+. scripts/release/cross.sh
 
 # Pinned packages for the image's C library and CA certificates. When Debian replaces a version, apt no longer finds the
 # old one, and the image gets the current versions until you update them here.
@@ -38,7 +42,7 @@ unset KES_COMMIT CFLAGS CXXFLAGS "${!AWS_LC_@}" "${!CARGO_PROFILE_@}" "${!CARGO_
 cargo_home=$(realpath "${CARGO_HOME:-$HOME/.cargo}")
 RUSTFLAGS="--remap-path-prefix=$PWD=/keswick --remap-path-prefix=$target=/target --remap-path-prefix=$cargo_home=/cargo"
 CFLAGS="-ffile-prefix-map=$PWD=/keswick -ffile-prefix-map=$target=/target -ffile-prefix-map=$cargo_home=/cargo"
-export CARGO_TARGET_DIR=$target CARGO_PROFILE_OPTIMIZED_STRIP=symbols
+export CARGO_TARGET_DIR=$target CARGO_PROFILE_RELEASE_STRIP=symbols
 
 work=$(mktemp -d)
 isolate=$PWD/scripts/testing/isolate.sh
@@ -46,12 +50,10 @@ trap '"$isolate" rm -rf "$work"' EXIT
 
 step "tools"
 tools=$target/release-tools
-export PATH="$tools/bin:$PATH"
-[ -x "$tools/bin/pip" ] || python3 -m venv "$tools"
-pip install --quiet cargo-zigbuild==0.24.0 ziglang==0.15.2
+install_zig "$tools"
 install_nfpm "$tools/bin"
 cargo install --quiet --locked --root "$tools" cargo-cyclonedx@0.5.9
-rustup --quiet target add "${triples[@]}"
+install_targets "${triples[@]}"
 
 step "Debian packages of the image"
 # Downloads the image's packages with a separate apt state, because this machine's architecture may differ.
@@ -73,11 +75,8 @@ debian() { # ARCH
 for arch in "${archs[@]}"; do debian "$arch"; done
 
 step "program"
-# Link against glibc 2.17 (2012), so that the program also runs with every later version.
-for triple in "${triples[@]}"; do
-    RUSTFLAGS=$RUSTFLAGS CFLAGS=$CFLAGS cargo zigbuild --profile optimized --locked --bin kes --target "$triple.2.17"
-done
-program() { echo "$target/${cpus[$1]}-unknown-linux-gnu/optimized/kes"; }
+for triple in "${triples[@]}"; do RUSTFLAGS=$RUSTFLAGS CFLAGS=$CFLAGS build_for_linux "$triple"; done
+program() { echo "$target/${cpus[$1]}-unknown-linux-gnu/release/kes"; }
 
 step "files"
 "$isolate" --write "$dist" find "$dist" -mindepth 1 -delete
@@ -152,4 +151,5 @@ scripts/packages/image.py "$dist/keswick-$version-image.tar" "$SOURCE_DATE_EPOCH
     "docker.io/library/keswick:$version" "${images[@]}"
 
 step "checksums"
+[ -z "$lacks_rustup" ] || echo "This build is only for tests: it was not made with rustup's compiler." >"$dist/$test_build_marker"
 checksums "$dist" | tee "$dist/SHA256SUMS"

@@ -17,7 +17,10 @@
 # `s3` measures at the S3 endpoint of a real MinIO (about five minutes). It needs root, wrk and micromamba.
 # `soak` puts a cluster under load for 15 minutes. It fails if a node's resource usage grows, a request fails, the
 # leader changes or an error is logged.
+#
+# With KES_TEST_PROGRAM=FILE, it measures that program instead of building one.
 set -euo pipefail
+kes=${KES_TEST_PROGRAM:+$(realpath -e "$KES_TEST_PROGRAM")}
 cd "$(dirname "$0")/../.."
 
 target=${CARGO_TARGET_DIR:-target}
@@ -25,7 +28,10 @@ if [ "${1-}" = openbao ] || [ "${1-}" = kv ]; then
     . cluster-tests/rigs/keystores/servers.sh
 fi
 
-cargo build --profile optimized --locked --bin kes
+if [ -z "$kes" ]; then
+    cargo build --release --locked --bin kes
+    kes=$target/release/kes
+fi
 
 echo "Machine: $(uname -sr), $(nproc) processors," \
     "$(sed -n 's/^model name[^:]*: *//p' /proc/cpuinfo | head -n 1)," \
@@ -34,15 +40,15 @@ echo "Machine: $(uname -sr), $(nproc) processors," \
 echo "Revision: $(git describe --always --dirty 2>/dev/null || echo unknown)"
 
 if [ "${1-}" = kv ]; then
-    exec scripts/testing/isolate.sh --loopback scripts/bench/kv.py "$target/optimized/kes" "$KES_TEST_OPENBAO" "${@:2}"
+    exec scripts/testing/isolate.sh --loopback scripts/bench/kv.py "$kes" "$KES_TEST_OPENBAO" "${@:2}"
 fi
 if [ "${1-}" = s3 ]; then
     . cluster-tests/rigs/object-store/install.sh
-    exec scripts/testing/isolate.sh --loopback cluster-tests/rigs/object-store/benchmark.py "$target/optimized/kes" "$minio" "$mc" "${@:2}"
+    exec scripts/testing/isolate.sh --loopback cluster-tests/rigs/object-store/benchmark.py "$kes" "$minio" "$mc" "${@:2}"
 fi
 
-cargo build --profile optimized --locked --example bench-load
-cargo build --profile optimized --locked --manifest-path scripts/bench/bare/Cargo.toml --target-dir "$target" --examples
+cargo build --release --locked --example bench-load
+cargo build --release --locked --manifest-path scripts/bench/bare/Cargo.toml --target-dir "$target" --examples
 
 # The benchmark has its own timeouts. This one is a fallback in case they fail.
-exec timeout --kill-after=10 3600 "$target/optimized/examples/bench-load" "$@"
+exec timeout --kill-after=10 3600 "$target/release/examples/bench-load" "$@" --kes "$kes"

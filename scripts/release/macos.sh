@@ -15,13 +15,13 @@ unset KES_COMMIT
 umask 022
 
 triple=aarch64-apple-darwin target=${CARGO_TARGET_DIR:-target}
-MACOSX_DEPLOYMENT_TARGET=11.0 CARGO_PROFILE_OPTIMIZED_STRIP=symbols \
-    cargo build --profile optimized --locked --bin kes --target "$triple" --target-dir "$target"
+MACOSX_DEPLOYMENT_TARGET=11.0 CARGO_PROFILE_RELEASE_STRIP=symbols \
+    cargo build --release --locked --bin kes --target "$triple" --target-dir "$target"
 
 work=$(mktemp -d "$target/archive.XXXXXX")
 files=$work/$macos_name
 mkdir -p "$files" "$dist"
-cp "$target/$triple/optimized/kes" "$files"
+cp "$target/$triple/release/kes" "$files"
 write_documentation "$files/kes" "$triple" "$files"
 chmod -R u=rwX,go=rX "$files"
 # Without COPYFILE_DISABLE, tar adds metadata files whose names start with `._`.

@@ -9,15 +9,15 @@ set -euo pipefail
 [[ $* =~ ^(--link)?$ ]] || { echo "usage: $0 [--link]" >&2; exit 2; }
 cd "$(dirname "$0")/../.."
 . scripts/testing/conda.sh
+. scripts/release/cross.sh
 
 # The compiler and the standard library must have the same version.
 rust=1.96.0 triple=aarch64-apple-darwin
 compiler=$(conda_install rust-macos "rust=$rust" "rust-std-$triple=$rust")
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}/macos")
 tools=$CARGO_TARGET_DIR/tools sdk=$CARGO_TARGET_DIR/stand-ins
-[ -x "$tools/bin/pip" ] || python3 -m venv "$tools"
-"$tools/bin/pip" install --quiet --disable-pip-version-check cargo-zigbuild==0.24.0 ziglang==0.15.2
-export CARGO_TARGET_DIR PATH=$compiler:$tools/bin:$PATH CPATH=$sdk/include
+install_zig "$tools"
+export CARGO_TARGET_DIR PATH=$compiler:$PATH CPATH=$sdk/include
 
 # mimalloc includes two headers that Zig lacks.
 mkdir -p "$sdk/include/CommonCrypto" "$sdk/lib"

@@ -16,32 +16,22 @@ fn table(value: &Value) -> &Table {
 }
 
 #[test]
-fn profiles_of_installed_programs_only_set_the_optimization() {
-    let mut optimized = profile("optimized");
-    assert_eq!(optimized.remove("inherits"), Some("release".into()));
+fn the_profile_of_installed_programs_only_sets_the_optimization() {
+    let mut release = profile("release");
+    let packages = release.remove("package").expect("settings of packages");
 
-    for mut profile in [profile("release"), optimized] {
-        let packages = profile.remove("package").expect("settings of packages");
-        let sections = table(&packages).values().map(table).chain([&profile]);
-        for setting in sections.flat_map(Table::keys) {
-            assert!(
-                OPTIMIZATION_SETTINGS.contains(&setting.as_str()),
-                "`{setting}` could change how an installed program behaves"
-            );
-        }
+    let sections = table(&packages).values().map(table).chain([&release]);
+    for setting in sections.flat_map(Table::keys) {
+        assert!(
+            OPTIMIZATION_SETTINGS.contains(&setting.as_str()),
+            "`{setting}` could change how an installed program behaves"
+        );
     }
 }
 
-/// The level that a package inherits from `release` outranks the general level of `optimized`.
+/// The suites test only `release`.
 #[test]
-fn the_optimized_profile_inherits_no_lower_level() {
-    let optimized = profile("optimized");
-
-    for (name, inherited) in table(&profile("release")["package"]) {
-        let settings = optimized["package"].get(name).unwrap_or(inherited);
-        assert_eq!(
-            settings["opt-level"], optimized["opt-level"],
-            "set the level of {name} in [profile.optimized.package]"
-        );
-    }
+fn the_optimized_profile_has_no_settings_of_its_own() {
+    let alias = Table::from_iter([("inherits".to_owned(), "release".into())]);
+    assert_eq!(profile("optimized"), alias);
 }
