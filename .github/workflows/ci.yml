@@ -57,6 +57,19 @@ jobs:
       # As root, because the script installs packages and some tests mount file systems.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run ${{ matrix.group }}
 
+  # The README's test command on real hardware. The suite `arm64` of the search only emulates it.
+  arm64:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 90
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cargo test --locked
+
   macos:
     runs-on: macos-15
     timeout-minutes: 45

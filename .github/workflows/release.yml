@@ -33,9 +33,7 @@ jobs:
           go-version: "1.26"
           cache: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: >-
-          sudo apt-get update && sudo apt-get install -y --no-install-recommends debian-archive-keyring debootstrap
-          docker-registry lintian minisign podman python3-venv qemu-user-static rpm ruby skopeo systemd-container
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends debian-archive-keyring python3-venv
       # As root, because the scripts create mount namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/release.sh
         env:
@@ -47,7 +45,7 @@ jobs:
           if-no-files-found: error
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run packages
 
-  # Upgrades clusters of all released programs to the program of this release.
+  # Tests the programs of the archives, and upgrades clusters of all released programs to them.
   upgrade:
     needs: linux
     runs-on: ubuntu-24.04
@@ -73,9 +71,11 @@ jobs:
         with:
           name: linux
           path: target/dist
-      - run: tar -xf target/dist/keswick-*-linux-amd64.tar.gz -C target --strip-components=1
+      - run: for arch in amd64 arm64; do mkdir target/$arch && tar -xf target/dist/*-linux-$arch.tar.gz -C target/$arch --strip-components=1; done
       # The command fails if it has to leave out a named suite.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" KES_TEST_PROGRAM=target/kes .ci/run released-data released-programs
+      - run: >-
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" KES_TEST_PROGRAM=target/amd64/kes
+          .ci/run released-data released-programs minio-starts arm64=target/arm64/kes
 
   macos:
     runs-on: macos-15

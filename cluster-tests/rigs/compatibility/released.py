@@ -4,6 +4,7 @@
   released.py make  KES DATA      stores every kind of data with the program KES, and packs it as DATA
   released.py check KES DATA      checks that KES serves everything in a copy of DATA
   released.py roll  OLD NEW DATA  replaces the nodes of a cluster under load: OLD with NEW, then OLD, then NEW
+  released.py mix   TWO ONE DATA  kills the leaders of a cluster in which two nodes run the program TWO, and one runs ONE
 
 A program may be compressed (kes.xz). DATA is a .tar.xz file. The exit code is 0 if all checks pass.
 """
@@ -18,11 +19,12 @@ from pathlib import Path
 from deployment import Failure
 from released_check import check
 from released_make import make
+from released_mix import mix
 from released_roll import roll
 from server import Program, isolate, unpack
 
 # Number of arguments of each verb.
-VERBS = {"make": 2, "check": 2, "roll": 3}
+VERBS = {"make": 2, "check": 2, "roll": 3, "mix": 3}
 
 
 def load_program(path: Path, work: Path) -> Program:
@@ -39,7 +41,9 @@ def run(verb: str, programs: list[Program], data: Path, directory: Path) -> str:
         return summary
     with tarfile.open(data) as archive:
         archive.extractall(directory, filter="data")
-    return check(programs[0], directory) if verb == "check" else roll(programs[0], programs[1], directory)
+    if verb == "check":
+        return check(programs[0], directory)
+    return (roll if verb == "roll" else mix)(programs[0], programs[1], directory)
 
 
 def main(verb: str = "", *arguments: str) -> int:

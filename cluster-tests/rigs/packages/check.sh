@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the files of a release as a user would use them: cluster-tests/rigs/packages/check.sh FOLDER
 #
-# Needs root, and the Debian packages debootstrap, lintian, podman, qemu-user-static, rpm, runc and systemd-container.
+# Needs root, and the programs that `.ci/run packages` installs.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 dist=$(realpath "$1")
