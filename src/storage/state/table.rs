@@ -250,6 +250,8 @@ pub(crate) fn store_changes(
 /// removes the other one.
 fn store_in_next_table(tables: &Tables, old: u64, applied: &AppliedState) -> Result<u64, DbError> {
     let generation = old + 1;
+    // Remove leftovers of an interrupted installation of a Raft snapshot.
+    tables.drop_state(generation)?;
     store_all(&tables.state(generation)?, applied)?;
 
     let encoded = encode("the generation of the state", &generation)?;

@@ -10,7 +10,8 @@
 //! changes within [`STATE_WRITE_PAUSE`] are written as one batch.
 //!
 //! A Raft snapshot, or a change that is too large for one batch, goes to a new generation, which a
-//! single write then makes current. A crash leaves either the old or the new state, never a mixture.
+//! single write then makes current. A crash leaves either the old or the new state, never a
+//! mixture.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
