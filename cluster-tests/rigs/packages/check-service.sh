@@ -61,10 +61,10 @@ check() {
     retry 10 as_minio key dek minio-default
 }
 
-# Runs `kes` as a service of another user, with MinIO's variables.
+# Runs `kes` as a service of another user, with MinIO's variables. `--wait` would need D-Bus, which this system lacks.
 as_minio() {
     # shellcheck disable=SC2016 # The service's shell expands the variables.
-    systemd-run --quiet --wait --uid nobody -p EnvironmentFile=/etc/kes-access/minio/service.env \
+    systemd-run --quiet --service-type oneshot --uid nobody -p EnvironmentFile=/etc/kes-access/minio/service.env \
         sh -c 'KES_CA_FILE=$MINIO_KMS_KES_CAPATH kes "$@"' sh "$@"
 }
 
