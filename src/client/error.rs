@@ -250,6 +250,8 @@ impl ClientError {
     /// `check` says how to find out.
     pub(crate) fn with_unknown_result(self, check: &str) -> Self {
         match self {
+            // At a limit, a server refuses the change before it begins.
+            Self::Api { status: 507, .. } => self,
             Self::Api {
                 status: 500 | 502..,
                 ..

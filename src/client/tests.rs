@@ -400,6 +400,16 @@ async fn a_rotation_skips_servers_that_are_not_ready_and_is_sent_once() {
 }
 
 #[tokio::test]
+async fn a_rotation_that_is_refused_at_a_limit_has_a_known_result() {
+    let server = Server::start(|_, _| refusal(507, "the cluster is full")).await;
+    let (client, _) = client(&[&server]);
+
+    let error = client.rotate_key("k").await.expect_err("a refusal");
+
+    assert!(error.to_string().ends_with("is full"), "{error}");
+}
+
+#[tokio::test]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_a_frozen_server_is_skipped_while_connecting() {
     // The kernel accepts connections for this socket, but no handshake follows. `localhost` makes
