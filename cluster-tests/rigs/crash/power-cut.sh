@@ -8,7 +8,7 @@
 #
 # Makes two recordings:
 # - the storage alone, through its whole life cycle (votes, log, truncation, snapshots, installed snapshots,
-#   a restart, a new database, idle periods)
+#   a restart, a new database, a change that needs a new table, idle periods)
 # - a single-node cluster that is killed with `kill -9` while clients create keys
 #
 # SEED and the recording determine when the power is cut and which data survives. The recording is kept if a write is
@@ -62,6 +62,8 @@ cut() { # FOLDER ARGUMENTS...
 
 mkdir "$work/storage" "$work/server"
 record "$work/storage" "$replay" write "$work/storage"
+# Each of the three installed snapshots has started a new table.
+grep -aq state-4 "$work/storage/node/db/db" || { echo "the large change has not needed a new table" >&2; exit 1; }
 
 # Record a single-node cluster that is killed with `kill -9` while clients create keys.
 cd "$work/server"

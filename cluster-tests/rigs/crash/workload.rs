@@ -28,6 +28,9 @@ const IDLE: Duration = Duration::from_millis(1600);
 /// Number of entries per term.
 const TERM_ENTRIES: u64 = 30;
 
+/// Index of the entry that is too large for one batch of the database. It follows the last installed snapshot.
+const LARGE_CHANGE_INDEX: u64 = 1380;
+
 fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term, 1), index)
 }
@@ -35,6 +38,10 @@ fn log_id(term: u64, index: u64) -> LogId {
 /// Returns the entry at `index`. The first two set the membership and found the cluster; the rest create or delete
 /// keys.
 pub(super) fn entry(term: u64, index: u64) -> Entry {
+    if index == LARGE_CHANGE_INDEX {
+        return large_change(term);
+    }
+
     let op = match index {
         0 => None,
         1 => Some(Op::Bootstrap {
@@ -65,6 +72,27 @@ pub(super) fn entry(term: u64, index: u64) -> Entry {
     Entry {
         log_id: log_id(term, index),
         payload,
+    }
+}
+
+/// Returns an entry that deletes 5 MB of keys, and creates 1 MB. The storage writes the result to a new table.
+fn large_change(term: u64) -> Entry {
+    let deletions = (0..LARGE_CHANGE_INDEX).map(|index| Op::DeleteKey {
+        name: format!("key-{index}"),
+    });
+    let creations = (0..60).map(|number| Op::CreateKey {
+        name: format!("new-{number}"),
+        record: record(term, 3 * number),
+    });
+
+    let proposals = deletions.chain(creations).zip(1 << 100..);
+    let proposals = proposals.map(|(op, request_id)| Proposal { request_id, op });
+    let command = Command {
+        proposals: proposals.collect(),
+    };
+    Entry {
+        log_id: log_id(term, LARGE_CHANGE_INDEX),
+        payload: EntryPayload::Normal(command.into()),
     }
 }
 
@@ -191,6 +219,11 @@ impl Workload {
             self.storage.log.save_committed(Some(last)).await?;
             self.storage.state.apply(some).await?;
             self.acknowledge(&format!("applied {}", last.index))?;
+
+            // Let the write of the new table end before the next entry syncs the database.
+            if (self.next..=last.index).contains(&LARGE_CHANGE_INDEX) {
+                tokio::time::sleep(IDLE).await;
+            }
             self.next = last.index + 1;
         }
         Ok(())
