@@ -199,6 +199,11 @@ impl Tables {
         })
     }
 
+    /// Waits until the engine has written all previous changes, like [`DurableDb::barrier`].
+    pub(crate) fn sync(&self) -> Result<(), DbError> {
+        self.db.sync()
+    }
+
     /// Opens the state table with the given generation number, creating it if necessary.
     pub(crate) fn state(&self, generation: u64) -> Result<Table, DbError> {
         let name = format!("{STATE_TABLE_PREFIX}{generation}");

@@ -23,6 +23,10 @@ const DB_CACHE_BYTES: u64 = 4 << 20;
 /// accesses limit that to about 32 MiB.
 const SCAN_BYTES_PER_ACCESS: usize = 2 << 10;
 
+/// Number of removals after which the removal of a tree waits for the disk. sled would otherwise
+/// queue its writes in memory without a limit.
+const REMOVALS_PER_SYNC: usize = 16 << 10;
+
 /// Interval at which sled's background thread flushes and reclaims space. No acknowledgement relies
 /// on these flushes.
 const DB_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
@@ -81,7 +85,13 @@ impl Database for SledDatabase {
     fn drop_tree(&self, name: &str) -> Result<(), DbError> {
         // Empty the tree first, because sled keeps all of its pages in memory while it drops them.
         if self.tree_names().iter().any(|known| known == name) {
-            self.db.open_tree(name)?.clear()?;
+            let tree = self.db.open_tree(name)?;
+            for (key, count) in tree.iter().keys().zip(1_usize..) {
+                tree.remove(key?)?;
+                if count.is_multiple_of(REMOVALS_PER_SYNC) {
+                    self.sync()?;
+                }
+            }
         }
 
         self.db.drop_tree(name)?;

@@ -184,7 +184,7 @@ impl IntactData {
             )?;
         }
 
-        state::table::store_all(&tables.state(0)?, &self.base)?;
+        state::table::store_all(tables, 0, &self.base)?;
         let stored = |(log_id, encoded): &(LogId, Vec<u8>)| -> KeyValuePair {
             (log_id.index.to_be_bytes().to_vec(), encoded.clone())
         };

@@ -193,8 +193,21 @@ pub(crate) fn change_record(
     Ok(old.map_or(0, |old| old.len()))
 }
 
-/// Writes the whole applied state to an empty table. The log position is written last.
-pub(crate) fn store_all(table: &Table, applied: &AppliedState) -> Result<(), DbError> {
+/// Writes the whole applied state to the table `generation`, which must not be active. The log
+/// position is written last.
+///
+/// The writes are not atomic, because sled keeps several KiB for each record of an atomic batch,
+/// however small the record is. The syncs keep sled from queuing writes faster than the disk takes
+/// them.
+pub(crate) fn store_all(
+    tables: &Tables,
+    generation: u64,
+    applied: &AppliedState,
+) -> Result<(), DbError> {
+    // Remove leftovers of an interrupted attempt.
+    tables.drop_state(generation)?;
+    let table = tables.state(generation)?;
+
     let mut batch = Batch::default();
     let mut tally = StateChecksum::default();
     for (id, value) in applied.state.records() {
@@ -202,12 +215,13 @@ pub(crate) fn store_all(table: &Table, applied: &AppliedState) -> Result<(), DbE
         batch.put_without_lookup(0, &id, &value)?;
         tally.add(&id, &value);
         if batch.bytes() >= DB_BATCH_BYTES {
-            table.apply(std::mem::take(&mut batch))?;
+            table.apply_non_atomically(std::mem::take(&mut batch))?;
+            tables.sync()?;
         }
     }
 
-    put_position(&mut batch, table, applied, tally)?;
-    table.apply(batch)
+    put_position(&mut batch, &table, applied, tally)?;
+    table.apply_non_atomically(batch)
 }
 
 /// Atomically writes the changed records and the new log position to the active state table, which
@@ -250,9 +264,7 @@ pub(crate) fn store_changes(
 /// removes the other one.
 fn store_in_next_table(tables: &Tables, old: u64, applied: &AppliedState) -> Result<u64, DbError> {
     let generation = old + 1;
-    // Remove leftovers of an interrupted installation of a Raft snapshot.
-    tables.drop_state(generation)?;
-    store_all(&tables.state(generation)?, applied)?;
+    store_all(tables, generation, applied)?;
 
     let encoded = encode("the generation of the state", &generation)?;
     put(&tables.meta, GENERATION, &encoded)?;

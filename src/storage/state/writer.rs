@@ -150,9 +150,7 @@ impl StateWriter {
         let generation = old + 1;
         let stored = applied.clone();
         disk.write_on_state_thread("install a snapshot", move |tables| {
-            // Remove leftovers of an interrupted installation.
-            tables.drop_state(generation)?;
-            store_all(&tables.state(generation)?, &stored)
+            store_all(tables, generation, &stored)
         })
         .await?;
         disk.reached(Step::InstallTreeWritten);
