@@ -116,8 +116,9 @@ const ENVIRONMENT: &[&str] = &[
     "providers/aws/chain.rs",
 ];
 
-/// The only files with `unsafe` code. They define C functions. Only the first is part of `kes`.
+/// The only files with `unsafe` code. They define or call C functions. Only the first two are part of `kes`.
 const UNSAFE: &[&str] = &[
+    "src/base/os/windows/calls.rs",
     "src/storage/db/engine_sync.rs",
     "cluster-tests/simulation/world/c_library.rs",
     "cluster-tests/fuzz/guided.rs",
@@ -128,10 +129,19 @@ const SYSTEM_SPECIFIC: &[&str] = &[
     "base/os/mod.rs",
     "base/os/linux.rs",
     "base/os/macos.rs",
+    "base/os/unix/",
+    "base/os/windows/",
     "base/testing/",
-    // The name of a C function differs, and `base` has no `unsafe` code.
+    "test_services/",
+    // Only Unix compiles these modules.
+    "keystore/directory.rs",
+    "keystore/directory/",
+    "kubernetes_kms/",
     "storage/db/engine_sync.rs",
 ];
+
+/// Names in conditions that select a system.
+const SYSTEM_CONDITIONS: &[&str] = &["target_family", "target_os", "target_vendor"];
 
 /// Directories that the simulation runs. They must take their time from tokio, and leave threads to the executor of the
 /// storage.
@@ -215,7 +225,8 @@ impl Source {
 
     /// Reports code that depends on the operating system, unless this place may have such code.
     fn report_system_specific(&mut self, span: Span) {
-        if self.test_depth == 0 && !self.below_src.is_empty() && !self.lies_in(SYSTEM_SPECIFIC) {
+        let is_test = self.test_depth > 0 || self.path.contains("/tests/");
+        if !is_test && !self.below_src.is_empty() && !self.lies_in(SYSTEM_SPECIFIC) {
             self.violation(
                 span,
                 "what differs between systems belongs in `base::os::system`",
@@ -223,11 +234,24 @@ impl Source {
         }
     }
 
+    /// Checks the macro or attribute `name` for the conditions `unix` and `windows`. They may only choose the file of a module.
+    fn check_family(&mut self, name: &syn::Path, tokens: &TokenStream) {
+        let text = tokens.to_string();
+        let mut words = text.split(|c: char| !c.is_alphanumeric());
+        let is_condition = name.is_ident("cfg") || name.is_ident("cfg_attr");
+        if is_condition
+            && words.any(|word| word == "unix" || word == "windows")
+            && !text.starts_with("windows , path =")
+        {
+            self.report_system_specific(name.span());
+        }
+    }
+
     /// Checks `tokens` for conditions on the target system, and for paths that only Linux has.
     fn check_portability(&mut self, tokens: TokenStream) {
         for token in tokens {
             let is_specific = match &token {
-                TokenTree::Ident(name) => name == "target_os" || name == "target_vendor",
+                TokenTree::Ident(name) => SYSTEM_CONDITIONS.iter().any(|known| name == known),
                 TokenTree::Literal(text) => ["\"/proc/", "\"/proc\"", "\"/sys/fs/"]
                     .iter()
                     .any(|path| text.to_string().contains(path)),
@@ -270,7 +294,14 @@ impl Source {
             );
         }
         let tail: Vec<&str> = segments.iter().rev().take(2).map(String::as_str).collect();
-        if tail == ["OS", "consts"] {
+        let is_of_one_system = |pair: &[String]| {
+            matches!(
+                [&*pair[0], &*pair[1]],
+                ["os" | "signal", "fd" | "unix" | "windows"] | ["consts", "OS"]
+            )
+        };
+        let is_system_crate = ["libc", "rustix", "winapi_util", "windows_sys"].contains(&first);
+        if is_system_crate || segments.windows(2).any(is_of_one_system) {
             self.report_system_specific(span);
         }
         let reads_environment = matches!(tail[..], ["var" | "var_os" | "vars" | "vars_os", "env"]);
@@ -491,11 +522,13 @@ impl<'ast> Visit<'ast> for Source {
     }
 
     fn visit_meta_list(&mut self, list: &'ast syn::MetaList) {
+        self.check_family(&list.path, &list.tokens);
         self.check_portability(list.tokens.clone());
         syn::visit::visit_meta_list(self, list);
     }
 
     fn visit_macro(&mut self, item: &'ast syn::Macro) {
+        self.check_family(&item.path, &item.tokens);
         self.check_portability(item.tokens.clone());
         self.visit_tokens(item.tokens.clone());
         syn::visit::visit_macro(self, item);
@@ -769,6 +802,15 @@ fn violations_are_found() {
             1,
         ),
         ("src/cli/a.rs", "//! x\nuse std::env::consts::OS;", 1),
+        ("src/cli/a.rs", "//! x\nuse std::os::unix::fs::FileExt;", 1),
+        ("src/cli/a.rs", "//! x\nuse rustix::io::Errno;", 1),
+        ("src/cli/a.rs", "//! x\n#[cfg(unix)]\nfn f() {}", 1),
+        ("src/cli/a.rs", "//! x\nfn f() { cfg!(not(windows)); }", 1),
+        (
+            "src/cli/a.rs",
+            "//! x\n#[cfg_attr(windows, path = \"b.rs\")]\nmod a;",
+            0,
+        ),
         (
             "src/cli/a.rs",
             "//! x\nfn f() { format!(\"/proc/{a}\"); }",

@@ -18,7 +18,6 @@ use keswick_resolver::Resolver;
 use keswick_telemetry::metrics::Format;
 use keswick_wire::diagnosis::{AuditFacts, BundleFiles, NodeReport, ReportScope, Survey, Usage};
 use keswick_wire::go_json::to_go_json;
-use rustix::process::{Resource, getrlimit};
 
 use crate::context::Api;
 use crate::message::error::ApiError;
@@ -145,7 +144,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         }),
         open_files: process.map_or_else(Usage::default, |process| Usage {
             used: process.open_files,
-            limit: getrlimit(Resource::Nofile).current,
+            limit: system::open_files_limit(),
         }),
         paused_seconds,
         keystore: has_external_keystore(api).then(|| keystore_status(&api.gateway.view())),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use keswick_base::os::device::device_of;
-use keswick_base::os::free_space::free_bytes;
+use keswick_base::os::system;
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
 use keswick_wire::diagnosis::{CertificateFacts, FolderFacts};
 
@@ -51,11 +51,10 @@ impl Folder {
     /// Measures the folder. `data_device` is the device of the data directory, if there is one.
     /// Returns `None` if the folder is missing, or its file system reports no size. Blocks.
     pub fn measure(&self, data_device: Option<u64>) -> Option<FolderFacts> {
-        let disk = rustix::fs::statvfs(&self.path)
-            .ok()
-            .filter(|disk| disk.f_blocks > 0)?;
+        let disk = system::disk_space(&self.path).ok();
+        let disk = disk.filter(|disk| disk.total_bytes > 0)?;
 
-        let tenth = disk.f_blocks.saturating_mul(disk.f_frsize) / 10;
+        let tenth = disk.total_bytes / 10;
         let minimum = match Some(device_of(&self.path)?) == data_device {
             true => self.free_bytes_min_beside_data,
             false => self.free_bytes_min,
@@ -63,7 +62,7 @@ impl Folder {
         Some(FolderFacts {
             kind: self.kind.to_owned(),
             path: self.path.display().to_string(),
-            free_bytes: free_bytes(&disk),
+            free_bytes: disk.free_bytes,
             low_bytes: tenth.min(self.free_bytes_enough).max(minimum),
             unresponsive: false,
         })

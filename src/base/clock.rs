@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use jiff::tz::TimeZone;
-use rustix::time::clock_gettime;
 use tokio::time::Instant;
 
 use crate::os::system;
@@ -173,9 +172,7 @@ impl Clock for BootClock {
     ///
     /// Hot path: needs no system call.
     fn elapsed(&self) -> Duration {
-        let time = clock_gettime(system::BOOT_CLOCK);
-        let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-        Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or(0))
+        system::time_since_boot()
     }
 }
 

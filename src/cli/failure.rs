@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
 use keswick_base::os::files::FileError;
+use keswick_base::os::support::NeedsUnix;
 use keswick_client::ClientError;
 use keswick_deployment::DeploymentError;
 use keswick_deployment::directory::running_cluster::UnknownCluster;
@@ -45,6 +46,9 @@ pub(crate) enum Failure {
     /// The command cannot be carried out, for example because its arguments conflict.
     #[error("{0}")]
     Refused(String),
+    /// The command is not available on this system.
+    #[error(transparent)]
+    NeedsUnix(#[from] NeedsUnix),
     /// The client could not be built.
     #[error(transparent)]
     Connect(#[from] ConnectError),

@@ -46,6 +46,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 pub(crate) use args::ServerArgs;
+use keswick_base::os::support::require_unix;
+use keswick_base::os::system;
 use keswick_node::harden;
 
 use args::{Cli, Command};
@@ -55,6 +57,11 @@ use terminal::output::Output;
 /// Runs the command given in the process arguments and returns the exit code: 0 for success, 1 for
 /// an error, 2 for an incomplete command, 3 for a migration that left out keys.
 pub fn run() -> ExitCode {
+    system::enable_control_sequences();
+    system::with_main_stack(run_command)
+}
+
+fn run_command() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     // Ignore the error: it only occurs if a default provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
@@ -74,6 +81,15 @@ pub fn run() -> ExitCode {
         Err(failure) => return failure.report(),
     };
 
+    if let Some(Err(error)) = cli
+        .command
+        .as_ref()
+        .and_then(unix_function)
+        .map(require_unix)
+    {
+        return Failure::from(error).report();
+    }
+
     match cli.command {
         Some(Command::Server(args)) => match check_server_arguments(&args) {
             Ok(()) => server::run(&args),
@@ -84,6 +100,18 @@ pub fn run() -> ExitCode {
             Err(failure) => failure.report(),
         },
         _ => finish(run_client(&cli, &arguments)),
+    }
+}
+
+/// Names the function that `command` needs and that Windows lacks, or returns `None` if the command
+/// runs everywhere.
+fn unix_function(command: &Command) -> Option<&'static str> {
+    match command {
+        Command::Init(_) | Command::Cert { .. } => Some(loaded_directory::CHANGE),
+        Command::Sidecar(_) => Some("the sidecar"),
+        Command::KubernetesKms(_) => Some(kubernetes_kms::PROVIDER),
+        Command::Cluster { command } => cluster::unix_function(command),
+        _ => None,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::support::require_unix;
 use keswick_deployment::directory::members::{find_returned, list_without_host};
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY, node_directories};
@@ -10,6 +11,9 @@ use crate::args::flags::ConnectionFlags;
 use crate::connect::{self, Connection, credentials_without_prompt};
 use crate::failure::Failure;
 use crate::terminal::output::{print_labeled_error, print_note, with_warnings};
+
+/// Names a change of such a directory for [`require_unix`].
+pub(crate) const CHANGE: &str = "writing the directory of 'kes init'";
 
 /// Returns the `given` directory, or else the one of the loaded `admin.env`, or else `kes-cluster`.
 /// Returns `None` if there is none, and fails only for a `given` one.
@@ -28,6 +32,10 @@ pub(crate) fn find(given: Option<&Path>) -> Result<Option<PathBuf>, Failure> {
 /// Lists the nodes again that `directory` marks as removed, but that have joined without it, and
 /// returns them. Changes nothing unless the leader confirms that, and never the inventory.
 pub(crate) async fn list_returned(directory: &Path) -> Vec<NodeConfig> {
+    if require_unix(CHANGE).is_err() {
+        return Vec::new();
+    }
+
     let returned = Box::pin(find_returned(directory, credentials_without_prompt))
         .await
         .unwrap_or_default();

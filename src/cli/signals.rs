@@ -1,30 +1,35 @@
 //! Lets a command clean up before a signal ends it.
 
+use std::io;
+
+use keswick_base::os::signals::{Signal, SignalKind, StopSignals};
 use keswick_base::os::system;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::failure::Failure;
 
 /// Returns a future that completes when the process gets a signal to stop.
 pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
-    let listen = |kind| {
-        signal(kind).map_err(|source| Failure::System {
-            what: "failed to listen for signals",
-            source,
-        })
-    };
-
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
+    let mut signals = StopSignals::listen().map_err(listening_failed)?;
     // A handler would end the protection of `nohup`.
-    let hangup = (!system::may_ignore_hangup()).then(|| listen(SignalKind::hangup()));
-    let hangup = hangup.transpose()?;
+    let hangup = (!system::may_ignore_hangup()).then(|| Signal::listen(SignalKind::Hangup));
+    let hangup = hangup.transpose().map_err(listening_failed)?;
 
     Ok(async move {
+        let hangup = async move {
+            hangup?.recv().await;
+            Some(())
+        };
         tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            Some(()) = async move { hangup?.recv().await } => {}
+            () = signals.stop() => {}
+            Some(()) = hangup => {}
         }
     })
+}
+
+/// Describes the failure to install a signal handler.
+pub(crate) fn listening_failed(source: io::Error) -> Failure {
+    Failure::System {
+        what: "failed to listen for signals",
+        source,
+    }
 }

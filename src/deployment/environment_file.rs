@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::files;
-use keswick_base::text::quoting::shell_word;
+use keswick_base::text::quoting::{powershell_string, shell_word};
 
 use crate::DeploymentError;
 use crate::written_environment::Assignment;
@@ -132,7 +132,7 @@ impl<'a> EnvironmentFile<'a> {
     /// Returns all variables with their values. Every file of a client is written from this list.
     pub fn variables(&self) -> Vec<(&'static str, Value<'a>)> {
         let trust = || match self.ca_file {
-            Some(path) if path.starts_with('/') => Value::Text(path.to_owned()),
+            Some(path) if Path::new(path).has_root() => Value::Text(path.to_owned()),
             Some(name) => Value::File(name),
             None => Value::Unset,
         };
@@ -187,6 +187,28 @@ unset {conflicts}
 {exports}{LAST_GENERATED_LINE}
 {default_key}"#
         )
+    }
+
+    /// Returns the commands that set the variables in PowerShell. They are printed, because Windows
+    /// forbids script files by default.
+    pub fn for_powershell(&self) -> Vec<String> {
+        let path =
+            |name| powershell_string(&Path::new(self.directory).join(name).to_string_lossy());
+        let conflicts = self.sets.iter().flat_map(|set| set.conflicting_names());
+        let conflicts = String::from_iter(conflicts.map(|name| format!("$env:{name} = ")));
+
+        let assignments = self.variables().into_iter().map(|(name, value)| {
+            let value = match value {
+                Value::Text(text) => powershell_string(&text),
+                Value::DefaultKey(key) => powershell_string(key),
+                Value::File(file) => path(file),
+                Value::ApiKey => format!("Get-Content -LiteralPath {}", path(self.api_key_file)),
+                Value::Unset => "$null".to_owned(),
+            };
+            format!("$env:{name} = {value}")
+        });
+        let removal = (!conflicts.is_empty()).then(|| format!("{conflicts}$null"));
+        Vec::from_iter(removal.into_iter().chain(assignments))
     }
 
     /// Returns whether this or an earlier release may have written `line` among the generated

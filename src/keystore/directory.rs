@@ -49,13 +49,17 @@ use keswick_crypto::cipher::OVERHEAD;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fstat, linkat, openat, statat, unlinkat};
 use rustix::io::Errno;
 
-use crate::limits::{KEY_FILES_TRIED_MAX, STORED_VALUE_BYTES_MAX};
+use crate::limits::STORED_VALUE_BYTES_MAX;
 
 pub(crate) use self::error::FileError;
 pub use self::error::OpenError;
 use self::stamps::Stamps;
 use self::sync::DirectorySyncer;
 use crate::{Page, StoreError, listing};
+
+/// Maximum number of files that are sampled when a key directory is opened, for example to check
+/// whether any key can be decrypted.
+const KEY_FILES_TRIED_MAX: usize = 256;
 
 /// The key directory of a file keystore.
 pub(crate) struct Directory {
@@ -506,7 +510,10 @@ impl Directory {
 
     fn sync_error(&self, source: Errno) -> StoreError {
         let path = self.path.clone();
-        self.unreachable(FileError::NotSynced { path, source })
+        self.unreachable(FileError::NotSynced {
+            path,
+            source: source.into(),
+        })
     }
 
     fn unreachable(&self, error: FileError) -> StoreError {

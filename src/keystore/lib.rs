@@ -13,6 +13,7 @@ pub mod bucket;
 pub mod command;
 pub mod comparison;
 pub mod connecting;
+#[cfg_attr(windows, path = "directory/windows.rs")]
 mod directory;
 pub mod encrypted_fs;
 mod extension;

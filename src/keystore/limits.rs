@@ -5,10 +5,6 @@ use std::time::Duration;
 /// Maximum size of a stored value that a file keystore reads.
 pub(crate) const STORED_VALUE_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of files that are sampled when a key directory is opened, for example to check
-/// whether any key can be decrypted.
-pub(crate) const KEY_FILES_TRIED_MAX: usize = 256;
-
 /// Maximum number of keys with unconfirmed changes that a live keystore migration tracks. Beyond
 /// this, the migration compares all keys again.
 pub(crate) const LIVE_UNCONFIRMED_KEYS_MAX: usize = 10_000;

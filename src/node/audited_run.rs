@@ -6,11 +6,11 @@
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::os::atomic_file::{parent_of, sync_directory};
+use keswick_base::os::system;
 use keswick_base::tasks::task;
 use keswick_storage::replace_file;
 
@@ -85,12 +85,14 @@ impl AuditedRun {
     async fn write(&self, content: String) -> io::Result<()> {
         let path = self.0.clone();
         let write = task::spawn_blocking(move || {
-            let mut file = File::options()
-                .write(true)
-                .create(content.is_empty())
-                .truncate(true)
-                .mode(0o600)
-                .open(&path)?;
+            let mut file = system::open_with_mode(
+                File::options()
+                    .write(true)
+                    .create(content.is_empty())
+                    .truncate(true),
+                &path,
+                0o600,
+            )?;
             file.write_all(content.as_bytes())?;
             file.sync_all()?;
             sync_directory(parent_of(&path))

@@ -6,6 +6,7 @@ use keswick_access::audit::AuditLogError;
 use keswick_access::authz::policy_set::PolicySetError;
 use keswick_api::ingress::tls::TlsError;
 use keswick_base::os::os_error;
+use keswick_base::os::support::NeedsUnix;
 use keswick_base::tasks::thread_counts::ThreadCountError;
 use keswick_base::text::redaction::{redact_keys, redact_urls};
 use keswick_config::ConfigError;
@@ -23,6 +24,9 @@ use keswick_telemetry::otlp::ExportSettingsError;
 /// Reason why a node can't start or can't reload its configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
+    /// The configuration needs a function that this system lacks.
+    #[error(transparent)]
+    NeedsUnix(#[from] NeedsUnix),
     /// The threads do not fit the limits of the process.
     #[error(transparent)]
     Threads(#[from] ThreadCountError),

@@ -30,7 +30,7 @@ const STORE: &str = "pkcs11";
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 const IV_BYTES: usize = 12;
-const TAG_BITS: u64 = 128;
+const TAG_BITS: std::ffi::c_ulong = 128;
 
 /// Digests of rejected PINs that are not recorded on disk. A rejected PIN is never sent again,
 /// because a few wrong PINs lock the token.

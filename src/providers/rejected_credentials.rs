@@ -5,12 +5,11 @@
 //! another digest, so they are sent immediately. The digest is short and is never logged, because a
 //! rejected PIN may be close to the right one.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use keswick_base::os::system;
 use keswick_base::text::printable::escape_for_display;
 use sha2::{Digest as _, Sha256};
 
@@ -98,10 +97,7 @@ impl CredentialRecord {
     }
 
     fn write(&self, directory: &Path, reason: &str) -> std::io::Result<()> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(directory)?;
+        system::create_private_directories(directory)?;
         std::fs::write(directory.join(&self.file_name), reason)
     }
 

@@ -22,13 +22,13 @@ pub(crate) mod prepared_takeover;
 mod version;
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use keswick_base::os::atomic_file::{self, parent_of, with_suffix};
+use keswick_base::os::system;
 use keswick_crypto::random;
 use keswick_state_machine::MinimumRelease;
 use keswick_state_machine::level::Level;
@@ -272,12 +272,11 @@ impl DataDir {
         // The file exists if a process was killed between creating and unlinking it.
         remove_if_exists(&path)?;
 
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)?;
+        let file = system::open_with_mode(
+            OpenOptions::new().read(true).write(true).create_new(true),
+            &path,
+            0o600,
+        )?;
         remove_if_exists(&path)?;
         Ok(file)
     }
@@ -337,7 +336,7 @@ pub(crate) fn create_directory(path: &Path) -> Result<(), DirError> {
         }
     }
 
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    let created = system::create_private_directories(path);
     created.map_err(to_dir_error("create directory", path))?;
 
     for directory in missing {
@@ -400,12 +399,11 @@ impl Drop for DirectoryLock {
 
 pub(crate) fn lock(path: &Path) -> Result<DirectoryLock, DirError> {
     let file = path.join(LOCK);
-    let opened = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(&file);
+    let opened = system::open_with_mode(
+        OpenOptions::new().write(true).create(true).truncate(false),
+        &file,
+        0o600,
+    );
     let opened = opened.map_err(to_dir_error("open", &file))?;
 
     match opened.try_lock() {

@@ -36,7 +36,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::os::free_space::free_bytes;
+use keswick_base::os::system;
 use keswick_base::tasks::published::Published;
 use keswick_state_machine::{MinimumRelease, State};
 use keswick_telemetry::metrics::StorageStats;
@@ -152,7 +152,7 @@ impl Storage {
         } = environment;
 
         // Refuse before anything is written: opening may rebuild the database.
-        if let Some(refusal) = keswick_base::os::system::CLUSTER_REFUSAL {
+        if let Some(refusal) = system::CLUSTER_REFUSAL {
             return Err(OpenError::UnsupportedSystem(refusal));
         }
 
@@ -469,14 +469,13 @@ impl StorageHandle {
     pub(crate) fn read_disk_stats(&self) -> Result<DiskStats, DbError> {
         self.disk.with_db("read the size of the database", |db| {
             let action = "read the size of the database";
-            let free = rustix::fs::statvfs(db.dir().path());
-            let free = free.map_err(|error| DbError::io(action)(error.into()))?;
+            let space = system::disk_space(db.dir().path()).map_err(DbError::io(action))?;
 
             Ok(DiskStats {
                 database_bytes: db.bytes().map_err(DbError::io(action))?,
                 snapshot_bytes: self.images.bytes(),
                 snapshot_written: self.images.newest_write_time(),
-                free_bytes: self.disk.free_bytes(free_bytes(&free)),
+                free_bytes: self.disk.free_bytes(space.free_bytes),
                 ..self.disk.figures().load()
             })
         })

@@ -86,7 +86,7 @@ impl AuditLogError {
                 | io::ErrorKind::NotConnected
                 | io::ErrorKind::HostUnreachable
                 | io::ErrorKind::TimedOut
-        ) || source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+        ) || source.raw_os_error() == Some(keswick_base::os::system::IO_ERROR)
     }
 }
 

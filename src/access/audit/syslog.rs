@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 use keswick_base::clock::Timestamp;
 use keswick_base::log_throttle::LogThrottle;
 use keswick_base::os::os_error;
+use keswick_base::os::system;
 use keswick_base::tasks::supervision::supervise;
 use keswick_crypto::tls::error_text::cause_text;
 use keswick_telemetry::audit::AuditMetrics;
-use rustix::io::Errno;
 
 use self::connection::{Connection, split_line};
 use super::error::AuditLogError;
@@ -221,7 +221,7 @@ impl SyslogSender {
             match self.send_some(&head, &mut rest) {
                 Ok(()) => self.succeeded(),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if error.raw_os_error() == Some(Errno::MSGSIZE.raw_os_error()) => {
+                Err(error) if error.raw_os_error() == Some(system::MESSAGE_SIZE_ERROR) => {
                     rest = split_line(rest).1;
                     self.report_oversized_line();
                 }

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use keswick_base::memory::{self, MemoryBudgets};
-use rustix::process::{Resource, getrlimit};
+use keswick_base::os::system;
 
 use super::memory::MemoryBudget;
 use crate::Api;
@@ -39,7 +39,7 @@ pub(super) struct ServerLimits {
 impl ServerLimits {
     /// Returns the limits for a server of `api` that has this number of worker threads.
     pub(super) fn new(api: &Api, workers: usize) -> Self {
-        let files = getrlimit(Resource::Nofile).current;
+        let files = system::open_files_limit();
         let limits = Self {
             requests: MemoryBudget::new(),
             sockets_per_worker: connections_per_worker(workers, files),

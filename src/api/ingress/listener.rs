@@ -46,7 +46,7 @@ const BACKLOG: i32 = 2048;
 /// Returns the OS error if the address can't be bound.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    socket.set_reuse_address(true)?;
+    socket.set_reuse_address(system::REUSES_ADDRESS)?;
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }

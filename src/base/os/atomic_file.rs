@@ -1,10 +1,11 @@
 //! Replaces the files that a server maintains itself. `output_file` writes those that a user names.
 //! All functions block.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+
+use super::system;
 
 /// Calls `write` with a new file at `temporary`, and renames that file to `path`. A fixed
 /// `temporary` ensures that crashes leave at most one file behind.
@@ -21,13 +22,11 @@ pub fn replace(
     mode: u32,
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(mode);
-    let mut file = match options.open(temporary) {
+    let mut file = match system::create_new(temporary, mode) {
         // Don't reuse a leftover, because it may be a symbolic link or readable by other users.
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             fs::remove_file(temporary)?;
-            options.open(temporary)?
+            system::create_new(temporary, mode)?
         }
         opened => opened?,
     };
@@ -55,7 +54,7 @@ pub fn parent_of(path: &Path) -> &Path {
 ///
 /// Fails if the directory can't be opened or synced.
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
-    super::system::sync_file(&File::open(directory)?)
+    system::sync_file(&system::open_directory(directory)?)
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
 //! File access for commands: reads with a size limit, and writes with restricted permissions.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
 use crate::os::output_file::{self, IfExists, OutputFile, PRIVATE, PUBLIC};
+use crate::os::system;
 use crate::secret::{SecretBytes, SecretString};
 use crate::text::misplaced_secret::{HIDDEN_PATH, looks_like_secret};
 
@@ -179,8 +179,7 @@ pub fn create_tree_of_bytes(
         return write_all_private(contents, false);
     };
 
-    let created = DirBuilder::new().mode(0o700).create(directory);
-    created.map_err(failed("mkdir", directory))?;
+    system::create_private_directory(directory).map_err(failed("mkdir", directory))?;
     sync_parent(directory)
         .and_then(|()| create_tree_of_bytes(rest, contents))
         .inspect_err(|_| {
@@ -252,10 +251,9 @@ pub fn digest(content: &[u8]) -> String {
 pub fn rewrite_all(contents: &[(&Path, &str)]) -> Result<(), FileError> {
     let mut files = Vec::new();
     for (path, content) in contents {
-        let old = fs::metadata(path).map_err(failed("open", path))?;
+        fs::metadata(path).map_err(failed("open", path))?;
         let file = prepare(path, content.as_bytes(), PRIVATE, IfExists::Replace)?;
-        fchown(file.as_file(), Some(old.uid()), Some(old.gid()))
-            .and_then(|()| file.as_file().set_permissions(old.permissions()))
+        system::copy_access(path, file.as_file())
             .map_err(failed("keep the owner and permissions of", path))?;
         files.push(file);
     }
@@ -335,7 +333,8 @@ pub fn sync_parent(path: &Path) -> Result<(), FileError> {
 pub fn is_same_file(one: &Path, other: &Path) -> bool {
     let entry = |path: &Path| {
         let path = std::path::absolute(output_file::replaceable_target(path).ok()?).ok()?;
-        Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
+        let name = system::comparable_name(path.file_name()?);
+        Some(path.parent()?.canonicalize().ok()?.join(name))
     };
     entry(one).is_some_and(|one| Some(one) == entry(other))
 }

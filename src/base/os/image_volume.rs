@@ -1,8 +1,9 @@
 //! Detects a directory of our container image on which no volume is mounted.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::{fs, io};
+
+use super::system;
 
 /// The image has the file `DIRECTORY.needs-volume` beside such a directory. A file inside it would
 /// be copied into new volumes.
@@ -18,7 +19,7 @@ const DATA_VOLUME: &str = "/var/lib/kes";
 /// Fails if the directory is part of the container's own file system.
 pub fn check_mounted(directory: &Path) -> io::Result<()> {
     let is_on_root = |path: &Path| {
-        let device = |path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+        let device = |path| system::device(&fs::metadata(path).ok()?);
         device(path) == device(Path::new("/"))
     };
 

@@ -2,8 +2,9 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _};
-use std::os::fd::AsFd as _;
 use std::path::Path;
+
+use super::system;
 
 /// Returns whether `path` stands for standard input.
 pub fn is_standard_input(path: &Path) -> bool {
@@ -14,13 +15,14 @@ pub fn is_standard_input(path: &Path) -> bool {
 ///
 /// # Errors
 ///
-/// Fails if the file can't be opened, or if standard input is a terminal.
+/// Fails if the file can't be opened, or if standard input is a terminal. On Windows, a pipe fails
+/// too.
 pub fn open(path: &Path) -> io::Result<File> {
     match io::stdin() {
         _ if !is_standard_input(path) => File::open(path),
         stdin if stdin.is_terminal() => Err(io::Error::other(
             "standard input is a terminal; redirect it from a file or a program",
         )),
-        stdin => stdin.as_fd().try_clone_to_owned().map(File::from),
+        _ => system::binary_input(),
     }
 }

@@ -18,6 +18,7 @@ use rustix::time::ClockId;
 use socket2::Socket;
 
 use super::process_stats::ProcessStats;
+pub use super::unix::*;
 
 /// Name of the system, as Go spells it.
 pub const NAME: &str = "linux";
@@ -34,7 +35,7 @@ pub const SWAP_REMEDY: &str = "allow locking with 'LimitMEMLOCK=infinity' (syste
                                memlock=-1' (Docker), or disable swap";
 
 /// Monotonic clock that keeps running while the machine is suspended.
-pub const BOOT_CLOCK: ClockId = ClockId::Boottime;
+pub(super) const BOOT_CLOCK: ClockId = ClockId::Boottime;
 
 /// The `nice` value of background threads.
 const BACKGROUND_NICENESS: i32 = 10;
@@ -109,7 +110,7 @@ fn lists_swap_area(swaps: &str) -> bool {
 
 /// Returns the value to which a process may raise its `limit` on open files, or `None` for no
 /// limit.
-pub fn open_files_max(limit: Rlimit) -> Option<u64> {
+pub(super) fn open_files_max(limit: Rlimit) -> Option<u64> {
     limit.maximum
 }
 
@@ -128,15 +129,16 @@ pub fn may_ignore_hangup() -> bool {
         .is_none_or(|mask| mask & 1 == 1)
 }
 
-/// Returns the processes that the calling thread has started, or `None` on a system that has no
-/// such list.
-pub fn children_of_thread() -> Option<Vec<Pid>> {
-    let children = std::fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
+/// Kills the processes that the calling thread has started. Returns `false` on a system that has no
+/// list of them.
+pub fn kill_children_of_thread() -> bool {
+    let children = read_or_empty(Path::new("/proc/thread-self/children"));
     let ids = children.split_whitespace();
-    Some(
-        ids.filter_map(|id| Pid::from_raw(id.parse().ok()?))
-            .collect(),
-    )
+    for child in ids.filter_map(|id| Pid::from_raw(id.parse().ok()?)) {
+        // Ignore the error: the process has just exited.
+        let _ = rustix::process::kill_process(child, rustix::process::Signal::KILL);
+    }
+    true
 }
 
 /// Makes a file or directory durable, which includes flushing the drive's cache.

@@ -13,11 +13,12 @@ use std::process::Command;
 
 use rustix::fs::{Stat, fcntl_fullfsync};
 use rustix::io::Errno;
-use rustix::process::{Pid, Rlimit, Signal};
+use rustix::process::Rlimit;
 use rustix::time::ClockId;
 use socket2::Socket;
 
 use super::process_stats::ProcessStats;
+pub use super::unix::*;
 
 /// Name of the system, as Go spells it.
 pub const NAME: &str = "darwin";
@@ -40,7 +41,7 @@ pub const SERVER_WARNING: Option<&str> = Some(
 pub const SWAP_REMEDY: &str = "only a server on Linux can lock its memory";
 
 /// Monotonic clock that keeps running during sleep, unlike the clock of `Instant`.
-pub const BOOT_CLOCK: ClockId = ClockId::Monotonic;
+pub(super) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
 /// Highest limit on open files that every version of macOS accepts (`OPEN_MAX`).
 const OPEN_FILES_MAX: u64 = 10_240;
@@ -63,7 +64,7 @@ pub fn has_swap() -> bool {
 
 /// Returns the value to which a process may raise its `limit` on open files, or `None` if it
 /// already has no limit. macOS may reject a higher value even if the hard limit allows it.
-pub fn open_files_max(limit: Rlimit) -> Option<u64> {
+pub(super) fn open_files_max(limit: Rlimit) -> Option<u64> {
     let accepted = limit.maximum.unwrap_or(u64::MAX).min(OPEN_FILES_MAX);
     limit.current.map(|current| current.max(accepted))
 }
@@ -80,12 +81,13 @@ pub fn may_ignore_hangup() -> bool {
         .args(["-c", "kill -s HUP $$"])
         .env_clear()
         .output();
-    !shell.is_ok_and(|shell| shell.status.signal() == Some(Signal::HUP.as_raw()))
+    let hangup = rustix::process::Signal::HUP.as_raw();
+    !shell.is_ok_and(|shell| shell.status.signal() == Some(hangup))
 }
 
-/// Returns `None`, because macOS doesn't list child processes by thread.
-pub fn children_of_thread() -> Option<Vec<Pid>> {
-    None
+/// Returns `false`, because macOS doesn't list child processes by thread.
+pub fn kill_children_of_thread() -> bool {
+    false
 }
 
 /// Makes a file or directory durable. A plain `fsync` would leave the data in the drive's cache.

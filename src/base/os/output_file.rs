@@ -1,15 +1,12 @@
 //! Writes a file whose path the user has chosen. The file appears only when it is complete, and it
 //! replaces nothing but a regular file. All functions block.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::io::Errno;
-
 use super::atomic_file::{parent_of, sync_directory};
+use super::system;
 
 /// Mode of a file that only its owner can read.
 pub const PRIVATE: u32 = 0o600;
@@ -52,16 +49,14 @@ impl OutputFile {
     /// directory.
     pub fn create(path: &Path, mode: u32, if_exists: IfExists) -> io::Result<Self> {
         let path = match if_exists {
-            IfExists::Fail if exists(path)? => return Err(Errno::EXIST.into()),
+            IfExists::Fail if exists(path)? => return Err(system::already_exists()),
             IfExists::Fail => path.to_owned(),
             IfExists::Replace => replaceable_target(path)?,
         };
 
         let temporary = temporary_sibling(&path);
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create_new(true).mode(mode);
         Ok(Self {
-            file: file.open(&temporary)?,
+            file: system::create_new(&temporary, mode)?,
             path,
             if_exists,
             temporary: Some(temporary),
@@ -105,7 +100,7 @@ impl OutputFile {
     /// Fails if the disk reports a failure, or if a file that must not be replaced has appeared.
     /// The final path is then unchanged.
     pub fn publish(mut self) -> io::Result<()> {
-        super::system::sync_file(&self.file)?;
+        system::sync_file(&self.file)?;
         if let Some(temporary) = &self.temporary {
             match self.if_exists {
                 IfExists::Fail => rename_without_replacing(temporary, &self.path)?,
@@ -166,17 +161,15 @@ pub fn existing_start(path: &Path, bytes: usize) -> io::Result<Vec<u8>> {
 ///
 /// Fails with [`ErrorKind::AlreadyExists`] if `to` exists.
 pub fn rename_without_replacing(from: &Path, to: &Path) -> io::Result<()> {
-    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        // Old kernels, network file systems and some containers reject the flag.
-        Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP | Errno::PERM) => {}
-        renamed => return Ok(renamed?),
+    if system::try_rename_without_replacing(from, to)? {
+        return Ok(());
     }
 
     match fs::hard_link(from, to) {
         Ok(()) => fs::remove_file(from),
         // This file system has no hard links either, so the check can't be atomic.
         Err(_) if !exists(to)? => fs::rename(from, to),
-        Err(_) => Err(Errno::EXIST.into()),
+        Err(_) => Err(system::already_exists()),
     }
 }
 
@@ -205,6 +198,7 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 ///
 /// Fails if that can't be determined.
 pub fn exists(path: &Path) -> io::Result<bool> {
+    system::check_file_name(path)?;
     match fs::symlink_metadata(path) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
@@ -228,6 +222,7 @@ fn is_regular_file(metadata: io::Result<fs::Metadata>) -> io::Result<bool> {
 ///
 /// Fails unless that path is a regular file or an unused name.
 pub fn replaceable_target(path: &Path) -> io::Result<PathBuf> {
+    system::check_file_name(path)?;
     // Let the kernel follow the links first, because it refuses links that other users have placed
     // in shared directories.
     is_regular_file(fs::metadata(path))?;
@@ -240,14 +235,14 @@ pub fn replaceable_target(path: &Path) -> io::Result<PathBuf> {
         target = target.with_file_name(fs::read_link(&target)?);
     }
 
-    Err(Errno::LOOP.into())
+    Err(io::Error::other("too many levels of symbolic links"))
 }
 
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, symlink};
 
-    use rustix::fs::{Mode, mkfifoat};
+    use rustix::fs::{CWD, Mode, mkfifoat};
 
     use super::*;
 

@@ -7,10 +7,9 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::num::NonZeroU64;
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use super::system;
+use super::system::{self, FileExt as _};
 
 /// Chunk size for comparing a file's cached content with the disk. It is far larger than a folio
 /// (an aligned block of the page cache), because the kernel evicts only whole folios.

@@ -1,13 +1,10 @@
 //! Notices that files have changed, so that renewed certificates are used without a signal.
 
 use std::fmt;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-/// Device, inode, size and change time of a file. Writing or replacing the file changes at least
-/// one of them.
-type FileVersion = (u64, u64, u64, i64, i64);
+use super::system::FileVersion;
 
 /// Files and directories, and their versions at the last check. Symbolic links are followed.
 #[derive(Clone)]
@@ -33,16 +30,7 @@ impl WatchedFiles {
 
 /// Returns the versions of the files at `paths`, and of the files in those that are directories.
 fn versions(paths: &[PathBuf]) -> Vec<Option<FileVersion>> {
-    let version = |path: &Path| {
-        let file = path.metadata().ok()?;
-        Some((
-            file.dev(),
-            file.ino(),
-            file.size(),
-            file.ctime(),
-            file.ctime_nsec(),
-        ))
-    };
+    let version = |path: &Path| Some(FileVersion::of(&path.metadata().ok()?));
 
     let mut versions = Vec::new();
     for path in paths {

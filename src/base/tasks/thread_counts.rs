@@ -2,8 +2,6 @@
 
 use std::num::NonZero;
 
-use rustix::process::{Resource, getrlimit};
-
 use crate::os::system;
 
 /// Variable that sets the number of HTTP workers.
@@ -102,10 +100,10 @@ impl ThreadCounts {
         };
         let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
         // The allocators reserve much more address space for a thread than it uses.
-        let by_address_space = limit(getrlimit(Resource::As).current) / 16;
+        let by_address_space = limit(system::address_space_limit()) / 16;
         let resources = Resources {
             processors: processors.min(wanted),
-            files: limit(getrlimit(Resource::Nofile).current),
+            files: limit(system::open_files_limit()),
             threads: limit(system::thread_limit()),
             memory: limit(system::memory_limit()).min(by_address_space),
         };

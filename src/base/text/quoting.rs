@@ -1,5 +1,47 @@
 //! Quotes text for messages, shells and generated files.
 
+/// A kind of shell for which commands are printed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Shell {
+    /// `sh`, bash and zsh.
+    Posix,
+    /// PowerShell, from version 5.1 on.
+    PowerShell,
+}
+
+impl Shell {
+    /// Quotes `text` as an argument, if it needs that.
+    pub fn word(self, text: &str) -> String {
+        // PowerShell reads a word that starts with a digit as a number, such as `1kb`.
+        let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic())
+            && text
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || r"/\._-:".contains(c));
+        match self {
+            Self::Posix => shell_word(text),
+            Self::PowerShell if is_plain => text.to_owned(),
+            Self::PowerShell => powershell_string(text),
+        }
+    }
+
+    /// Returns the character that continues a command on the next line.
+    pub fn continuation(self) -> char {
+        match self {
+            Self::Posix => '\\',
+            Self::PowerShell => '`',
+        }
+    }
+}
+
+/// Quotes `text` for PowerShell, in which typographic quotes also end a string.
+pub fn powershell_string(text: &str) -> String {
+    let is_quote = |c| matches!(c, '\'' | '\u{2018}'..='\u{201b}');
+    let doubled = text
+        .chars()
+        .flat_map(|c| [Some(c), is_quote(c).then_some(c)]);
+    format!("'{}'", String::from_iter(doubled.flatten()))
+}
+
 /// Quotes `text` for a POSIX shell, if it needs that.
 pub fn shell_word(text: &str) -> String {
     match text
@@ -34,6 +76,19 @@ pub fn quote(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn powershell_gets_each_word_as_text() {
+        for (text, expected) in [
+            (r"C:\keys\a.crt", r"C:\keys\a.crt"),
+            ("1kb", "'1kb'"),
+            ("a,b $c", "'a,b $c'"),
+            ("it's Jo\u{2019}s", "'it''s Jo\u{2019}\u{2019}s'"),
+            ("", "''"),
+        ] {
+            assert_eq!(Shell::PowerShell.word(text), expected);
+        }
+    }
 
     #[test]
     fn quotes_as_go_does() {

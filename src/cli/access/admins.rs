@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use keswick_base::os::files;
+use keswick_base::os::support::require_unix;
 use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_for_display;
-use keswick_base::text::quoting::{quote, shell_word};
+use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_deployment::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE};
 use keswick_deployment::environment_file::with_optional_key;
@@ -14,7 +15,8 @@ use serde_json::json;
 
 use super::args::GrantArgs;
 use super::client_kind::ClientKind;
-use super::credentials::Credentials;
+use super::credentials::{Credentials, Written};
+use super::grant::indented;
 use super::list;
 use super::preset::Preset;
 use super::trust::Servers;
@@ -42,6 +44,10 @@ fn update_admin_environment() {
     let Ok(Some(cluster)) = loaded_directory::find(None) else {
         return;
     };
+    if require_unix(loaded_directory::CHANGE).is_err() {
+        return;
+    }
+
     let path = cluster.join(ADMIN_ENVIRONMENT);
     let Ok(old) = files::read_text(&path) else {
         return;
@@ -102,7 +108,8 @@ pub(super) async fn grant(
             added => added.or_failure(&context)?,
         },
     }
-    let changes = credentials.write(name, ClientKind::Application, None, &servers, args)?;
+    let Written { changes, loading } =
+        credentials.write(name, ClientKind::Application, None, &servers, args)?;
     update_admin_environment();
 
     let shown = directory.to_string_lossy();
@@ -119,10 +126,10 @@ pub(super) async fn grant(
 
     Output::detect().print(&format!(
         "Identity {identity} is the admin {}.\n{}Only that person should keep these credentials. \
-         Load them with:\n\n    . {}\n",
+         Load them with:\n\n{}",
         quote(name),
         String::from_iter(changes.iter().map(|change| format!("    {change}\n"))),
-        shell_word(&directory.join("env").to_string_lossy())
+        indented(&loading)
     ))
 }
 

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::files::{self, replace_or_create};
+use keswick_base::os::system;
 use keswick_base::secret::SecretString;
-use keswick_base::text::quoting::shell_word;
+use keswick_base::text::quoting::{Shell, shell_word};
 use keswick_base::text::user_input;
 use keswick_crypto::api_key::ApiKey;
 use keswick_deployment::api_key_file::read_api_key;
@@ -19,16 +20,25 @@ use super::client_kind::ClientKind;
 use super::sidecar::{self, Sidecar};
 use super::trust::Servers;
 use super::variable_files::{
-    DIRECTORY_VARIABLE, ENDPOINTS_VARIABLE, SERVICE_FILE, Settings, VariableFiles, warn_of,
+    DIRECTORY_VARIABLE, ENDPOINTS_VARIABLE, SERVICE_FILE, SHELL_FILE, Settings, VariableFiles,
+    warn_of,
 };
 use crate::failure::Failure;
 use crate::identity::{IdentityError, api_key_line, key_pair};
 use crate::server::args::SIDECAR_CONFIG;
-use crate::terminal::output::print_labeled_error;
+use crate::terminal::output::{print_labeled_error, print_note};
 
 const API_KEY_FILE: &str = "apikey";
 
 const TRUST_ORIGIN: &str = "they are those of KES_CA_FILE, or else those of the system";
+
+/// The result of writing the files of an identity.
+pub(super) struct Written {
+    /// How the files differ from the former or inherited ones.
+    pub(super) changes: Vec<String>,
+    /// Commands that load the credentials into the user's shell.
+    pub(super) loading: Vec<String>,
+}
 
 /// An application's API key, and the directory for its files.
 pub(super) struct Credentials {
@@ -72,7 +82,7 @@ impl Credentials {
         };
 
         let variables = VariableFiles::read(&directory, false)?;
-        Ok(Self {
+        let credentials = Self {
             key,
             is_new,
             sidecar: Sidecar::wanted(&directory, args)?,
@@ -82,7 +92,28 @@ impl Credentials {
             inherited_from: None,
             directory,
             directory_text,
-        })
+        };
+        credentials.check_service_paths().map(|()| credentials)
+    }
+
+    /// Returns whether `service.env` would get paths that only Windows understands.
+    fn has_windows_paths(&self) -> bool {
+        !system::IS_UNIX && self.service_directory.is_none()
+    }
+
+    /// Refuses to write paths of Windows for a service that is known to run on Linux.
+    fn check_service_paths(&self) -> Result<(), Failure> {
+        let ca_file = self.variables.service.ca_file();
+        let is_on_linux =
+            self.sidecar.is_some() || ca_file.is_some_and(|path| path.starts_with('/'));
+        match is_on_linux && self.has_windows_paths() {
+            true => Err(Failure::Refused(
+                "these files are for Linux, and would get paths of Windows; name their directory \
+                 on the service's hosts with '--service-dir'"
+                    .to_owned(),
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Gives a new identity the settings of the identity in `first`, if that has any.
@@ -102,12 +133,11 @@ impl Credentials {
         self.endpoints = endpoints(first, &variables.service, args)?;
         self.variables = variables;
         self.inherited_from = Some(first.to_owned());
-        Ok(())
+        self.check_service_paths()
     }
 
     /// Creates the files of the identity that are missing, and replaces the files that describe the
-    /// `servers`. Only a client that may be MinIO has a `default_key`. Returns how the files differ
-    /// from the former or inherited ones.
+    /// `servers`. Only a client that may be MinIO has a `default_key`.
     pub(super) fn write(
         &self,
         application: &str,
@@ -115,7 +145,7 @@ impl Credentials {
         default_key: Option<&str>,
         servers: &Servers,
         args: &GrantArgs,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Written, Failure> {
         let urls = match self.endpoints.is_empty() {
             true => &servers.urls,
             false => &self.endpoints,
@@ -161,7 +191,19 @@ impl Credentials {
         if args.no_sidecar && sidecar::remove(&self.directory)? {
             changes.push("removed the sidecar; stop it after the application's restart".to_owned());
         }
-        Ok(changes)
+
+        if self.is_new && self.has_windows_paths() {
+            print_note("for a service on Linux, repeat this command with '--service-dir'");
+        }
+
+        let loading = match system::SHELL {
+            Shell::Posix => {
+                let path = self.directory.join(SHELL_FILE);
+                vec![format!(". {}", shell_word(&path.to_string_lossy()))]
+            }
+            Shell::PowerShell => file.for_powershell(),
+        };
+        Ok(Written { changes, loading })
     }
 
     /// Creates the directory and the missing files of the identity. Returns whether any was
@@ -287,7 +329,7 @@ impl Credentials {
 pub(super) fn parse_service_directory(text: &str) -> Result<String, &'static str> {
     match text.starts_with('/') && shell_word(text) == text {
         true => Ok(text.to_owned()),
-        false => Err("must be an absolute path of letters, digits and '/._-'"),
+        false => Err("must be an absolute path on Linux, of letters, digits and '/._-'"),
     }
 }
 

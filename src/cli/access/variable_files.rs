@@ -173,12 +173,14 @@ impl VariableFiles {
         generated: &[&str],
     ) -> WrittenEnvironment {
         let file = &settings.file;
-        let directory = Path::new(settings.service_directory.unwrap_or(file.directory));
+        // The service's system may differ from this one, and every system accepts slashes.
+        let directory = settings.service_directory.unwrap_or(file.directory);
+        let directory = directory.trim_end_matches('/');
         let word = |text: &str| SecretString::new(shell_word(text));
         let literal = |value| match value {
             Value::Text(text) => Some(word(&text)),
             Value::DefaultKey(name) => Some(word(name)),
-            Value::File(name) => Some(word(&directory.join(name).to_string_lossy())),
+            Value::File(name) => Some(word(&format!("{directory}/{name}"))),
             Value::ApiKey => Some(settings.api_key.to_text()),
             Value::Unset => None,
         };

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::support::require_unix;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_deployment::DeploymentError;
@@ -61,7 +62,10 @@ impl OwnDirectory {
         }
 
         match cluster {
-            Ok(RunningCluster { status, .. }) => Ok(Some(Self { path, status })),
+            Ok(RunningCluster { status, .. }) => {
+                require_unix(loaded_directory::CHANGE)?;
+                Ok(Some(Self { path, status }))
+            }
             Err(reason) if given.is_some() => Err(Failure::UnknownCluster(reason)),
             Err(UnknownCluster::Other) => Ok(None),
             Err(reason) => {

@@ -27,6 +27,7 @@ use keswick_wire::cluster::JoinRequest;
 use serde_json::json;
 
 use self::members::{MemberRemovalArgs, OwnDirectory, remove, warn_about_voters};
+use self::site::args::SiteCommand;
 use super::args::DiagnoseArgs;
 use super::args::positional::Arguments;
 use super::connect;
@@ -36,7 +37,7 @@ use super::init::{add_node, save_id};
 use super::terminal::output::{Output, print_note, report_change};
 use super::terminal::progress::with_progress;
 use super::terminal::watch::watch;
-use super::{block_on, deploy, diagnose};
+use super::{block_on, deploy, diagnose, loaded_directory};
 use args::{
     ClusterCommand, EssentialKeyCommand, JoinArgs, JoinSecretCommand, JoinSecretNewArgs,
     MigrateCommand, RecoverArgs, RestoreArgs, RootKeyCombineArgs, RootKeyCommand, RootKeyNewArgs,
@@ -79,6 +80,28 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
                 _ => block_on(command),
             }
         }
+    }
+}
+
+/// Names the function that `command` needs and that Windows lacks, or returns `None` if the command
+/// runs everywhere.
+pub(crate) fn unix_function(command: &ClusterCommand) -> Option<&'static str> {
+    match Plan::from_command(command).ok()? {
+        Plan::NewRootKey(_)
+        | Plan::WrapRootKeys(_)
+        | Plan::SplitRootKey(_)
+        | Plan::CombineShares(_) => Some("writing root keys or key shares"),
+        Plan::Recover(_)
+        | Plan::Site(SiteCommand::TakeOver(_) | SiteCommand::Rejoin(_))
+        | Plan::Ask(_, Request::Reset(..)) => Some("a node's data directory"),
+        Plan::Add(_) | Plan::SaveId(_) | Plan::DeployStep(_) => Some(loaded_directory::CHANGE),
+        Plan::Unseal(_)
+        | Plan::NewJoinSecret(_)
+        | Plan::Site(SiteCommand::Switch(_) | SiteCommand::EndTakeover(_))
+        | Plan::ShowSnapshot(_)
+        | Plan::ListSnapshots(_)
+        | Plan::Diagnose(_)
+        | Plan::Ask(..) => None,
     }
 }
 
@@ -131,7 +154,7 @@ enum Plan<'a> {
     /// Inspects or recovers the data of a stopped node on this host.
     Recover(&'a RecoverArgs),
     /// Moves the voters to another site, or handles the loss and the return of a site.
-    Site(&'a site::args::SiteCommand),
+    Site(&'a SiteCommand),
     /// Lists the content of a snapshot file on this host.
     ShowSnapshot(&'a SnapshotShowArgs),
     /// Lists the scheduled snapshots of all members.

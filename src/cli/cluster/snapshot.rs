@@ -4,6 +4,7 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 use std::time::Instant;
 
+use keswick_base::os::system;
 use keswick_base::stored_name::StoredName;
 use keswick_client::{Client, SavedSnapshot};
 use keswick_cluster::MergeConflict;
@@ -87,6 +88,8 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
         let problem = "a snapshot is binary data: redirect standard output to a file or a program";
         return Err(Failure::Refused(problem.to_owned()));
     }
+
+    system::binary_output().map_err(Failure::Output)?;
 
     let saved = with_progress("Saving the snapshot", client, client.print_snapshot()).await;
     print_warnings(&saved.or_failure(SAVE_CONTEXT)?);

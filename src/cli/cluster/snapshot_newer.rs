@@ -3,7 +3,6 @@
 //! that is still running.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -108,12 +107,10 @@ async fn time_of(path: &Path, object: Option<&BucketPath>) -> Option<i64> {
     ) {
         (Some(time), _) => Some(time),
         (None, Some(object)) => object.modified().await,
-        (None, None) => Some(
-            path.metadata()
-                .ok()
-                .filter(std::fs::Metadata::is_file)?
-                .mtime(),
-        ),
+        (None, None) => {
+            let file = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
+            Some(Timestamp::from(file.modified().ok()?).seconds)
+        }
     }
 }
 

@@ -6,13 +6,12 @@
 //! endpoint with the server's port. An attacker who can write to this directory could also replace
 //! the client.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use keswick_base::os::files;
+use keswick_base::os::{files, system};
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::pem;
@@ -25,10 +24,7 @@ use rustls_pki_types::CertificateDer;
 /// Fails if the directory is not private to this user, or if the file cannot be written.
 pub(crate) fn store(port: u16, certificate: &CertificateDer<'_>) -> io::Result<PathBuf> {
     let directory = directory();
-    match DirBuilder::new().mode(0o700).create(&directory) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        _ => {}
-    }
+    system::create_private_directories(&directory)?;
     store_in(&directory, port, certificate)
 }
 
@@ -67,10 +63,7 @@ pub(crate) fn has_used_development_key() -> bool {
 fn directory() -> PathBuf {
     match std::env::var_os("XDG_RUNTIME_DIR").filter(|path| Path::new(path).is_absolute()) {
         Some(runtime) => Path::new(&runtime).join("kes"),
-        None => {
-            let user = rustix::process::geteuid().as_raw();
-            std::env::temp_dir().join(format!("kes-{user}"))
-        }
+        None => system::user_directory(),
     }
 }
 
@@ -94,9 +87,7 @@ fn load_from(directory: &Path, port: u16) -> Option<CertificateDer<'static>> {
 
 /// Checks that `directory` belongs to this user and is not accessible to other users.
 fn check_private_directory(directory: &Path) -> io::Result<()> {
-    let metadata = fs::symlink_metadata(directory)?;
-    let ours = metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw();
-    if ours && metadata.mode() & 0o077 == 0 {
+    if system::is_private_directory(directory)? {
         return Ok(());
     }
 

@@ -3,8 +3,6 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal as _, Read, Write};
-use std::os::fd::AsFd as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -143,10 +141,11 @@ pub(super) async fn run(
 
     let writer = match &output {
         Some(output) => output.as_file().try_clone(),
-        None => io::stdout().as_fd().try_clone_to_owned().map(File::from),
+        None => system::binary_output(),
     };
     let writer = writer.map_err(write_failure)?;
-    if is_same_regular_file(&input.file, &writer).map_err(write_failure)? {
+    // A terminal or a socket can safely be input and output.
+    if system::is_same_regular_file(&input.file, &writer).map_err(write_failure)? {
         return Err(Failure::Refused(format!(
             "the output is redirected to the input file ({}). With '>', the shell has already \
              emptied that file. To replace a file, use '--force --out FILE'",
@@ -203,14 +202,6 @@ pub(super) async fn run(
         Err(StreamError::Write(error)) => Err(write_failure(error)),
         Err(StreamError::Read(error)) => Err(failed("read", &name)(error).into()),
     }
-}
-
-/// Returns whether both handles refer to one regular file. A terminal or a socket can safely be
-/// input and output.
-fn is_same_regular_file(one: &File, other: &File) -> io::Result<bool> {
-    let one = one.metadata()?;
-    let other = other.metadata()?;
-    Ok(one.is_file() && (one.dev(), one.ino()) == (other.dev(), other.ino()))
 }
 
 /// Calls `write`, and makes `file` durable. A second thread already syncs during the call, so that

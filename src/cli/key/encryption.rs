@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
-use keswick_base::os::files;
+use keswick_base::os::{files, input_file, system};
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::quoting::quote;
 use keswick_base::text::{base64, decoding};
@@ -118,6 +118,9 @@ pub(super) fn message(
 ) -> Result<SecretBytes, Failure> {
     if let Some(file) = &input.file {
         arguments.finish()?;
+        if input_file::is_standard_input(file) {
+            system::binary_input().map_err(files::failed("open", Path::new("standard input")))?;
+        }
         return Ok(files::read_input(file)?);
     }
 

@@ -32,6 +32,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use keswick_base::name::{KeyName, has_dots};
+use keswick_base::os::signals::{Signal, SignalKind};
 use keswick_base::secret::SecretBytes;
 use keswick_config::{self as config, ConfigError};
 use keswick_crypto::key_version::KeyVersion;
@@ -39,12 +40,12 @@ use keswick_keystore::comparison::{KeyComparison, find_keys, is_written_value, l
 use keswick_keystore::migration::{check_in_use, mark_complete, mark_incomplete};
 use keswick_keystore::quota::QuotaWaiter;
 use keswick_keystore::{KeyStore, StoreError};
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::report::{MigrationCounts, add_one, progress, summary, summary_json};
 use super::args::MigrateArgs;
 use super::failure::Failure;
 use super::glob::{BadPattern, Glob};
+use super::signals::listening_failed;
 use super::terminal::output::Output;
 use crate::terminal::output::print_note;
 
@@ -272,10 +273,7 @@ impl Migration<'_> {
         shows_progress: bool,
     ) -> Result<(), Failure> {
         let mut copying = std::pin::pin!(self.run());
-        let mut interrupts = signal(SignalKind::interrupt()).map_err(|source| Failure::System {
-            what: "failed to listen for Ctrl-C",
-            source,
-        })?;
+        let mut interrupts = Signal::listen(SignalKind::Interrupt).map_err(listening_failed)?;
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         ticks.tick().await; // The first tick completes immediately.
 
@@ -284,7 +282,7 @@ impl Migration<'_> {
             tokio::select! {
                 biased;
                 result = &mut copying => break result,
-                _ = interrupts.recv() => self.stopping.set(true),
+                () = interrupts.recv() => self.stopping.set(true),
                 _ = ticks.tick(), if shows_progress => {
                     output.print(&progress(output, &self.counts))?;
                     shown = true;

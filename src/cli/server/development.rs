@@ -4,6 +4,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use keswick_api::Reloader;
+use keswick_base::os::output_file::PRIVATE;
+use keswick_base::os::system;
 use keswick_crypto::api_key::ApiKey;
 use keswick_node::{
     DEFAULT_ADDRESS, DevCredentials, Node, NodeError, PreparedConfig, Telemetry, listen_address,
@@ -71,18 +73,12 @@ pub(super) async fn start_development(
 
 /// Writes the API key to a file that only this user can read, for use in scripts.
 fn write_private(path: &Path, api_key: &ApiKey) -> std::io::Result<()> {
-    use std::os::unix::fs::OpenOptionsExt as _;
-
     // Never write into an existing file: it may be a symlink or belong to another user.
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
 
-    let mut file = std::fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+    let mut file = system::create_new(path, PRIVATE)?;
     file.write_all(api_key.to_text().expose().as_bytes())
 }

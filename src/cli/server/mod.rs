@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use keswick_base::limits::SHUTDOWN_GRACE;
+use keswick_base::os::signals::StopSignals;
+use keswick_base::os::system;
 use keswick_base::tasks::supervision;
 use keswick_node::{
     DEFAULT_ADDRESS, EnabledProtections, FatalFailure, Node, NodeError, PreparedConfig, harden,
@@ -25,7 +27,7 @@ use self::banner::{Banner, banner_addresses};
 use self::console::{OutputStreams, print_exit_reason, start_telemetry};
 use self::development::start_development;
 use self::reload::ReloadTriggers;
-use self::signals::StopSignals;
+use self::signals::listen_for_stop;
 use super::args::ServerArgs;
 
 /// Exit code used when an actor dies or a background task panics. MinIO KES doesn't use this code,
@@ -112,7 +114,7 @@ enum StopReason {
 
 async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopReason, NodeError> {
     let (telemetry, consoles) = start_telemetry()?;
-    let mut signals = StopSignals::listen()?;
+    let mut signals = listen_for_stop()?;
     let (reloader, mut reloads) = ReloadTriggers::listen(args.dev)?;
     let mut banner = Banner::new(hardening);
 
@@ -173,7 +175,9 @@ fn cache_directory() -> Option<PathBuf> {
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
     };
-    let of_user = || variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
+    let of_user = || {
+        variable("XDG_CACHE_HOME").or_else(|| Some(variable(system::HOME_VARIABLE)?.join(".cache")))
+    };
     variable("CACHE_DIRECTORY").or_else(|| Some(of_user()?.join("kes")))
 }
 
@@ -197,7 +201,7 @@ async fn handle_signals(
     }
 
     consoles.print("\n=> Stopping server... ");
-    let mut again = StopSignals::listen()?;
+    let mut again = listen_for_stop()?;
     tokio::select! {
         () = node.shut_down() => {}
         // A second signal during shutdown stops the server immediately.

@@ -6,17 +6,17 @@ use std::future::pending;
 use std::path::Path;
 
 use keswick_api::{ReloadCaller, ReloadRequests, Reloader};
+use keswick_base::os::signals::Signal;
 use keswick_base::tasks::task;
 use keswick_base::text::redaction::redact_keys;
 use keswick_node::{AppliedReload, Node, NodeError, PreparedConfig, ReloadOutcome};
 use keswick_providers::rejected_credentials;
 use keswick_wire::reload::{ReloadReport, ReloadResult};
 use tokio::runtime::Handle;
-use tokio::signal::unix::{Signal, SignalKind};
 
 use super::banner::Banner;
 use super::console::OutputStreams;
-use super::signals::listen_for;
+use super::signals::listen_for_reload;
 
 /// The events that start a reload.
 pub(super) struct ReloadTriggers {
@@ -34,10 +34,7 @@ impl ReloadTriggers {
             (Reloader::WithoutFile, None)
         } else {
             let (reloader, requests) = Reloader::channel();
-            (
-                reloader,
-                Some((listen_for(SignalKind::hangup())?, requests)),
-            )
+            (reloader, Some((listen_for_reload()?, requests)))
         };
 
         Ok((
@@ -83,7 +80,7 @@ impl ReloadTriggers {
             let mut waiting = Vec::new();
             let limit = requests.max_capacity();
             let trigger = tokio::select! {
-                _ = hangup.recv() => SIGNAL,
+                () = hangup.recv() => SIGNAL,
                 1.. = requests.recv_many(&mut waiting, limit) => "API request",
             };
 

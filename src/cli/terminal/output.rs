@@ -5,6 +5,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use keswick_base::os::system;
 use keswick_base::text::printable::{
     escape_for_display, escape_json_for_display, escape_lines_for_display,
 };
@@ -193,7 +194,7 @@ impl Output {
         Self {
             terminal: stdout || io::stderr().is_terminal(),
             palette: ColorSupport::detect(&|name| std::env::var(name).ok(), stdout),
-            width: super::width::of_standard_output(),
+            width: system::terminal_columns(),
         }
     }
 
@@ -290,15 +291,17 @@ impl Output {
     ///
     /// [`Failure::Output`] if the write fails, for example on a closed pipe or a full disk.
     pub(crate) fn print(&self, text: &str) -> Result<(), Failure> {
-        self.print_bytes(text.as_bytes())
-    }
-
-    /// Writes `bytes` unchanged, like [`Self::print`].
-    pub(crate) fn print_bytes(&self, bytes: &[u8]) -> Result<(), Failure> {
         let mut stdout = io::stdout().lock();
         stdout
-            .write_all(bytes)
+            .write_all(text.as_bytes())
             .and_then(|()| stdout.flush())
+            .map_err(Failure::Output)
+    }
+
+    /// Writes `bytes` unchanged, like [`Self::print`]. Fails where a shell may change them.
+    pub(crate) fn print_bytes(&self, bytes: &[u8]) -> Result<(), Failure> {
+        system::binary_output()
+            .and_then(|mut stdout| stdout.write_all(bytes))
             .map_err(Failure::Output)
     }
 

@@ -3,10 +3,10 @@
 //! The prompt uses standard error, because standard input may carry data and standard output may be
 //! captured. A password is never read from a pipe.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 
+use keswick_base::os::system::HiddenInput;
 use keswick_base::secret::SecretString;
-use rustix::termios::{self, InputModes, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
 use zeroize::Zeroizing;
 
 /// Maximum password length in bytes. Matches a terminal's line length limit.
@@ -23,58 +23,22 @@ pub(crate) fn prompt_for_secret(prompt: &str) -> io::Result<SecretString> {
     stderr.write_all(prompt.as_bytes())?;
     stderr.flush()?;
 
-    let quiet = NoEchoGuard::start().map_err(io_error)?;
-    let password = read_line();
-    drop(quiet);
+    let password = read_line(HiddenInput::start()?);
 
     stderr.write_all(b"\n")?;
     password
 }
 
-/// Guard that disables echo and line buffering of the terminal until it is dropped.
-///
-/// It also disables the keys that send signals. Otherwise Ctrl-C would leave the shell without
-/// echo.
-struct NoEchoGuard(Termios);
-
-impl NoEchoGuard {
-    fn start() -> rustix::io::Result<Self> {
-        let before = termios::tcgetattr(io::stderr())?;
-        let mut quiet = before.clone();
-        let off = LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG | LocalModes::IEXTEN;
-        quiet.local_modes.remove(off);
-        quiet.input_modes.insert(InputModes::ICRNL);
-        quiet.special_codes[SpecialCodeIndex::VMIN] = 1;
-        quiet.special_codes[SpecialCodeIndex::VTIME] = 0;
-
-        termios::tcsetattr(io::stderr(), OptionalActions::Now, &quiet)?;
-        Ok(Self(before))
-    }
-}
-
-impl Drop for NoEchoGuard {
-    fn drop(&mut self) {
-        // Ignore the error: if the terminal was closed, there is nothing to restore.
-        let _ = termios::tcsetattr(io::stderr(), OptionalActions::Now, &self.0);
-    }
-}
-
-/// Reads a line from the terminal that standard error is connected to.
-fn read_line() -> io::Result<SecretString> {
+/// Reads a line from `terminal`.
+fn read_line(mut terminal: impl Read) -> io::Result<SecretString> {
     let mut line = PasswordBuffer::new();
     let mut byte = Zeroizing::new([0u8; 1]);
-    loop {
-        match rustix::io::read(io::stderr(), byte.as_mut_slice()) {
-            Ok(0) => return line.finish(),
-            Ok(_) => {
-                if let Some(password) = line.handle_byte(byte[0]) {
-                    return password;
-                }
-            }
-            Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(io_error(error)),
+    while terminal.read(byte.as_mut_slice())? > 0 {
+        if let Some(password) = line.handle_byte(byte[0]) {
+            return password;
         }
     }
+    line.finish()
 }
 
 /// Edit buffer for the password being typed.
@@ -97,7 +61,7 @@ impl PasswordBuffer {
         const DELETE: u8 = 0x7f;
 
         match byte {
-            b'\n' | CTRL_D => return Some(self.finish()),
+            b'\n' | b'\r' | CTRL_D => return Some(self.finish()),
             CTRL_C => return Some(Err(io::Error::other("interrupted"))),
             CTRL_U => self.0.clear(),
             // Remove a whole UTF-8 character: its continuation bytes and its first byte.
@@ -115,14 +79,6 @@ impl PasswordBuffer {
             Ok(text) => Ok(SecretString::new(text.to_owned())),
             Err(_) => Err(io::Error::other("password is not UTF-8")),
         }
-    }
-}
-
-/// Converts an errno to an I/O error. For compatibility, a missing terminal gets a fixed message.
-fn io_error(error: rustix::io::Errno) -> io::Error {
-    match error {
-        rustix::io::Errno::NOTTY => io::Error::other("inappropriate ioctl for device"),
-        error => error.into(),
     }
 }
 

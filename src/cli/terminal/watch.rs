@@ -6,10 +6,11 @@ use std::future::Future;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use tokio::signal::unix::{SignalKind, signal};
+use keswick_base::os::signals::StopSignals;
 
 use super::output::Output;
 use crate::failure::Failure;
+use crate::signals::listening_failed;
 
 /// Switches to the alternate screen, hides the cursor and disables line wrapping.
 const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l\x1b[H\x1b[2J";
@@ -29,10 +30,7 @@ pub(crate) async fn watch<F: Future<Output = String>>(
     output: &Output,
     frame: impl Fn() -> F,
 ) -> Result<(), Failure> {
-    let mut terminate = signal(SignalKind::terminate()).map_err(|source| Failure::System {
-        what: "failed to listen for signals",
-        source,
-    })?;
+    let mut signals = StopSignals::listen().map_err(listening_failed)?;
 
     let mut screen = Screen::enter(output)?;
     let showing = async {
@@ -45,8 +43,7 @@ pub(crate) async fn watch<F: Future<Output = String>>(
 
     tokio::select! {
         result = showing => result,
-        _ = tokio::signal::ctrl_c() => Ok(()),
-        _ = terminate.recv() => Ok(()),
+        () = signals.stop() => Ok(()),
     }
 }
 

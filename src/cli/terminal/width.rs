@@ -1,17 +1,12 @@
 //! Fits help texts and tables into the width of a terminal. No word is ever cut.
 
+use keswick_base::os::system;
 use keswick_base::text::printable::escape_for_display;
 
 use super::output::Output;
 
 /// Indentation of the fields of a record, and of the rest of a continued command.
 const INDENT: usize = 4;
-
-/// Returns the number of columns of standard output, or `None` if it is no terminal of known size.
-pub(super) fn of_standard_output() -> Option<usize> {
-    let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok()?;
-    (size.ws_col > 0).then_some(size.ws_col.into())
-}
 
 /// Returns the number of columns that `line` takes, without its color codes.
 fn columns(line: &str) -> usize {
@@ -133,7 +128,7 @@ impl Output {
                 indent + INDENT,
                 width.saturating_sub(2),
             );
-            return lines.join(" \\\n") + "\n";
+            return lines.join(&format!(" {}\n", system::SHELL.continuation())) + "\n";
         }
 
         // Two spaces separate a command or a flag from its description.

@@ -5,8 +5,8 @@ use rustix::fd::BorrowedFd;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, openat, statat, unlinkat};
 use rustix::io::Errno;
 
+use super::KEY_FILES_TRIED_MAX;
 use super::stale::temporary_name;
-use crate::limits::KEY_FILES_TRIED_MAX;
 
 /// Returns whether file names in `directory` are case-insensitive.
 ///

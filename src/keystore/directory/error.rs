@@ -3,14 +3,17 @@
 use std::io;
 use std::path::PathBuf;
 
+use keswick_base::os::support::NeedsUnix;
 use keswick_crypto::random;
-use rustix::io::Errno;
 
 use crate::limits::STORED_VALUE_BYTES_MAX;
 
 /// Error from opening a file keystore.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
+    /// File keystores are not available on this system.
+    #[error(transparent)]
+    NeedsUnix(#[from] NeedsUnix),
     /// The path exists but is not a directory.
     #[error("{store}: '{}' is not a directory", path.display())]
     NotADirectory {
@@ -152,7 +155,7 @@ pub(crate) enum FileError {
     /// An fsync of the directory failed, so a power failure could undo the latest changes. The
     /// error is permanent, see [`super::sync::DirectorySyncer`].
     #[error("failed to sync directory '{}': {source}", path.display())]
-    NotSynced { path: PathBuf, source: Errno },
+    NotSynced { path: PathBuf, source: io::Error },
     /// The file system doesn't support fsync on directories, so changes would not be durable.
     #[error(
         "the file system of '{}' cannot sync directories: changes would not be durable",

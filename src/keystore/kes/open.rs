@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use keswick_base::identity::Identity;
 use keswick_base::os::os_error;
+use keswick_base::os::system;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::tls::{certificate, pem};
 use keswick_http_client::tls::Credentials;
 use keswick_http_client::{
     ClientSettings, HttpClient, REMOTE_REQUESTS_MAX, RemoteError, Roots, SetUpError, TlsOptions,
 };
-use rustix::process::{Resource, getrlimit};
 use zeroize::Zeroizing;
 
 use super::endpoints::{FAIL_BACK_INTERVAL, is_ready};
@@ -178,7 +178,7 @@ impl KesAuthMethod {
 /// Returns the limit for concurrent requests. Each one needs a connection, so they get at most a
 /// quarter of the open files.
 fn requests_max() -> usize {
-    let files = getrlimit(Resource::Nofile).current;
+    let files = system::open_files_limit();
     let files = files.and_then(|files| usize::try_from(files).ok());
     (files.unwrap_or(usize::MAX) / 4).clamp(REMOTE_REQUESTS_MAX, CENTRAL_REQUESTS_MAX)
 }

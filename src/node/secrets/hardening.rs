@@ -1,7 +1,6 @@
 //! Keeps key material out of swap and core dumps, as far as the platform allows.
 
 use keswick_base::os::system;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The protections that the platform allowed the process to enable.
 #[derive(Clone, Copy, Debug)]
@@ -30,26 +29,13 @@ impl EnabledProtections {
 /// Enables all process protections that the platform allows. Memory is only locked if `lock_memory`
 /// is set. Development servers don't set it.
 pub fn harden(lock_memory: bool) -> EnabledProtections {
-    let no_core = Rlimit {
-        current: Some(0),
-        maximum: Some(0),
-    };
-    // Disable core dumps. Ignore the error: a sandbox may forbid this call.
-    let _ = setrlimit(Resource::Core, no_core);
+    system::disable_core_dumps();
     system::forbid_tracing();
     system::disable_huge_pages();
-    raise_open_files();
+    system::raise_open_files_limit();
     EnabledProtections {
         memory_locked: lock_memory && system::lock_memory(),
     }
-}
-
-/// Raises the limit on open files to the maximum, because every connection needs a file descriptor.
-fn raise_open_files() {
-    let limit = getrlimit(Resource::Nofile);
-    let current = system::open_files_max(limit);
-    // Ignore the error: if the limit can't be raised, the old one stays.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current, ..limit });
 }
 
 #[cfg(test)]

@@ -2,12 +2,12 @@
 //! file as it is now.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
+use keswick_base::os::system;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_cluster::{KeyShareCollector, RecordSealer, RootKeyAvailability};
@@ -43,7 +43,10 @@ impl RootKeySource {
     async fn read_file(&self) -> Option<(&Path, Result<Vec<KeyProtection>, String>)> {
         let path = self.file.as_deref()?;
         let source = KeySource::root_keys_from_file(path);
-        let is_pipe = |path: &Path| path.metadata().is_ok_and(|file| file.file_type().is_fifo());
+        let is_pipe = |path: &Path| {
+            path.metadata()
+                .is_ok_and(|file| system::is_named_pipe(&file))
+        };
         let read = move || (!source.file().is_some_and(is_pipe)).then(|| read_protections(&source));
         let read = task::spawn_blocking(read).await.ok()??;
 

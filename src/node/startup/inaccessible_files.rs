@@ -2,15 +2,14 @@
 //! ran as root.
 
 use std::ffi::OsStr;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use keswick_base::limits::HUNG_DISK_TIME;
 use keswick_base::os::atomic_file::parent_of;
+use keswick_base::os::system;
 use keswick_base::tasks::detached::DetachedWork;
-use rustix::fs::{Access, access};
-use rustix::process::{getegid, geteuid};
 
 use crate::error::NodeError;
 
@@ -30,10 +29,15 @@ pub(crate) struct WrittenFiles {
 impl WrittenFiles {
     /// Returns a warning for each place with files that this user cannot write. Blocks.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let needed = Access::READ_OK | Access::WRITE_OK;
         let data = self.data.as_deref();
-        let data = data.and_then(|path| warning(path, &denied_files(path, needed, 2), "write"));
-        Vec::from_iter(data.into_iter().chain(self.audit_log_warning(needed)))
+        let data = data.and_then(|path| {
+            warning(
+                path,
+                &denied_files(path, system::check_writable, 2),
+                "write",
+            )
+        });
+        Vec::from_iter(data.into_iter().chain(self.audit_log_warning()))
     }
 
     /// Adds the [warnings](Self::warnings) to the `error` of a start, because they are its likely
@@ -49,18 +53,18 @@ impl WrittenFiles {
     }
 
     /// Covers only the files of the audit log, because other programs may use the same directory.
-    fn audit_log_warning(&self, needed: Access) -> Option<String> {
+    fn audit_log_warning(&self) -> Option<String> {
         let path = self.audit_log.as_deref()?;
         let prefix = path.file_name()?.as_encoded_bytes();
         let has_prefix = |name: &OsStr| name.as_encoded_bytes().starts_with(prefix);
-        let mut denied = denied_files(parent_of(path), needed, 0).into_iter();
+        let mut denied = denied_files(parent_of(path), system::check_writable, 0).into_iter();
         let first = denied.find(|file| file.file_name().is_some_and(has_prefix))?;
 
         Some(format!(
             "this user cannot write '{}'. If another user has created files of the audit log, run \
              as root: chown {} '{}'*",
             first.display(),
-            owner(),
+            system::user_and_group(),
             path.display()
         ))
     }
@@ -70,14 +74,18 @@ impl WrittenFiles {
 pub(crate) fn unreadable_keys_warning(directory: &Path) -> Option<String> {
     warning(
         directory,
-        &denied_files(directory, Access::READ_OK, 0),
+        &denied_files(directory, system::check_readable, 0),
         "read",
     )
 }
 
-/// Returns the files in `directory`, and in its subdirectories down to `depth`, that deny the
-/// `needed` access.
-fn denied_files(directory: &Path, needed: Access, depth: usize) -> Vec<PathBuf> {
+/// Returns the files in `directory`, and in its subdirectories down to `depth`, for which
+/// `check` is denied.
+fn denied_files(
+    directory: &Path,
+    check: fn(&Path) -> io::Result<()>,
+    depth: usize,
+) -> Vec<PathBuf> {
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let mut denied = Vec::new();
     let mut directories = vec![(directory.to_owned(), depth)];
@@ -92,8 +100,7 @@ fn denied_files(directory: &Path, needed: Access, depth: usize) -> Vec<PathBuf> 
                 continue;
             }
 
-            if access(&path, needed).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
-            {
+            if check(&path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
                 denied.push(path);
             } else if is_directory {
                 directories.push((path, depth - 1));
@@ -111,12 +118,7 @@ fn warning(directory: &Path, denied: &[PathBuf], verb: &str) -> Option<String> {
          created by another user, run as root: chown -R {} '{directory}'",
         denied.len(),
         denied.first()?.display(),
-        owner(),
+        system::user_and_group(),
         directory = directory.display()
     ))
-}
-
-/// Returns the user and group of this process, in the form that `chown` takes.
-fn owner() -> String {
-    format!("{}:{}", geteuid().as_raw(), getegid().as_raw())
 }

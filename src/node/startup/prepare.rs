@@ -11,6 +11,7 @@ use keswick_api::{AwsSettings, ConfigSummary, PortApis, RouteSettingsTable};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::name::is_valid_name;
+use keswick_base::os::support::require_unix;
 use keswick_base::os::system;
 use keswick_cluster::{InMemoryKeyStore, KeyLifecycleSettings};
 use keswick_config::env::process_variable;
@@ -116,7 +117,7 @@ impl NonKeystoreConfig {
     /// # Errors
     ///
     /// [`NodeError`] if the TLS files, policies, logins, predefined key names or cluster settings
-    /// are invalid, or if this system can't run the configured cluster node.
+    /// are invalid, or if this system can't run the configured server.
     pub(crate) fn of(
         config: &Config,
         tls: &TlsSettings,
@@ -128,9 +129,17 @@ impl NonKeystoreConfig {
             return Err(NodeError::Cluster(refusal.to_owned()));
         }
 
+        if config.audit.is_some() {
+            require_unix("an audit log file")?;
+        }
+        if config.keystore.directory().is_some() {
+            require_unix("a keystore of files")?;
+        }
+
         let mut tls = tls.load()?;
         let sidecar_identity = sidecar::identity(config)?;
         if sidecar_identity.is_some() {
+            require_unix("the sidecar")?;
             // The running application trusts only the current certificate.
             tls.stop_watching_files();
         }

@@ -4,13 +4,13 @@ use std::io;
 use std::path::Path;
 
 use keswick_base::os::atomic_file::parent_of;
-use rustix::fs::{Access, access};
+use keswick_base::os::system;
 
 /// Checks that files can be created in `directory`. Fails with the error that creating a file would
 /// cause.
 pub(crate) fn check_directory(directory: &Path) -> io::Result<()> {
     match directory.metadata()?.is_dir() {
-        true => Ok(access(directory, Access::WRITE_OK | Access::EXEC_OK)?),
+        true => system::check_creatable(directory),
         false => Err(io::ErrorKind::NotADirectory.into()),
     }
 }

@@ -21,7 +21,6 @@ use aws_runtime::env_config::file::{EnvConfigFileKind, EnvConfigFiles};
 use keswick_base::os::system;
 use keswick_base::text::decoding;
 use keswick_http_client::{Cause, RemoteError};
-use rustix::process::{Signal, kill_process};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
@@ -71,16 +70,11 @@ async fn within<T>(
         return found;
     }
 
-    let children = system::children_of_thread().unwrap_or_else(|| {
+    if !system::kill_children_of_thread() {
         tracing::warn!(
             "the lookup of AWS credentials timed out; if a `credential_process` hangs, stop it by \
              hand"
         );
-        Vec::new()
-    });
-    for child in children {
-        // Ignore the error: the process has just exited.
-        let _ = kill_process(child, Signal::KILL);
     }
     drop(timeout(EXIT_TIMEOUT, lookup).await);
 
@@ -154,7 +148,7 @@ fn variable(name: &str) -> Option<String> {
 /// without a byte-order mark. A file that can't be read counts as empty, as it does in the SDK.
 fn profile_file(path_variable: &str, name: &str) -> String {
     let path = variable(path_variable).unwrap_or_else(|| format!("~/.aws/{name}"));
-    let path = match (path.strip_prefix("~/"), variable("HOME")) {
+    let path = match (path.strip_prefix("~/"), variable(system::HOME_VARIABLE)) {
         (Some(below), Some(home)) => PathBuf::from(home).join(below),
         _ => PathBuf::from(path),
     };
@@ -225,6 +219,8 @@ fn lookup_error(
 mod tests {
     use std::os::unix::process::ExitStatusExt as _;
     use std::process::Command;
+
+    use rustix::process::Signal;
 
     use super::*;
 

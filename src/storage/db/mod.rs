@@ -15,6 +15,7 @@
 
 pub(crate) mod disk;
 pub(crate) mod engine;
+#[cfg_attr(windows, path = "engine_sync_windows.rs")]
 mod engine_sync;
 mod pending_writes;
 mod replacement;
@@ -24,11 +25,10 @@ mod trial;
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use keswick_base::os::unwritten;
+use keswick_base::os::{system, unwritten};
 
 use self::engine::{Database, Engine, EngineOpenFailure};
 use self::table::Table;
@@ -157,9 +157,9 @@ impl DurableDb {
     pub(crate) fn is_data_file_lost(&self) -> io::Result<bool> {
         let open = self.file.metadata()?;
         match self.dir.database().join(DATA_FILE).metadata() {
-            Ok(named) => Ok((named.dev(), named.ino()) != (open.dev(), open.ino())),
+            Ok(named) => Ok(system::inode(&named) != system::inode(&open)),
             // The link count shows a deletion even if the directory is inaccessible.
-            Err(error) => Ok(error.kind() == io::ErrorKind::NotFound || open.nlink() == 0),
+            Err(error) => Ok(error.kind() == io::ErrorKind::NotFound || system::is_deleted(&open)),
         }
     }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 
 use keswick_base::os::atomic_file::parent_of;
-use keswick_base::os::free_space::free_bytes;
+use keswick_base::os::system;
 
 use super::{Tables, each_file, open_or_repair, wait_until_unlocked};
 use crate::db::engine::Engine;
@@ -79,7 +79,7 @@ fn copy_database(dir: &DataDir) -> io::Result<ScratchDir> {
 }
 
 fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
-    let free = free_bytes(&rustix::fs::statvfs(parent_of(to))?);
+    let free = system::disk_space(parent_of(to))?.free_bytes;
     if free < from.metadata()?.len().saturating_add(SPARE_BYTES) {
         return Err(io::ErrorKind::StorageFull.into());
     }

@@ -11,10 +11,10 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use keswick_base::os::system::{self, FileExt as _};
 use keswick_state_machine::level::{Level, MinimumRelease, supported};
 
 use super::{DirError, replace_file, temporary_path};
@@ -68,7 +68,7 @@ fn open_for_writing(path: &Path) -> Option<File> {
 
 /// Durably overwrites the content of `file`. Fails if the file has been replaced or removed.
 fn overwrite(file: &File, content: &[u8]) -> io::Result<()> {
-    if file.metadata()?.nlink() == 0 {
+    if system::is_deleted(&file.metadata()?) {
         return Err(io::ErrorKind::NotFound.into());
     }
 

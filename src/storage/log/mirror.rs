@@ -21,11 +21,12 @@ mod content;
 mod record;
 
 use std::collections::VecDeque;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use keswick_base::os::system;
 
 use crate::db::engine::KeyValuePair;
 use crate::dir::sync_directory;
@@ -214,11 +215,7 @@ impl LogMirror {
     }
 
     fn create_file(&self, number: u64) -> io::Result<MirrorFile> {
-        let file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(file_path(&self.directory, number))?;
+        let file = system::create_new(&file_path(&self.directory, number), 0o600)?;
         Ok(MirrorFile {
             number,
             file,

@@ -21,9 +21,9 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
+use keswick_base::os::system::{self, FileExt as _};
 use keswick_state_machine::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -66,11 +66,7 @@ impl WitnessFile {
             dir::replace_file(path, &[0; FILE_BYTES])?;
         }
 
-        let opened = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .mode(0o600)
-            .open(path)
+        let opened = system::open_with_mode(OpenOptions::new().read(true).write(true), path, 0o600)
             .and_then(|file| {
                 let seen = read(&file, 0)?.unwrap_or_default();
                 let committed = read(&file, PART_BYTES)?;

@@ -11,11 +11,11 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use keswick_base::os::system::{self, FileExt as _};
 use keswick_state_machine::image::Selection;
 use keswick_state_machine::{State, codec, image};
 use sha2::{Digest, Sha256};
@@ -200,13 +200,15 @@ impl RaftSnapshotFile {
     /// Creates an empty temporary file. It is deleted when the last handle is dropped, unless
     /// `keep` is called.
     pub(crate) fn create(path: PathBuf) -> io::Result<Self> {
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&path)?;
+        let file = system::open_with_mode(
+            OpenOptions::new()
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(true),
+            &path,
+            0o600,
+        )?;
         Ok(Self::new(path, file, 0, true))
     }
 

@@ -12,14 +12,13 @@
 //! `<dir>/recovery/copy/`. A start makes its temporary copies below `<dir>/recovery/` too, because
 //! every release removes that directory.
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use keswick_base::os::atomic_file::parent_of;
-use rustix::fs::{CWD, RenameFlags};
+use keswick_base::os::system;
 
 use crate::dir::departure::Departure;
 use crate::dir::prepared_takeover::{PREPARED_TAKEOVER, PreparedTakeover};
@@ -194,7 +193,7 @@ impl ScratchDir {
     pub(crate) fn create(dir: &DataDir, name: &str) -> Result<Self, DirError> {
         let path = dir.path().join(COPY_DIR).join(name);
         remove_directory(&path)?;
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+        let created = system::create_private_directories(&path);
         created.map_err(to_dir_error("create directory", &path))?;
         Ok(Self(path))
     }
@@ -251,8 +250,7 @@ pub(crate) fn has_renewal_database(place: &Path) -> bool {
 /// Swaps two directories atomically. They should have the same parent, so that one fsync makes the
 /// swap durable.
 pub(crate) fn exchange(one: &Path, other: &Path) -> Result<(), DirError> {
-    let exchanged = rustix::fs::renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE);
-    exchanged.map_err(|error| to_dir_error("exchange", one)(error.into()))
+    system::exchange(one, other).map_err(to_dir_error("exchange", one))
 }
 
 /// Checks that the database directory can be swapped, before time is spent writing a new database.
@@ -261,7 +259,7 @@ pub(crate) fn check_exchange(dir: &DataDir) -> Result<(), DirError> {
     let database = dir.database();
     let found = std::fs::symlink_metadata(&database).map_err(to_dir_error("read", &database))?;
     let place = std::fs::metadata(dir.path()).map_err(to_dir_error("read", dir.path()))?;
-    if !found.is_dir() || found.dev() != place.dev() {
+    if !found.is_dir() || system::device(&found) != system::device(&place) {
         let reason = io::Error::other("it is a link, or on a file system of its own");
         return Err(to_dir_error("exchange", &database)(reason));
     }
@@ -288,11 +286,8 @@ fn chown_like(model: &Path, path: &Path) -> Result<(), DirError> {
     let owner = look(model)?;
     let own = look(path)?;
 
-    let is_same = (owner.uid(), owner.gid()) == (own.uid(), own.gid());
-    if !is_same && rustix::process::geteuid().is_root() {
-        let given = lchown(path, Some(owner.uid()), Some(owner.gid()));
-        given.map_err(to_dir_error("change the owner of", path))?;
-    }
+    let given = system::copy_owner_as_root(&owner, &own, path);
+    given.map_err(to_dir_error("change the owner of", path))?;
 
     if own.is_dir() {
         for entry in std::fs::read_dir(path).map_err(to_dir_error("list", path))? {
@@ -372,6 +367,8 @@ fn latest_modified_time(path: &Path) -> Option<SystemTime> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{MetadataExt as _, lchown};
+
     use super::*;
 
     fn read(path: &Path) -> String {

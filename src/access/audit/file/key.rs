@@ -1,11 +1,11 @@
 //! Loads and stores the audit log's signing key.
 
-use std::fs::Permissions;
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::atomic_file::{self, parent_of, with_suffix};
+use keswick_base::os::device::Inode;
+use keswick_base::os::system;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::signature::SigningKey;
 
@@ -20,7 +20,7 @@ pub(in crate::audit) struct KeyFile {
     path: PathBuf,
     text: SecretBytes,
     /// Device and inode numbers of the parent directory, recorded when the key file was opened.
-    directory: Option<(u64, u64)>,
+    directory: Option<Inode>,
     /// Whether a failure to recreate the missing key file has already been logged.
     is_lost: bool,
 }
@@ -127,8 +127,8 @@ fn read(path: &Path) -> Result<(SecretBytes, SigningKey), AuditLogError> {
     let failed = |source| AuditLogError::io("read", path, source);
     let text = SecretBytes::new(std::fs::read(path).map_err(failed)?);
 
-    let mode = std::fs::metadata(path).map_err(failed)?.mode();
-    if mode & 0o007 != 0 {
+    let mode = system::mode(&std::fs::metadata(path).map_err(failed)?);
+    if mode.is_some_and(|mode| mode & 0o007 != 0) {
         return Err(AuditLogError::OpenKey(path.to_owned()));
     }
 
@@ -145,14 +145,14 @@ fn remove_group_access(path: &Path) {
     let Some(mode) = path
         .metadata()
         .ok()
-        .map(|file| file.mode() & 0o777)
+        .and_then(|file| system::mode(&file))
         .filter(|mode| mode & 0o070 != 0)
     else {
         return;
     };
 
     let file = path.display();
-    match std::fs::set_permissions(path, Permissions::from_mode(mode & 0o700)) {
+    match system::set_mode(path, mode & 0o700) {
         Ok(()) => tracing::warn!(
             "the key file of the audit log had mode {mode:o}; now only its owner has access: {file}"
         ),
@@ -164,9 +164,8 @@ fn remove_group_access(path: &Path) {
 
 /// Returns the device and inode of the directory that contains `path`. They change if a volume is
 /// mounted or unmounted there.
-fn directory_inode(path: &Path) -> Option<(u64, u64)> {
-    let found = parent_of(path).metadata().ok()?;
-    Some((found.dev(), found.ino()))
+fn directory_inode(path: &Path) -> Option<Inode> {
+    system::inode(&parent_of(path).metadata().ok()?)
 }
 
 /// Returns whether the audit log or its head file exists and is not empty.
@@ -185,6 +184,9 @@ fn write(path: &Path, text: &SecretBytes) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
     use super::*;
 
     #[test]

@@ -2,9 +2,9 @@
 //! one.
 
 use std::fs::{File, TryLockError};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use keswick_base::clock::Timestamp;
 use keswick_base::os::atomic_file::{parent_of, with_suffix};
 
 use crate::audit::settings::AuditLogSettings;
@@ -87,7 +87,8 @@ impl LogLocation {
                 .strip_prefix(&*configured)?
                 .strip_suffix(".head")?;
             let is_related = suffix.is_empty() || suffix.starts_with(NODE_SEPARATOR);
-            (is_related && Some(entry.metadata().ok()?.mtime()) >= since)
+            let changed = || Some(Timestamp::from(entry.metadata().ok()?.modified().ok()?));
+            (is_related && Some(changed()?.seconds) >= since)
                 .then(|| with_suffix(&self.configured, suffix))
         });
 

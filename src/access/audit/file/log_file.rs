@@ -3,13 +3,14 @@
 //! Batches are all-or-nothing: a partial write is truncated before the next write. All functions in
 //! this module block.
 
-use std::fs::{File, Metadata, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use keswick_base::os::atomic_file::{parent_of, sync_directory};
+use keswick_base::os::device::Inode;
+use keswick_base::os::system::{self, inode};
 use keswick_base::os::unwritten;
 use keswick_crypto::random;
 use keswick_crypto::signature::SigningKey;
@@ -46,7 +47,7 @@ pub(in crate::audit) struct LogFile {
     aside: Option<u64>,
     /// Identifies the last log file that was moved away: device, inode and header sequence number.
     /// The file may reappear, for example if it was only hidden by a mount.
-    moved: Option<((u64, u64), u64)>,
+    moved: Option<(Option<Inode>, u64)>,
     /// Device of the last file that was open.
     device: Option<u64>,
     /// Whether another process has changed, replaced or deleted the file since
@@ -63,7 +64,7 @@ struct OpenFile {
     /// Whether the file may have invalid data after `bytes`.
     is_torn: bool,
     first: u64,
-    inode: (u64, u64),
+    inode: Option<Inode>,
     since: Instant,
     room: Preallocation,
 }
@@ -246,7 +247,7 @@ impl LogFile {
         };
 
         let has_reappeared = self.moved.is_some_and(|(moved, _)| moved == inode(&there));
-        let is_elsewhere = self.device.is_some_and(|device| device != there.dev());
+        let is_elsewhere = self.device.is_some() && self.device != system::device(&there);
         is_elsewhere && there.len() > 0 && !has_reappeared
     }
 
@@ -446,7 +447,7 @@ impl LogFile {
         let Some(open) = &mut self.open else {
             return Ok(());
         };
-        self.device = Some(open.inode.0);
+        self.device = open.inode.map(|inode| inode.device);
         match open.is_torn {
             true => open.truncate_to_valid(),
             false => Ok(()),
@@ -482,13 +483,13 @@ impl LogFile {
             });
         }
 
-        Ok(match open.file.metadata()?.nlink() {
+        Ok(match system::is_deleted(&open.file.metadata()?) {
             // Editors such as `sed -i` replace the file with an edited copy.
-            0 if there.is_some_and(|there| there.is_file() && there.len() > 0) => {
+            true if there.is_some_and(|there| there.is_file() && there.len() > 0) => {
                 PathState::Changed
             }
-            0 => PathState::Removed,
-            _ => PathState::Moved,
+            true => PathState::Removed,
+            false => PathState::Moved,
         })
     }
 
@@ -505,11 +506,8 @@ impl LogFile {
     /// Opens or creates the file at the audit log's path.
     fn open_file(&self) -> io::Result<OpenFile> {
         let path = &self.settings.path;
-        let file = OpenOptions::new()
-            .append(true)
-            .create(true)
-            .mode(0o640)
-            .open(path)?;
+        let file =
+            system::open_with_mode(OpenOptions::new().append(true).create(true), path, 0o640)?;
         let metadata = file.metadata()?;
 
         if self.settings.sync != SyncPolicy::Never {
@@ -655,10 +653,6 @@ pub(in crate::audit) fn rotated_name(path: &Path, number: u64) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{number:016}"));
     PathBuf::from(name)
-}
-
-fn inode(metadata: &Metadata) -> (u64, u64) {
-    (metadata.dev(), metadata.ino())
 }
 
 /// Returns whether the file contains only an incomplete first line, left by a failed write.

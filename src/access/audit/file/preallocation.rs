@@ -6,9 +6,7 @@ use std::io;
 use std::path::Path;
 
 use keswick_base::limits::DISK_FREE_BYTES_MIN;
-use keswick_base::os::free_space::free_bytes;
 use keswick_base::os::system;
-use rustix::fs::fstatvfs;
 
 use crate::audit::settings::Mode;
 
@@ -44,7 +42,7 @@ impl Preallocation {
             return Ok(mode == Mode::Required);
         }
 
-        let free = free_bytes(&fstatvfs(file)?);
+        let free = system::disk_space_of_file(file)?.free_bytes;
         // Check the free space first, because a failed `fallocate` can use up what is left.
         let piece = PREALLOCATION_STEP_BYTES.saturating_add(next);
         let needed = piece.saturating_add(space_needed_by(neighbor));

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
-use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +14,7 @@ use keswick_crypto::tls::system_roots::system_roots;
 use keswick_resolver::{Resolver, Security, split_address};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
-use socket2::{SockRef, TcpKeepalive};
+use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::audit::settings::SyslogTarget;
 
@@ -42,7 +41,7 @@ pub(super) fn split_line(lines: &[u8]) -> (&[u8], &[u8]) {
 }
 
 pub(super) enum Connection {
-    Unix(UnixDatagram),
+    Unix(Socket),
     Udp(Udp),
     Stream(Box<Stream>),
 }
@@ -51,8 +50,8 @@ impl Connection {
     pub(super) fn open(target: &SyslogTarget, timeout: Duration) -> io::Result<Self> {
         Ok(match target {
             SyslogTarget::Unix(path) => {
-                let socket = UnixDatagram::unbound()?;
-                socket.connect(path)?;
+                let socket = Socket::new(Domain::UNIX, Type::DGRAM, None)?;
+                socket.connect(&SockAddr::unix(path)?)?;
                 socket.set_write_timeout(Some(timeout))?;
                 Self::Unix(socket)
             }

@@ -4,6 +4,7 @@ use keswick_client::ClientError;
 
 use super::Grant;
 use super::plan::Plan;
+use crate::access::credentials::Written;
 use crate::access::default_keys;
 use crate::access::preset::with_default_key;
 use crate::failure::{Failure, OrFailure};
@@ -14,6 +15,8 @@ pub(super) struct Outcome {
     pub(super) is_granted: bool,
     /// The changes in words.
     pub(super) changes: Vec<String>,
+    /// Commands that load the credentials into the user's shell.
+    pub(super) loading: Vec<String>,
 }
 
 impl Grant<'_> {
@@ -41,7 +44,8 @@ impl Grant<'_> {
             changes => (true, changes.or_failure(&self.context)?),
         };
         changes.extend(protections);
-        changes.extend(self.write_files(plan).await?);
+        let written = self.write_files(plan).await?;
+        changes.extend(written.changes);
 
         // A guess is not recorded, because the commands guard all keys that it could have chosen.
         let certain_key = default_key.filter(|_| !plan.wanted.is_default_key_guessed);
@@ -58,6 +62,7 @@ impl Grant<'_> {
         Ok(Outcome {
             is_granted,
             changes,
+            loading: written.loading,
         })
     }
 
@@ -77,9 +82,9 @@ impl Grant<'_> {
         Ok(changes)
     }
 
-    /// Writes the credentials, and returns the changes. Takes the assignment of a new API key back
-    /// if that key can't be stored.
-    async fn write_files(&self, plan: &Plan) -> Result<Vec<String>, Failure> {
+    /// Writes the credentials. Takes the assignment of a new API key back if that key can't be
+    /// stored.
+    async fn write_files(&self, plan: &Plan) -> Result<Written, Failure> {
         let credentials = &plan.credentials;
         let kind = plan.wanted.kind;
         let default_key = plan.wanted.default_key.as_deref();

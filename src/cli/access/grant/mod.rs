@@ -114,7 +114,7 @@ fn usage(message: impl Into<String>) -> Failure {
 }
 
 /// Returns the `items` as indented lines.
-fn indented<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
+pub(super) fn indented<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
     items
         .into_iter()
         .map(|item| format!("    {}\n", escape_for_display(item)))

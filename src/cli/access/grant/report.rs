@@ -1,7 +1,8 @@
 //! Prints the result of a grant, and warns of rights that won't serve the application.
 
 use keswick_access::authz::policy::Policy;
-use keswick_base::text::quoting::{quote, shell_word};
+use keswick_base::os::system;
+use keswick_base::text::quoting::{Shell, quote};
 use keswick_client::Client;
 use keswick_crypto::signing::SigningKeyType;
 use keswick_deployment::environment_file::DEFAULT_KEY;
@@ -45,7 +46,7 @@ impl Grant<'_> {
             let is_first_identity =
                 plan.credentials.is_new && !plan.has_policy && !has_former_files;
             let changes = (!is_first_identity).then_some(&outcome.changes[..]);
-            output.print(&self.summary(plan, changes))?;
+            output.print(&self.summary(plan, changes, &outcome.loading))?;
 
             if plan.credentials.sidecar.is_some() {
                 let is_further_identity = plan.credentials.is_new && !is_first_identity;
@@ -124,7 +125,7 @@ impl Grant<'_> {
     }
 
     /// Returns the result for people. `changes` is `None` for a new application.
-    fn summary(&self, plan: &Plan, changes: Option<&[String]>) -> String {
+    fn summary(&self, plan: &Plan, changes: Option<&[String]>, loading: &[String]) -> String {
         let wanted = &plan.wanted;
         let client = wanted.kind.description(plan.credentials.sidecar.is_some());
         let changes = match changes {
@@ -147,9 +148,8 @@ impl Grant<'_> {
             format!(
                 "MinIO's default key is '{key}'.\n\
                  Give each bucket an encryption rule unless it has one, so that it never gets \
-                 plain text:\n\n    \
-                 [[ $(mc encrypt info --json ALIAS/BUCKET) =~ ConfigurationNotFound ]] &&\n      \
-                 mc encrypt set sse-kms {key} ALIAS/BUCKET\n\n"
+                 plain text:\n\n    {}\n\n",
+                command_for_missing_rule(key)
             )
         });
 
@@ -157,12 +157,12 @@ impl Grant<'_> {
             "Identity {} has the policy {}, which allows:\n\n{}\n\
              {}{changes}{client}\n\
              Keep its credentials secret. A service reads them from 'service.env'. Load \
-             them into a shell with:\n\n    . {}\n",
+             them into a shell with:\n\n{}",
             self.identity,
             quote(self.name),
             indented(&wanted.rules.allow.0),
             String::from_iter(denied.into_iter().chain(default_key)),
-            shell_word(&self.directory.join("env").to_string_lossy())
+            indented(loading)
         )
     }
 
@@ -174,6 +174,21 @@ impl Grant<'_> {
             self.name,
             quote(self.identity)
         )
+    }
+}
+
+/// Returns the command that gives a bucket an encryption rule with `key`, unless it has a rule.
+fn command_for_missing_rule(key: &str) -> String {
+    let rule = "mc encrypt info --json ALIAS/BUCKET";
+    let set = format!(
+        "mc encrypt set sse-kms {} ALIAS/BUCKET",
+        system::SHELL.word(key)
+    );
+    match system::SHELL {
+        Shell::Posix => format!("[[ $({rule}) =~ ConfigurationNotFound ]] &&\n      {set}"),
+        Shell::PowerShell => {
+            format!("if (({rule}) -match 'ConfigurationNotFound') {{\n      {set} }}")
+        }
     }
 }
 

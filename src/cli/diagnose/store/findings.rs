@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use keswick_base::text::quoting::shell_word;
+use keswick_base::os::system;
 use keswick_diagnosis::Severity::{Critical, Note, Warning};
 use keswick_diagnosis::{Finding, Severity};
 use keswick_http_client::RemoteError;
@@ -278,8 +278,8 @@ impl StoreReport {
                 let message = "the bucket has no encryption rule, so it can get plain text";
                 let action = format!(
                     "run: mc encrypt set sse-kms {} {}",
-                    shell_word(self.settings.default_key().unwrap_or("KEY")),
-                    shell_word(&format!("{}/{bucket}", self.scope.alias))
+                    system::SHELL.word(self.settings.default_key().unwrap_or("KEY")),
+                    system::SHELL.word(&format!("{}/{bucket}", self.scope.alias))
                 );
                 Some(Finding::new(
                     Warning,

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::files::failed;
+use keswick_base::os::system;
 use keswick_base::secret::SecretString;
 use keswick_http_client::{Roots, SecretText};
 use keswick_providers::aws::StaticCredentials;
@@ -150,15 +151,15 @@ fn of_alias(alias: &str, variable: Variables<'_>) -> Result<StoreAccess, Failure
     })
 }
 
-/// Returns the configuration directory of `mc`. Some packages install it as `mcli`.
+/// Returns the configuration directory of `mc`.
 fn mc_directory(variable: Variables<'_>) -> PathBuf {
-    let home = PathBuf::from(variable("HOME").unwrap_or_default());
-    let existing = [".mc", ".mcli"]
-        .map(|name| home.join(name))
-        .into_iter()
-        .find(|path| path.exists());
-    let configured = variable("MC_CONFIG_DIR").map(PathBuf::from);
-    configured.or(existing).unwrap_or_else(|| home.join(".mc"))
+    let home = PathBuf::from(variable(system::HOME_VARIABLE).unwrap_or_default());
+    let [usual, other] = system::MC_DIRECTORIES.map(|name| home.join(name));
+    let found = match !usual.exists() && other.exists() {
+        true => other,
+        false => usual,
+    };
+    variable("MC_CONFIG_DIR").map_or(found, PathBuf::from)
 }
 
 /// Splits `SCHEME://ACCESS:SECRET[:TOKEN]@HOST` as `mc` does, which decodes nothing.

@@ -3,10 +3,9 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::os::unix::fs::FileExt;
 
 use keswick_base::limits::SNAPSHOT_BYTES_MAX;
-use keswick_base::os::free_space::free_bytes;
+use keswick_base::os::system::{self, FileExt as _};
 use keswick_state_machine::RestoreId;
 use tokio::time::Instant;
 
@@ -88,8 +87,8 @@ impl Upload {
             return Err(UploadError::TooLarge);
         }
 
-        let room = rustix::fs::fstatvfs(&self.file).map_err(io::Error::from)?;
-        if free_bytes(&room) < DATA_DISK_RESERVE_BYTES.saturating_add(piece.len() as u64) {
+        let free_bytes = system::disk_space_of_file(&self.file)?.free_bytes;
+        if free_bytes < DATA_DISK_RESERVE_BYTES.saturating_add(piece.len() as u64) {
             return Err(UploadError::InsufficientSpace);
         }
 

@@ -8,13 +8,11 @@
 //! ```
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufReader, Write};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::PathBuf;
 
 use keswick_base::os::atomic_file::sync_directory;
-use keswick_base::os::free_space::free_bytes;
 use keswick_base::os::{image_volume, system};
 use keswick_crypto::at_rest::Keyring;
 use keswick_keystore::bucket::ObjectEncryption;
@@ -58,13 +56,10 @@ impl SnapshotDirectory {
 
         // Ignore the error: the file exists only if the node has crashed while it wrote the file.
         let _ = self.remove(name);
-        let file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(self.path.join(name))?;
+        let file = system::create_new(&self.path.join(name), 0o600)?;
 
-        let is_on_data_disk = file.metadata()?.dev() == fs::metadata(&self.data)?.dev();
+        let data_device = system::device(&fs::metadata(&self.data)?);
+        let is_on_data_disk = system::device(&file.metadata()?) == data_device;
         Ok(SpaceCheckingFile {
             file,
             is_on_data_disk,
@@ -151,7 +146,7 @@ struct SpaceCheckingFile {
 impl Write for SpaceCheckingFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.is_on_data_disk
-            && free_bytes(&rustix::fs::fstatvfs(&self.file)?)
+            && system::disk_space_of_file(&self.file)?.free_bytes
                 < DATA_DISK_RESERVE_BYTES + bytes.len() as u64
         {
             let reserve = DATA_DISK_RESERVE_BYTES >> 20;

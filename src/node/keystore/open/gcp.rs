@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use keswick_base::limits::METADATA_STARTUP_TIMEOUT;
+use keswick_base::os::system;
 use keswick_config::keystore::GcpConfig;
 use keswick_providers::gcp::{AmbientCredentials, GcpSettings, ServiceAccount};
 
@@ -19,7 +20,8 @@ pub(super) fn settings(config: GcpConfig) -> GcpSettings {
     // Look for credentials where the Google Cloud tools do.
     let folder = match env_variable("CLOUDSDK_CONFIG") {
         Some(folder) => Some(PathBuf::from(folder)),
-        None => env_variable("HOME").map(|home| PathBuf::from(home).join(".config/gcloud")),
+        None => env_variable(system::HOME_VARIABLE)
+            .map(|home| PathBuf::from(home).join(system::GCLOUD_DIRECTORY)),
     };
 
     GcpSettings {

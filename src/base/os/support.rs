@@ -1,0 +1,24 @@
+//! Refuses on Windows what we can prove safe only on Linux and macOS.
+
+use super::system;
+
+/// A function of the program is not available on Windows.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} is not available on Windows; use WSL 2 or Docker")]
+pub struct NeedsUnix(&'static str);
+
+impl NeedsUnix {
+    /// Returns the error for `function`, such as "the sidecar".
+    pub fn new(function: &'static str) -> Self {
+        Self(function)
+    }
+}
+
+/// Checks that `function` is available on this system. Call this before anything is changed.
+///
+/// # Errors
+///
+/// [`NeedsUnix`] on Windows.
+pub fn require_unix(function: &'static str) -> Result<(), NeedsUnix> {
+    system::IS_UNIX.then_some(()).ok_or(NeedsUnix(function))
+}

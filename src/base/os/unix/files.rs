@@ -1,0 +1,188 @@
+//! Files and directories on Linux and macOS. All functions block, and return the system's errors.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
+use std::io;
+pub use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{
+    DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _,
+    PermissionsExt as _, fchown, lchown,
+};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Access, CWD, RenameFlags, StatVfs, renameat_with};
+use rustix::io::Errno;
+use rustix::process::geteuid;
+
+use crate::os::device::{DiskSpace, Inode};
+
+/// Does nothing, because a file can have any name.
+pub fn check_file_name(_path: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+/// Returns the same value for all spellings of a file's name that the system treats as equal.
+pub fn comparable_name(name: &OsStr) -> OsString {
+    name.to_owned()
+}
+
+/// Creates a file for writing, which has the permissions `mode` from its creation on. Fails if
+/// `path` exists.
+pub fn create_new(path: &Path, mode: u32) -> io::Result<File> {
+    open_with_mode(OpenOptions::new().write(true).create_new(true), path, mode)
+}
+
+/// Opens a file with `options`. If that creates the file, it gets the permissions `mode`. Windows
+/// supports only [`create_new`].
+pub fn open_with_mode(options: &mut OpenOptions, path: &Path, mode: u32) -> io::Result<File> {
+    options.mode(mode).open(path)
+}
+
+/// Creates a directory that only its owner can use.
+pub fn create_private_directory(path: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(path)
+}
+
+/// Creates a private directory and its parents, unless they exist.
+pub fn create_private_directories(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Returns a path for this user's short-lived files. Check it with [`is_private_directory`].
+pub fn user_directory() -> PathBuf {
+    std::env::temp_dir().join(format!("kes-{}", geteuid().as_raw()))
+}
+
+/// Returns whether `path` is a directory of this user that other users can't access.
+pub fn is_private_directory(path: &Path) -> io::Result<bool> {
+    let found = fs::symlink_metadata(path)?;
+    Ok(found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o077 == 0)
+}
+
+/// Opens a directory so that it can be synced.
+pub fn open_directory(path: &Path) -> io::Result<File> {
+    File::open(path)
+}
+
+/// Renames a file in one step, and fails if `to` exists. Returns `false` and changes nothing if the
+/// file system can't do that.
+pub fn try_rename_without_replacing(from: &Path, to: &Path) -> io::Result<bool> {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        Ok(()) => Ok(true),
+        // Old kernels, network file systems and some containers reject the flag.
+        Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP | Errno::PERM) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Swaps two files or directories in one step.
+pub fn exchange(one: &Path, other: &Path) -> io::Result<()> {
+    Ok(renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE)?)
+}
+
+/// Returns the error for a file that exists already.
+pub fn already_exists() -> io::Error {
+    Errno::EXIST.into()
+}
+
+/// Returns the permissions of a file, or `None` on a system without them.
+pub fn mode(file: &Metadata) -> Option<u32> {
+    Some(file.mode() & 0o777)
+}
+
+/// Changes the permissions of a file.
+pub fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
+/// Gives `file` the owner and the permissions of the file at `model`.
+pub fn copy_access(model: &Path, file: &File) -> io::Result<()> {
+    let model = fs::metadata(model)?;
+    fchown(file, Some(model.uid()), Some(model.gid()))?;
+    file.set_permissions(model.permissions())
+}
+
+/// Gives the `file` at `path` the owner of `model`, if this process runs as root.
+pub fn copy_owner_as_root(model: &Metadata, file: &Metadata, path: &Path) -> io::Result<()> {
+    let is_same = (model.uid(), model.gid()) == (file.uid(), file.gid());
+    match is_same || !geteuid().is_root() {
+        true => Ok(()),
+        false => lchown(path, Some(model.uid()), Some(model.gid())),
+    }
+}
+
+/// Checks that this process may read the file at `path`, without opening it.
+pub fn check_readable(path: &Path) -> io::Result<()> {
+    Ok(rustix::fs::access(path, Access::READ_OK)?)
+}
+
+/// Checks that this process may read and write the file at `path`, without opening it.
+pub fn check_writable(path: &Path) -> io::Result<()> {
+    Ok(rustix::fs::access(
+        path,
+        Access::READ_OK | Access::WRITE_OK,
+    )?)
+}
+
+/// Checks that this process may create files in `directory`, without creating one.
+pub fn check_creatable(directory: &Path) -> io::Result<()> {
+    let needed = Access::WRITE_OK | Access::EXEC_OK;
+    Ok(rustix::fs::access(directory, needed)?)
+}
+
+/// Returns the inode of a file, or `None` on a system without inodes.
+pub fn inode(file: &Metadata) -> Option<Inode> {
+    Some(Inode {
+        device: file.dev(),
+        number: file.ino(),
+    })
+}
+
+/// Returns the ID of the device with a file, or `None` on a system without such IDs.
+pub fn device(file: &Metadata) -> Option<u64> {
+    Some(file.dev())
+}
+
+/// Returns whether an open file has been deleted.
+pub fn is_deleted(file: &Metadata) -> bool {
+    file.nlink() == 0
+}
+
+/// Returns whether a file is a named pipe.
+pub fn is_named_pipe(file: &Metadata) -> bool {
+    file.file_type().is_fifo()
+}
+
+/// Returns whether both handles refer to one regular file.
+pub fn is_same_regular_file(one: &File, other: &File) -> io::Result<bool> {
+    let one = one.metadata()?;
+    Ok(one.is_file() && inode(&one) == inode(&other.metadata()?))
+}
+
+/// Values of which at least one changes when a file is written or replaced.
+#[derive(Clone, PartialEq, Eq)]
+pub struct FileVersion(Option<Inode>, u64, i64, i64);
+
+impl FileVersion {
+    /// Returns the current version of a file.
+    pub fn of(file: &Metadata) -> Self {
+        Self(inode(file), file.len(), file.ctime(), file.ctime_nsec())
+    }
+}
+
+/// Measures the file system with `path`.
+pub fn disk_space(path: &Path) -> io::Result<DiskSpace> {
+    Ok(space_of(&rustix::fs::statvfs(path)?))
+}
+
+/// Measures the file system with `file`.
+pub fn disk_space_of_file(file: &File) -> io::Result<DiskSpace> {
+    Ok(space_of(&rustix::fs::fstatvfs(file)?))
+}
+
+fn space_of(disk: &StatVfs) -> DiskSpace {
+    DiskSpace {
+        free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+        total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+    }
+}
