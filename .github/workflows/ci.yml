@@ -82,3 +82,17 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
       - run: cargo clippy --locked -p keswick --bin kes -- -D warnings
       - run: cluster-tests/rigs/packages/quick-start.sh
+
+  # Builds with Microsoft's tools, as a user would.
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 60
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install $env:RUSTUP_TOOLCHAIN --profile minimal
+      - run: cargo run --locked -- --version
+      - run: powershell -File cluster-tests/rigs/windows/real-windows.ps1 target/debug/kes.exe

@@ -93,10 +93,52 @@ jobs:
           path: target/dist
           if-no-files-found: error
 
+  wine:
+    needs: linux
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends gcc-mingw-w64-x86-64-win32
+      - run: scripts/release/windows.sh target/windows
+      - uses: actions/upload-artifact@v4
+        with:
+          name: windows
+          path: target/windows
+          if-no-files-found: error
+      - uses: actions/download-artifact@v5
+        with:
+          name: linux
+          path: target/dist
+      - run: unzip -j target/windows/*.zip '*/kes.exe' -d target/amd64 && tar -xf target/dist/*-linux-amd64.tar.gz -C target/amd64 --strip-components=1
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" KES_TEST_PROGRAM=target/amd64/kes .ci/run windows=target/amd64/kes.exe
+
+  # Tests the program of the archive, with what Wine hides.
+  windows:
+    needs: wine
+    runs-on: windows-2025
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          name: windows
+          path: target/dist
+      - run: Expand-Archive target/dist/*.zip target/unpacked
+      - run: powershell -File cluster-tests/rigs/windows/real-windows.ps1 (Resolve-Path target/unpacked/*/kes.exe).Path
+
   # Only this job has the secret key. It builds nothing, so no dependency's build script can read the key.
   draft:
     if: github.event_name == 'push'
-    needs: [linux, macos, upgrade]
+    needs: [linux, macos, upgrade, windows]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     environment: release

@@ -3,7 +3,7 @@
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
 # shellcheck disable=SC2034 # used by the scripts that source this file
-macos_name=keswick-$version-darwin-arm64
+macos_name=keswick-$version-darwin-arm64 windows_name=keswick-$version-windows-amd64
 # The file that marks a build which is only for tests. The checksums include it, so its removal is noticed too.
 test_build_marker=NOT-FOR-PUBLICATION
 
@@ -23,19 +23,26 @@ require_variables() { # NAME...
     done
 }
 
-# Writes the files that accompany the program on every system: man pages, completions, the manual, licences and scripts.
+# Writes the manual and the licences.
+write_manual() { # TRIPLE FOLDER
+    mkdir -p "$2/doc"
+    cp LICENSE "$2"
+    cp -R src/docs/* scripts/grafana/keswick.json scripts/prometheus/*.yml "$2/doc"
+    cargo metadata --locked --format-version 1 --filter-platform "$1" |
+        scripts/packages/licences.py >"$2/doc/third-party-licences.txt"
+}
+
+# Writes the files that accompany the program on Linux and macOS: man pages, completions, scripts and the manual.
 write_documentation() { # KES TRIPLE FOLDER
-    mkdir -p "$3"/{man,completions,doc,ansible}
+    mkdir -p "$3"/{man,completions,ansible}
     "$1" man "$3/man"
     gzip -9n "$3"/man/*
     "$1" completion bash >"$3/completions/kes.bash"
     "$1" completion zsh >"$3/completions/_kes"
     "$1" completion fish >"$3/completions/kes.fish"
-    cp LICENSE scripts/read-snapshot.py "$3"
+    cp scripts/read-snapshot.py "$3"
     cp -R scripts/ansible/* "$3/ansible"
-    cp -R src/docs/* scripts/grafana/keswick.json scripts/prometheus/*.yml "$3/doc"
-    cargo metadata --locked --format-version 1 --filter-platform "$2" |
-        scripts/packages/licences.py >"$3/doc/third-party-licences.txt"
+    write_manual "$2" "$3"
 }
 
 install_nfpm() { GOBIN=$1 go install github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0; } # FOLDER

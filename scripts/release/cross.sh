@@ -1,4 +1,4 @@
-# Compiles the program for Linux on any architecture. Source this file from the repository root.
+# Compiles the program for Linux on any architecture, and for Windows. Source this file from the repository root.
 
 . scripts/testing/conda.sh
 
@@ -10,7 +10,7 @@ install_zig() { # TOOLS
 }
 
 # Installs rustup's standard libraries for the targets. Without access to them, it selects conda-forge's compiler and
-# sets `lacks_rustup`. `build_for_linux` then compiles the library for other architectures, which is an unstable feature.
+# sets `lacks_rustup`. The builds then compile the library for other targets, which is an unstable feature.
 install_targets() { # TRIPLE...
     local compiler
     lacks_rustup=''
@@ -31,4 +31,24 @@ build_for_linux() { # TRIPLE
     else
         RUSTC_BOOTSTRAP=1 "${build[@]}" -Zbuild-std=std,panic_unwind
     fi
+}
+
+windows_triple=x86_64-pc-windows-gnu
+
+# Builds kes.exe below $windows_triple in the target folder. Needs MinGW.
+build_for_windows() { # [OPTION OF CARGO]...
+    local build=(cargo build --locked --bin kes --target "$windows_triple" "$@") library name
+    if [ -z "$lacks_rustup" ]; then
+        "${build[@]}"
+        return
+    fi
+
+    # The build of the standard library leaves out these two files.
+    library=$(rustc --print sysroot)/lib/rustlib
+    mkdir -p "$library/$windows_triple/lib"
+    for name in rsbegin rsend; do
+        RUSTC_BOOTSTRAP=1 rustc --target "$windows_triple" --emit=obj -o "$library/$windows_triple/lib/$name.o" \
+            "$library/src/rust/library/rtstartup/$name.rs" || return
+    done
+    RUSTC_BOOTSTRAP=1 "${build[@]}" -Zbuild-std=std,panic_unwind
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Adds the archive for macOS to the checksums of a release, and signs them: scripts/release/sign.sh FOLDER
+# Adds the archives for macOS and Windows to the checksums of a release, and signs them: scripts/release/sign.sh FOLDER
 #
-# FOLDER has the output of scripts/release.sh and of macos.sh. Needs minisign, MINISIGN_SECRET_KEY, MINISIGN_PUBLIC_KEY and,
+# FOLDER has the output of scripts/release.sh, macos.sh and windows.sh. Needs minisign, MINISIGN_SECRET_KEY, MINISIGN_PUBLIC_KEY and,
 # if the secret key is encrypted, MINISIGN_PASSWORD. scripts/README.md describes these variables.
 set -euo pipefail
 dist=$(realpath "${1:?usage: $0 FOLDER}")
@@ -12,10 +12,11 @@ require_variables MINISIGN_SECRET_KEY MINISIGN_PUBLIC_KEY
 [ -f "$dist/keswick-$version-image.tar" ] || fail "$dist has no release of version $version: run scripts/release.sh"
 refuse_test_build "$dist"
 [ -f "$dist/$macos_name.tar.gz" ] || fail "$dist lacks $macos_name.tar.gz: run scripts/release/macos.sh on a Mac"
+[ -f "$dist/$windows_name.zip" ] || fail "$dist lacks $windows_name.zip: run scripts/release/windows.sh"
 
 sums=$(checksums "$dist")
-without_macos() { awk -v archive="$macos_name.tar.gz" '$2 != archive'; }
-diff <(without_macos <"$dist/SHA256SUMS") <(without_macos <<<"$sums") >&2 ||
+for_linux() { awk -v macos="$macos_name.tar.gz" -v windows="$windows_name.zip" '$2 != macos && $2 != windows'; }
+diff <(for_linux <"$dist/SHA256SUMS") <(for_linux <<<"$sums") >&2 ||
     fail "the files in $dist differ from those that scripts/release.sh has built"
 echo "$sums" >"$dist/SHA256SUMS"
 

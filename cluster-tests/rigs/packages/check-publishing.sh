@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Signs, verifies and publishes a copy of a release: cluster-tests/rigs/packages/check-publishing.sh FOLDER
 #
-# Uses a throw-away key, a registry on its own loopback network, a local tap, and a placeholder for the macOS archive. FOLDER must
+# Uses a throw-away key, a registry on its own loopback network, a local tap, and placeholders for macOS and Windows. FOLDER must
 # include amd64. Needs Go (or the path of Helm in HELM), and the Debian packages docker-registry, minisign, ruby and skopeo.
 set -euo pipefail
 built=$(realpath "${1:?usage: $0 FOLDER}")
@@ -17,7 +17,7 @@ work=$(mktemp -d) registry=''
 trap '[ -z "$registry" ] || kill "$registry"; rm -rf "$work"' EXIT
 dist=$work/dist archive=keswick-$version-linux-amd64.tar.gz
 cp -r "$built" "$dist"
-rm -f "$dist/$macos_name.tar.gz"
+rm -f "$dist/$macos_name.tar.gz" "$dist/$windows_name.zip"
 
 step "tags"
 scripts/release/check-tag.sh "v$version"
@@ -47,6 +47,8 @@ rejects "only for tests" sign
 remove_mark
 rejects "lacks $macos_name" sign
 echo placeholder >"$dist/$macos_name.tar.gz"
+rejects "lacks $windows_name" sign
+echo placeholder >"$dist/$windows_name.zip"
 MINISIGN_SECRET_KEY='' rejects "MINISIGN_SECRET_KEY is not set" sign
 MINISIGN_PASSWORD=wrong rejects "can't sign" sign
 MINISIGN_SECRET_KEY=$(cat "$work/other") rejects "no valid signature" sign
@@ -58,7 +60,7 @@ sign
 step "the manual's verification of one file"
 verification=$(commands src/docs/start/installation.md "Verify a download")
 verify() { (cd "$work/$file" && PUBLIC_KEY=$MINISIGN_PUBLIC_KEY bash -c "$verification"); }
-for file in "$archive" "$macos_name.tar.gz"; do
+for file in "$archive" "$macos_name.tar.gz" "$windows_name.zip"; do
     mkdir "$work/$file"
     cp "$dist"/SHA256SUMS* "$work/$file"
     rejects "no file was verified" verify
