@@ -136,6 +136,7 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
     let after = member.cluster_status().await.or_failure(&context)?;
     // After `kes cluster remove`, the directory doesn't list the node anymore.
     if let (None, Some(new)) = (before.member(name), after.member(name))
+        && require_unix(loaded_directory::CHANGE).is_ok()
         && let Some(directory) = OwnDirectory::find(None, &member).await?
     {
         directory.record_join(name, &new.address);
