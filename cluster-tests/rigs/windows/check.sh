@@ -96,7 +96,7 @@ prints healthy windows cluster status
     fail "the diagnoses differ"
 
 loading=$(windows access grant --keys orders orders | sed -n 's/^    \(\$env:.*\)/\1/p')
-for file in orders-access{,/apikey,/client.key,/service.env}; do is_private $file; done
+for file in orders-access{,/apikey,/client.key,/service.env}; do is_private "$file"; done
 prints "$("$kes" identity of orders-access/client.crt)" powershell "$loading
     Set-Location /; kes key dek orders; kes identity info --json"
 prints 'Nothing has changed' windows access grant --keys orders orders
@@ -110,7 +110,7 @@ rejects service-dir windows access grant --keys orders --sidecar store
 step "a snapshot, and a file of 100 MB"
 for _ in first repeated; do windows cluster snapshot save "$(windows_path "$PWD/backup ü.snapshot")" >/dev/null; done
 is_private 'backup ü.snapshot'
-prints '"keys": ?1\b' "$kes" cluster snapshot show --json --key "$work/nodes/root.key" 'backup ü.snapshot'
+prints '"orders"' "$kes" cluster snapshot show --json --key "$work/nodes/root.key" 'backup ü.snapshot'
 head -c 100000000 /dev/urandom >'data ß.bin'
 windows file encrypt --out 'data ß.age' orders 'data ß.bin'
 "$kes" file decrypt 'data ß.age' | cmp - 'data ß.bin'
