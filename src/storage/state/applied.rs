@@ -8,7 +8,7 @@ use keswick_state_machine::{
 use openraft::EntryPayload;
 
 use crate::error::DbError;
-use crate::limits::DB_BATCH_BYTES;
+use crate::limits::{DB_BATCH_BYTES, DB_BATCH_RECORDS};
 use crate::log::table::next_index;
 use crate::types::{Entry, LogId, StoredMembership};
 
@@ -118,6 +118,25 @@ impl RecordChanges {
     /// Returns whether the changes fill a database batch and should be written before more are
     /// added.
     pub(crate) fn is_full_batch(&self) -> bool {
-        self.bytes >= DB_BATCH_BYTES
+        self.bytes >= DB_BATCH_BYTES || self.records.len() >= DB_BATCH_RECORDS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_state_machine::RecordKind;
+
+    use super::*;
+
+    #[test]
+    fn many_small_records_fill_a_batch() {
+        let mut changes = RecordChanges::default();
+        for number in 0..DB_BATCH_RECORDS {
+            assert!(!changes.is_full_batch());
+            changes.put(RecordId::new(RecordKind::Key, &number.to_string()), None);
+        }
+
+        assert!(changes.bytes < DB_BATCH_BYTES);
+        assert!(changes.is_full_batch());
     }
 }
