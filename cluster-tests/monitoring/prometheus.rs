@@ -289,22 +289,6 @@ async fn assert_dashboard_has_data(prometheus: &Prometheus) {
     }
 }
 
-fn render_dashboard_picture(prometheus: &Prometheus, since: Instant) {
-    let picture = std::env::var("KES_TEST_PICTURE").unwrap_or_default();
-    if picture.is_empty() {
-        return;
-    }
-    let root = env!("CARGO_MANIFEST_DIR");
-    let drawn = Command::new("python3")
-        .arg(format!("{root}/cluster-tests/rigs/prometheus/picture.py"))
-        .arg(prometheus.address())
-        .arg(format!("{root}/scripts/grafana/keswick.json"))
-        .arg(since.elapsed().as_secs().to_string())
-        .arg(picture)
-        .status();
-    assert!(drawn.expect("python3").success());
-}
-
 /// A child process that is killed when dropped.
 struct KillOnDrop(Child);
 
@@ -732,7 +716,6 @@ async fn every_query_has_data_and_every_alert_fires() {
     start_sealed_node(&mut stage).await;
     lose_sites(&mut stage).await;
     assert_eq!(stage.seen, stage.prometheus.rules());
-    render_dashboard_picture(&stage.prometheus, began);
     eprintln!("{} alerts fired in {:?}", stage.seen.len(), began.elapsed());
     stage.is_over.store(true, Ordering::Relaxed);
     stage.load.abort_all();

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Tests the dashboard and the alert rules with Debian's Prometheus, which scrapes a cluster over mTLS.
 # Every dashboard query must return data, and every alert must fire. Needs prometheus, strace and faketime.
-# Usage: cluster-tests/rigs/prometheus/check.sh [PICTURE]    PICTURE: output file for an SVG of the dashboard's panels
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
@@ -15,7 +14,7 @@ if [ -z "${KES_ISOLATED:-}" ]; then
     python3 scripts/grafana/dashboard.py
     [ "$before" = "$(cat scripts/grafana/keswick.json)" ] || { echo "keswick.json is not what dashboard.py writes" >&2; exit 1; }
     cargo fetch --locked
-    exec scripts/testing/isolate.sh --loopback --caches --write "$(dirname "${1:-/tmp/none}")" bash cluster-tests/rigs/prometheus/check.sh "$@"
+    exec scripts/testing/isolate.sh --loopback --caches bash cluster-tests/rigs/prometheus/check.sh
 fi
 
 # Mount a small disk that the test can fill.
@@ -26,5 +25,5 @@ ulimit -n 8192 2>/dev/null || true
 
 step "a cluster under a real Prometheus"
 KES_TEST_PROMETHEUS=$(command -v prometheus)
-export KES_TEST_PROMETHEUS KES_TEST_SMALL_DISK=$disk KES_TEST_PICTURE=${1:+$(realpath "$1")}
+export KES_TEST_PROMETHEUS KES_TEST_SMALL_DISK=$disk
 cluster-tests/rigs/common/test-filter.sh cluster prometheus:: --nocapture --test-threads=1
