@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows the README's sections on servers without Docker: cluster-tests/rigs/packages/quick-start.sh [ARCHIVE|KES [SHELL]]
+# Follows the README's section on a server without Docker: cluster-tests/rigs/packages/quick-start.sh [ARCHIVE|KES [SHELL]]
 #
 # The program KES, or that in the ARCHIVE of a release, replaces `cargo run`. SHELL is bash or zsh. Needs jq.
 # On macOS, which has Bash 3.2 and no namespaces,
@@ -62,15 +62,13 @@ wait "$server" || fail "the server has exited with $?"
 server=''
 
 if [ "$(uname)" = Linux ]; then
-    step "a server that keeps its keys"
-    keep=$(cd "$root" && commands README.md "A server that keeps its keys")
+    step "the first commands of 'Getting started'"
+    first_commands=$(commands "$root/src/docs/start/getting-started.md" "Start a server")
     # The shell still has the variables of the development server. The environment file must also work if it is pasted.
-    export HOME=$work PATH=$PWD/target/debug:$PATH KES_API_KEY=outdated
-    output=$(paste_into "$shell" "trap 'kill \$!; wait' EXIT; $keep; kes key ls")
+    export PATH=$PWD/target/debug:$PATH KES_API_KEY=outdated
+    cd "$work"
+    use='. kes-cluster/admin.env && kes cluster status --wait && kes key create my-key && kes key ls'
+    output=$(paste_into "$shell" "trap 'kill \$!; wait' EXIT; $first_commands >server.log 2>&1 & $use")
     grep -qx my-key <<<"$output" || fail "the key is missing: $output"
-    [ "$(paste_into "$shell" "$(cat ~/kes-demo/admin.env); printenv KES_API_KEY")" = "$(cat ~/kes-demo/admin.apikey)" ]
-
-    step "the first command of 'Getting started'"
-    cd ~
-    paste_into "$shell" "$(commands "$root/src/docs/start/getting-started.md" "Start a server" | sed -n 1p)" >/dev/null
+    [ "$(paste_into "$shell" "$(cat kes-cluster/admin.env); printenv KES_API_KEY")" = "$(cat kes-cluster/admin.apikey)" ]
 fi
