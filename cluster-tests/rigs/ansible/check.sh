@@ -20,7 +20,7 @@ if [ $# -gt 1 ]; then
     pack "$work/released-kes" old.deb
     ln -s "$3" bin/minio && ln -s "$4" bin/mc && ln -s "$5" bin/bao
     first_package=old.deb chosen=(installation start_minio upgrade "${@:6}")
-    [ $# -gt 5 ] || chosen+=(restart settings renewal growth dead_host rotation wrapped_keys revoked_secret missing_routes restore)
+    [ $# -gt 5 ] || chosen+=(restart settings renewal growth lost_host dead_host rotation wrapped_keys revoked_secret missing_routes restore)
 fi
 
 # Runs a playbook of the package. All output is also kept, for the search for secrets.
@@ -184,6 +184,14 @@ growth() {
     directory=with-four changes_no_host stops_with 'node4 is not a member' deploy
     destroy 4
     succeeds deploy
+}
+
+lost_host() {
+    destroy 3 && boot 3
+    stops_with "Error: node3 is not healthy: it lacks its data" deploy -e kes_package=new.deb
+    kes cluster replace node3
+    succeeds deploy
+    are_equal 1 2 3
 }
 
 dead_host() {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keswick_base::absence::AbsenceCause;
 use keswick_client::{Client, ClientError};
 use keswick_deployment::directory::deployed::Deployed;
 use keswick_deployment::directory::node_config::NodeConfig;
@@ -9,7 +10,7 @@ use keswick_deployment::directory::running_cluster::RunningCluster;
 use keswick_deployment::playbook::nodes::Nodes;
 use keswick_deployment::playbook::restart::{Candidate, Restart, unhealthy_members};
 use keswick_deployment::playbook::root_keys::unfinished_erasure;
-use keswick_wire::cluster::{ClusterHealth, ClusterStatus, JoinRequest};
+use keswick_wire::cluster::{ClusterHealth, ClusterStatus, JoinRequest, MemberStatus};
 use keswick_wire::reload::ReloadResult;
 
 use crate::failure::{Failure, OrFailure};
@@ -197,15 +198,29 @@ impl Steps<'_> {
             deployed.awaits_restore = awaits_restore;
         })?;
 
-        let hint = "'kes diagnose' names the next step, such as 'kes cluster unseal'";
-        self.await_cluster(|status| {
-            Some(format!(
-                "{}; {hint}",
-                unhealthy_members(status, self.nodes.dead)?
-            ))
-        })
-        .await?;
+        self.await_health().await?;
         Ok(changes)
+    }
+
+    /// Waits until all members on live hosts are healthy. Fails at once if one of them lacks its
+    /// data, because only the operator can repair that.
+    async fn await_health(&self) -> Result<(), Failure> {
+        let dead = self.nodes.dead;
+        let lacks_data = |member: &MemberStatus| {
+            member.absence_cause() == AbsenceCause::OtherDataDirectory
+                && !dead.contains(&member.name)
+        };
+        let reason_to_wait = |status: &ClusterStatus| {
+            let hint = "'kes diagnose' names the next step, such as 'kes cluster unseal'";
+            let problems = unhealthy_members(status, dead)?;
+            (!status.members.iter().any(lacks_data)).then(|| format!("{problems}; {hint}"))
+        };
+
+        let cluster = self.await_cluster(reason_to_wait).await?;
+        match unhealthy_members(&cluster.status, dead) {
+            Some(problems) => Err(Failure::Refused(problems)),
+            None => Ok(()),
+        }
     }
 
     /// Encrypts all records with the first root key, unless that is done, and waits until no member
