@@ -13,25 +13,29 @@ mod vault;
 use self::reader::Manual;
 
 const MOVE: &str = "needs hosts and MinIO: cluster-tests/rigs/object-store/three_hosts.py";
+const PLAYBOOK: &str = "needs systemd: cluster-tests/rigs/ansible/check.sh";
+const DISTRIBUTED: &str = "needs MinIO: cluster-tests/rigs/object-store/distributed.py";
 const SUCCESSOR: &str = "needs hosts and MinIO: cluster-tests/rigs/object-store/renewals.py";
 
 /// Command blocks that are not run here: page, start of the block, and reason.
 const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
+    ("deploy/cluster.md", "ansible-playbook", PLAYBOOK),
+    ("operate/backup.md", "(umask 077", PLAYBOOK),
+    ("operate/backup.md", "for node in", PLAYBOOK),
+    ("operate/backup.md", "kes cluster snapshot show", PLAYBOOK),
+    ("operate/certificates.md", "ansible-playbook", PLAYBOOK),
+    ("operate/members.md", "ansible-playbook", PLAYBOOK),
+    ("operate/restore.md", "ansible-playbook", PLAYBOOK),
+    ("operate/restore.md", "kes access grant alice", PLAYBOOK),
     (
-        "deploy/cluster.md",
-        "ansible-playbook",
-        "needs systemd: cluster-tests/rigs/ansible/check.sh",
+        "operate/restore.md",
+        "kes cluster snapshot save /mnt",
+        PLAYBOOK,
     ),
-    (
-        "operate/upgrades.md",
-        "ansible-playbook",
-        "needs systemd: cluster-tests/rigs/ansible/check.sh",
-    ),
-    (
-        "operate/root-key.md",
-        "kes cluster root-key new",
-        "needs systemd: cluster-tests/rigs/ansible/check.sh",
-    ),
+    ("operate/root-key.md", "kes cluster root-key new", PLAYBOOK),
+    ("operate/upgrades.md", "ansible-playbook", PLAYBOOK),
+    ("operate/restore.md", "printf ", DISTRIBUTED),
+    ("operate/restore.md", "mc ready", DISTRIBUTED),
     (
         "deploy/auto-unseal.md",
         "sudo install -d",
@@ -88,7 +92,7 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "needs MinIO: cluster-tests/rigs/object-store/snapshots.sh",
     ),
     (
-        "deploy/cluster.md",
+        "repair/outages.md",
         "kes cluster essential-key",
         "needs MinIO: cluster-tests/rigs/object-store/one-node.sh",
     ),

@@ -7,6 +7,10 @@ use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 const PAGE: &str = "deploy/cluster.md";
 const MEMBERS: &str = "operate/members.md";
+/// Start of the blocks that make the reader the admin.
+const AS_ADMIN: &str = ". kes-cluster/admin.env";
+/// Start of the block that restores a snapshot.
+pub(super) const RESTORE: &str = ". kes-cluster/admin.env\nkes cluster snapshot restore";
 const NODES: std::ops::RangeInclusive<usize> = 1..=4;
 
 /// An operator who works on four machines. The fourth runs no node at first.
@@ -46,7 +50,7 @@ impl Operator<'_> {
             ("/etc/kes/", format!("{own}/")),
             ("/var/log/kes", format!("{own}/log")),
             ("/mnt/backup", backups),
-            ("kes-2026-12-01", "kes-*".to_owned()),
+            ("kes-2026-12-01", "kes-2*".to_owned()),
         ] {
             places.push((there.to_owned(), here));
         }
@@ -141,7 +145,8 @@ fn bootstrap(operator: &mut Operator<'_>) {
         operator.configure(node);
     }
     operator.switch_to_node(1).start(&[1, 2, 3]);
-    operator.follow(PAGE, ". kes-cluster/admin.env");
+    operator.follow(PAGE, AS_ADMIN);
+    operator.follow(PAGE, &format!("{AS_ADMIN} && kes cluster status"));
     operator.until_status(|status| status.contains("Level      6"));
 }
 
@@ -150,7 +155,8 @@ fn everyday_operation(operator: &mut Operator<'_>) {
         ("operate/server.md", "kes server --config"),
         ("operate/server.md", "kes status --check live"),
         ("connect/kubernetes-secrets.md", "kes key create kubernetes"),
-        ("operate/backup.md", "kes cluster snapshot ls"),
+        ("operate/backup.md", AS_ADMIN),
+        ("operate/certificates.md", AS_ADMIN),
         ("operate/audit.md", "kes audit search"),
         ("operate/audit.md", "kes audit key"),
         ("operate/audit.md", "kes audit verify"),
@@ -181,11 +187,14 @@ fn change_members(operator: &mut Operator<'_>) {
     operator.reader.stop_servers();
     operator.replace_disk(3);
     operator.start(&[1, 2, 3]);
-    operator.follow(MEMBERS, "kes cluster replace node3");
+    operator.follow(MEMBERS, AS_ADMIN);
+    operator.follow(MEMBERS, "kes cluster status");
     operator.follow("operate/upgrades.md", "kes status --check ready");
     operator
         .until_status(|status| status.contains("healthy") && status.matches(" yes ").count() == 3);
     operator.follow("operate/upgrades.md", "kes cluster status");
+    operator.reader.assert_works("mkdir ../backups");
+    operator.follow("operate/upgrades.md", AS_ADMIN);
 }
 
 /// Gives nodes 1 and 2 the data of node 3, which is the remedy after their disks were replaced with old copies.
@@ -224,9 +233,7 @@ fn lose_majority(operator: &mut Operator<'_>) {
 }
 
 fn lose_all_disks(operator: &mut Operator<'_>) {
-    operator
-        .reader
-        .assert_works("mkdir ../backups; kes key create saved");
+    operator.reader.assert_works("kes key create saved");
     let secrets = aws_secrets(operator);
     operator.follow("operate/backup.md", "kes cluster snapshot save");
     rehearse_restore(&operator.reader);
@@ -246,7 +253,7 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
     }
     operator.start(&[1, 2, 3]);
     operator.until_status(|status| status.contains("healthy"));
-    operator.follow("operate/restore.md", "kes cluster snapshot restore");
+    operator.follow("operate/restore.md", RESTORE);
     let keys = operator.reader.assert_works("kes key ls");
     assert!(keys.contains("saved"), "{keys}");
     let after = aws_secrets(operator);

@@ -1,6 +1,7 @@
 //! Follows the first pages of the manual: one node, files, access for applications, growth to three nodes, new certificates
 //! and a restore.
 
+use super::cluster::RESTORE;
 use super::reader::{Manual, Reader};
 use crate::harness::ports::free_ports;
 
@@ -67,7 +68,7 @@ fn restore(reader: &mut Reader<'_>) {
         reader.start_server(&format!("kes-cluster/node{node}/config.yml"));
     }
     reader.assert_works("kes cluster status --wait");
-    reader.run_block(page, "kes cluster snapshot restore");
+    reader.run_block(page, RESTORE);
     reader.assert_works(USE_KEY);
 }
 

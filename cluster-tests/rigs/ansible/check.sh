@@ -8,6 +8,7 @@
 # only installs KES, and changes a setting.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
+. cluster-tests/rigs/common/manual-blocks.sh
 . cluster-tests/rigs/ansible/hosts.sh
 : "${KES_ISOLATED:?}"
 ln -s "$1" bin/kes
@@ -37,6 +38,16 @@ state() {
     sha256sum host?/root/etc/kes/*
     for number in "${!containers[@]}"; do on "$number" systemctl show -P MainPID kes; done
 }
+# Runs the numbered blocks of a section of the manual, or all of them, with the hosts and paths of this test.
+follow() { # PAGE TITLE [NUMBER]...
+    local number numbers=("${@:3}") script
+    mkdir -p mnt/{backup,safe}
+    script=$(for number in "${numbers[@]:-0}"; do commands "$root/src/docs/$1" "$2" sh "$number" || exit; done)
+    script=$(sed -E "s,node([0-9]|\{1\.\.3\})\.example\.org,10.77.0.1\1,g; s,/mnt/,mnt/,g; s,/usr/share/,unpacked&,
+        s,keswick\.deb,${package:-new.deb},; s,keswick-former\.deb,old.deb,; s,^ansible-playbook,& -e kes_pause=0," <<<"$script")
+    RSYNC_RSH="ssh -F $work/ssh.conf" paste_into bash "$script" </dev/null 2>&1 | tee -a all.log >last.log
+}
+follows() { follow "$@" || fail "$*: $(tail -n 20 last.log | cut -c 1-700)"; }
 changes_no_host() { # COMMAND...
     local before
     before=$(state)
@@ -60,8 +71,8 @@ has_restarted_last() { # NODE
 
 installation() {
     for number in 1 2 3; do boot $number; done
-    prints 'ansible-playbook -i kes-cluster/inventory.yml' kes init --hosts 10.77.0.11,10.77.0.12,10.77.0.13 --audit
-    succeeds deploy -e kes_package=$first_package
+    package=$first_package follows deploy/cluster.md 'Bootstrap a cluster'
+    grep -q 'ansible-playbook -i kes-cluster/inventory.yml' last.log
     as_admin
     are_equal 1 2 3
     grep -q "id: $(healthy | jq .cluster_id)" host3/root/etc/kes/config.yml
@@ -89,8 +100,11 @@ stop_load() { [ -z "$load" ] || { kill "$load" && wait "$load" && load=; } || fa
 upgrade() {
     local before
     before=$(healthy)
-    succeeds upgrade -e kes_package=new.deb
+    follows operate/upgrades.md 'Upgrade a cluster'
     has_restarted_last "$(jq -r .leader <<<"$before")"
+    follows operate/upgrades.md Downgrade
+    healthy | jq -e --argjson old "$before" 'all(.members[]; .version == $old.members[0].version)'
+    succeeds upgrade -e kes_package=new.deb
     healthy | jq -e --argjson old "$before" '.level == $old.level and all(.members[]; .version != $old.members[0].version)'
     changes_no_host succeeds upgrade -e kes_package=new.deb
     kes cluster upgrade
@@ -150,8 +164,7 @@ renewal() {
     kes identity new --force --ip 10.77.0.11 --key untrusted/node1/server.key --cert untrusted/node1/server.crt node1 >/dev/null
     directory=untrusted changes_no_host stops_with 'does not trust the new certificate' deploy
 
-    kes cert renew >/dev/null
-    succeeds deploy
+    follows operate/certificates.md 'Renew certificates'
     are_equal 1 2 3
 }
 
@@ -188,9 +201,10 @@ growth() {
 
 lost_host() {
     destroy 3 && boot 3
-    stops_with "Error: node3 is not healthy: it lacks its data" deploy -e kes_package=new.deb
-    kes cluster replace node3
-    succeeds deploy
+    ! follow operate/members.md 'Replace a member' 1 || fail "the playbook has accepted a member without its data"
+    grep -q 'Error: node3 is not healthy: it lacks its data' last.log || fail "the playbook has waited: $(last_lines)"
+    follows operate/members.md 'Replace a member' 2 3
+    changes_no_host succeeds deploy
     are_equal 1 2 3
 }
 
@@ -345,17 +359,21 @@ missing_routes() {
 
 restore() {
     stop_load
-    kes cluster snapshot save latest
+    retry 180 prints 'without a backup: 0' kes cluster snapshot ls
+    follows operate/backup.md 'What to keep'
+    grep -q key-first last.log
+    cp "$(find mnt/backup -name '*.snapshot' | sort | tail -n 1)" mnt/backup/kes-2026-12-01
     for number in 1 2 3; do on $number systemctl stop kes && on $number "sh -c 'mv /var/lib/kes/data* /srv'"; done
     stops_with 'mount the volumes' deploy -e kes_timeout=10
     kes cluster status --json | jq -e '.cluster_id == ""'
 
     for number in 1 2 3; do destroy $number && boot $number; done
-    mv kes-cluster kept
-    kes init --from kept --snapshot latest >/dev/null
-    succeeds deploy -e kes_package=new.deb
-    kes cluster snapshot restore latest
-    succeeds deploy
+    rm -r kes-cluster
+    tar -xf mnt/safe/*.tar && mkdir kept && mv kes-cluster kept
+    # The other blocks need hosts with MinIO. `rigs/object-store/distributed.py` runs them.
+    follows operate/restore.md 'Restore a snapshot' 2 3 4 5
+    kes key create my-key
+    follows operate/restore.md 'Restore a snapshot' 6 7 10
     grep -q "^  id: $(healthy | jq .cluster_id)" host3/root/etc/kes/config.yml
     retry 60 prints first mc cat store/bucket/first
 }

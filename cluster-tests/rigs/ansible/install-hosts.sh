@@ -14,7 +14,7 @@ if [ ! -x "$cache/systemd/wrappers/systemd-nspawn" ]; then
     unpack_packages "$cache/systemd" '' systemd-container
     write_wrappers "$cache/systemd" bin/systemd-nspawn
 fi
-if [ ! -d "$cache/debian/release" ]; then
+if [ ! -d "$cache/debian/release" ] || [ ! -x "$cache/debian/usr/bin/rsync" ]; then
     rm -rf --one-file-system "$cache/debian"
-    create_debian "$cache/debian" openssh-server,python3,sudo,rpm
+    create_debian "$cache/debian" openssh-server,python3,sudo,rpm,rsync
 fi

@@ -92,7 +92,7 @@ class Site:
 
     def set_rules(self, default_key: str) -> None:
         """Follows step 4. Then removes the rule of `no-rule`, which must reveal a server that runs without encryption."""
-        shell(commands("4. Give each bucket an encryption rule", 1))
+        shell(commands("4. Give each bucket an encryption rule"))
         shell("mc encrypt info store/no-rule; mc encrypt clear store/no-rule")
         for bucket in BUCKETS:
             rule = self.expected[Version(bucket, "", "encryption")]
@@ -321,11 +321,19 @@ def restore(site: Site) -> None:
     for machine in site.cluster.machines:
         machine.power_off()
     shell("find kes-cluster -name '*.snapshot' -delete; rm -r kes-cluster/*/data; mkdir kept; mv kes-cluster kept")
-    init, load = (re.sub(r"/mnt/backup/\S+", "backup", commands("Restore a snapshot", number, "operate/restore.md")) for number in (1, 2))
-    shell(init)
+
+    def block(number: int) -> str:
+        return re.sub(r"/mnt/backup/kes-2\S+", "backup", commands("Restore a snapshot", number, "operate/restore.md"))
+
+    # The blocks that are left out need Ansible, or don't concern MinIO. `rigs/ansible/check.sh` runs them.
+    site.hosts.paste(block(1))
+    shell(block(2))
     site.cluster.boot()
-    shell(load + commands("After a repair, restart MinIO", 1))
-    site.restart()
+    shell(block(4) + block(7))
+    site.hosts.paste(block(8))
+    assert_readable(attempt(block(9)).stdout)
+
+    shell(commands("After a repair, restart MinIO", 1))
     assert_readable(attempt(commands("After a repair, restart MinIO", 2)).stdout)
 
 

@@ -83,16 +83,19 @@ class Hosts:
     def paste(self, script: str) -> None:
         """Runs a script as the admin, and does what it has asked of `systemctl` on the hosts."""
         shell(script)
+        stop, restart, enable = f"stop minio {SIDECAR_UNIT}", f"restart {SIDECAR_UNIT} minio", f"enable --now {SIDECAR_UNIT}"
+        request = ""
         for host in self.all:
             for request in host.take_requests():
-                if request == f"restart {SIDECAR_UNIT} minio":
+                assert request in (stop, restart, enable), f"unknown command: systemctl {request}"
+                if request != enable:
                     host.minio.stop()
                     host.sidecar.stop()
-                else:
-                    assert request == f"enable --now {SIDECAR_UNIT}", f"unknown command: systemctl {request}"
-                if not host.sidecar.is_running():
+                if request != stop and not host.sidecar.is_running():
                     host.start_sidecar()
-        self.until_serving()
+
+        if request != stop:
+            self.until_serving()
 
     def paste_on_each(self, script: str) -> None:
         """Runs a script on each host, beside a copy of `minio-access`."""

@@ -85,6 +85,7 @@ create_buckets() {
 
 check_production() { # DEFAULT_KEY
     kes sidecar --check minio-access
+    follow deploy/minio.md "A bucket needs its own key"
     mc mb store/without-rule
     mc encrypt info store/own-key | grep minio-own
     mc encrypt info store/sse-s3 | grep sse-s3

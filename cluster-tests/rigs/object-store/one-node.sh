@@ -5,7 +5,7 @@ set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --loopback bash "$0" "$@"
 cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/common/manual-blocks.sh
-manual=$PWD/src/docs/deploy/cluster.md section='Decrypt without a quorum'
+manual=$PWD/src/docs/repair/outages.md section='Decrypt without a quorum'
 DEV_CLUSTER_CONFIG="$(commands "$manual" "$section" yaml | sed 1d)
 "
 export DEV_CLUSTER_CONFIG

@@ -156,7 +156,7 @@ def move() -> None:
     """The directory of a release is renewed without a change at clients, and then moves to P-256."""
     site = Site("released-kes")
     with site.under_load():
-        shell(commands(CERTIFICATES, "Renew certificates"))
+        shell(commands(CERTIFICATES, "Renew certificates", 1))
         site.deploy()
     site.assert_key_type("ED25519")
     site.restart_sidecar()
@@ -219,7 +219,7 @@ def node() -> None:
     site.assert_unreadable()
 
     until_printed("'What expires'", "kes diagnose")
-    shell(commands(CERTIFICATES, "Renew certificates"))
+    shell(commands(CERTIFICATES, "Renew certificates", 1))
     site.deploy()
     site.until_readable()
 
