@@ -46,11 +46,6 @@ impl Prometheus {
         started
     }
 
-    /// Returns the address of the HTTP API.
-    pub(crate) fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.port)
-    }
-
     /// Runs an instant query and returns the resulting series.
     pub(crate) fn query(&self, expression: &str) -> Vec<Value> {
         let answer = self.get(&format!(
