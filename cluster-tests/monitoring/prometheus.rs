@@ -575,10 +575,11 @@ async fn lose_nodes(stage: &mut MonitoredSetup) {
     let [restarted, _] = stage.followers();
     let port = stage.cluster.nodes[restarted].port;
     let up_time = format!("kes_system_up_time{{instance=\"127.0.0.1:{port}\"}}");
+    // The uptime alone would also count the orderly restarts of earlier steps.
+    let restarts = format!("resets({up_time}[100s]) > 2 and kes_cluster_recent_crashes > 2");
     // Prometheus detects a restart only if the uptime decreases between two scrapes. Retry, because it can miss a
     // restart on a busy machine.
     for _ in 0..10 {
-        let restarts = format!("resets({up_time}[100s]) > 2");
         if !stage.prometheus.query(&restarts).is_empty() {
             break;
         }
