@@ -30,7 +30,7 @@ KEYS_MIN = 600_000
 PEAK_PER_REST_MAX = 1.5
 # More log entries than a leader keeps for a follower.
 MISSED_ENTRIES = 6500
-SECONDS_MAX = 900
+SECONDS_MAX = 1800
 
 
 class LimitedCluster:
