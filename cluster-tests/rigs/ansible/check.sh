@@ -362,6 +362,8 @@ restore() {
     retry 180 prints 'without a backup: 0' kes cluster snapshot ls
     follows operate/backup.md 'What to keep'
     grep -q key-first last.log
+    grep -q '^minio ' mnt/safe/admins-and-marks-*
+    prints key-first kes audit search mnt/safe/audit-*
     cp "$(find mnt/backup -name '*.snapshot' | sort | tail -n 1)" mnt/backup/kes-2026-12-01
     for number in 1 2 3; do on $number systemctl stop kes && on $number "sh -c 'mv /var/lib/kes/data* /srv'"; done
     stops_with 'mount the volumes' deploy -e kes_timeout=10
