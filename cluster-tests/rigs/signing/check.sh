@@ -74,7 +74,7 @@ kes cluster snapshot save snapshot
 stop_cluster
 mv nodes former
 mkdir nodes
-cp former/root.key nodes/
+cp former/{root.key,server.key,server.crt} nodes/
 kes=$work/released start_cluster
 rejects 'unsupported snapshot version 6' ./released cluster snapshot restore snapshot
 rejects 'unsupported snapshot version 6' ./released cluster snapshot merge snapshot
