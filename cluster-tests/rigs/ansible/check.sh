@@ -324,7 +324,16 @@ revoked_secret() {
 
     bao write -f -field secret_id auth/approle/role/kes/secret-id >next-approle.secret
     sed -i "s/$(<approle.secret)/$(<next-approle.secret)/" kes-cluster/node?/config.yml
-    succeeds deploy
+    # Let the second node notice its new secret, and complete the quorum, between its reload and its restart.
+    cat >bin/late-kes <<'END'
+#!/bin/bash
+if [[ $* == *--node=node2*check-restart ]]; then
+    timeout 120 sh -c 'until kes status --check ready --server https://10.77.0.12:7373; do sleep 0.2; done' &>/dev/null
+fi
+exec kes "$@"
+END
+    chmod +x bin/late-kes
+    succeeds deploy -e kes_program=late-kes
     are_equal 1 2 3
 }
 

@@ -105,8 +105,8 @@ impl Steps<'_> {
             .map(drop)
     }
 
-    /// Waits until `node` may be restarted. Returns `repair` if it need not serve afterwards, and
-    /// otherwise an empty string.
+    /// Waits until `node` may be restarted. Returns `repair` if it need not serve afterwards,
+    /// `unneeded` if it uses its new files by now, and otherwise an empty string.
     pub(super) async fn check_restart(&self, node: &NodeConfig) -> Result<&'static str, Failure> {
         let check = async || {
             let status = self.nodes.cluster().await.map(|cluster| cluster.status);
@@ -120,6 +120,12 @@ impl Steps<'_> {
                 .decide(status.as_ref().map_err(ToString::to_string))
                 .map_err(NotYet::Pending)
         };
+
+        // A node whose start was blocked notices a corrected `unseal` section by itself. It may
+        // have completed the quorum since its reload.
+        if Box::pin(check()).await.is_err() && matches!(self.reload(node).await, Ok("")) {
+            return Ok("unneeded");
+        }
 
         Ok(
             match Box::pin(wait_until("Waiting for the cluster", self.timeout, check)).await? {

@@ -9,7 +9,8 @@
 
 - name: Put the files to use
   vars:
-    kes_needs_restart: "{{ kes_reloaded.stdout | default('') == 'restart' }}"
+    kes_asks_for_restart: "{{ kes_reloaded.stdout | default('') == 'restart' }}"
+    kes_needs_restart: "{{ kes_asks_for_restart and kes_checked.stdout | default('') != 'unneeded' }}"
     kes_is_repair: "{{ kes_checked.stdout | default('') == 'repair' }}"
   block:
     - name: Write the files
@@ -39,7 +40,7 @@
       become: false
       register: kes_checked
       changed_when: false
-      when: kes_needs_restart
+      when: kes_asks_for_restart
 
     - name: Start the service
       ansible.builtin.systemd:
