@@ -1,12 +1,14 @@
 //! Tries the restore of a snapshot on a scratch state that holds only one key name at a time.
 
+use std::mem::take;
+
 use keswick_crypto::at_rest::{ClusterId, FIRST_EPOCH};
 
 use crate::command::{Command, Op, Proposal};
 use crate::keys::secrets::SecretUsage;
 use crate::level::supported;
 use crate::outcome::{Outcome, Rejection};
-use crate::record::RootKeyInfo;
+use crate::record::{Digest32, RootKeyInfo};
 use crate::record_map::Map;
 use crate::state::State;
 
@@ -83,23 +85,22 @@ impl<'a> RestoreDryRun<'a> {
         Ok(())
     }
 
-    /// Checks that all records of keys were restored, and then applies the last `ops`.
+    /// Checks that all records of keys were restored, and returns the content digest that the
+    /// scratch state must have now. The digest omits these records, which were already compared.
     ///
     /// # Errors
     ///
-    /// [`Rejection::DigestMismatch`] if a record was not restored, or the first rejection of an
-    /// operation.
-    pub fn finish(mut self, ops: Vec<Op>) -> Result<(), Rejection> {
-        let (scratch, snapshot) = (&mut self.scratch, self.snapshot);
-        let expected = share(&mut scratch.keys, &snapshot.keys)
-            + share(&mut scratch.versions, &snapshot.versions)
-            + share(&mut scratch.settings, &snapshot.settings)
-            + share(&mut scratch.deleted, &snapshot.deleted)
-            + share(&mut scratch.removed_versions, &snapshot.removed_versions);
-        scratch.secret_usage = snapshot.secret_usage.clone();
+    /// [`Rejection::DigestMismatch`] if a record was not restored.
+    pub fn finish_keys(&self) -> Result<Digest32, Rejection> {
+        let mut rest = self.snapshot.clone();
+        let expected = take(&mut rest.keys).size()
+            + take(&mut rest.versions).size()
+            + take(&mut rest.settings).size()
+            + take(&mut rest.deleted).size()
+            + take(&mut rest.removed_versions).size();
 
         match self.compared == expected {
-            true => self.apply(ops),
+            true => Ok(rest.content_digest()),
             false => Err(Rejection::DigestMismatch),
         }
     }
@@ -108,16 +109,10 @@ impl<'a> RestoreDryRun<'a> {
 /// Empties `restored`, and returns the number of its records. Fails if `original` lacks one of
 /// them.
 fn release<T: PartialEq>(restored: &mut Map<T>, original: &Map<T>) -> Result<usize, Rejection> {
-    let restored = std::mem::take(restored);
+    let restored = take(restored);
     let is_original = |(name, record): (&String, &T)| original.get(name) == Some(record);
     match restored.iter().all(is_original) {
         true => Ok(restored.size()),
         false => Err(Rejection::DigestMismatch),
     }
-}
-
-/// Gives `restored` the records of `original` without copying them, and returns their number.
-fn share<T: Clone>(restored: &mut Map<T>, original: &Map<T>) -> usize {
-    restored.clone_from(original);
-    restored.size()
 }

@@ -117,39 +117,9 @@ impl OpenedSnapshot {
         similar: &State,
         seals: &RecordSealer,
     ) -> Result<Self, OpenSnapshotError> {
-        Self::open_selection(input, similar, Selection::All, seals)
-    }
-
-    /// Opens the `selection` of a file's records like [`Self::open`]. A part must not be restored.
-    pub(crate) fn open_selection(
-        mut input: impl Read,
-        similar: &State,
-        selection: Selection,
-        seals: &RecordSealer,
-    ) -> Result<Self, OpenSnapshotError> {
-        let header = SnapshotHeader::read(&mut input)?;
-        let sealer = sealer_of(&header, seals)?;
-        let mut image = sealer.open_snapshot(&header, input)?;
-        let state = image::read_sharing(&mut image, &similar.for_snapshot(), selection);
-        let state = state.map_err(image_error)?;
-
-        let root = state.current_root();
-        let is_consistent = state.cluster_id() == Some(header.cluster_id)
-            && state.restore_in_progress().is_none()
-            && root.is_some_and(|root| {
-                (root.epoch, RootKeyId(root.key_id)) == (header.epoch, header.root_key_id)
-            });
-        if !is_consistent {
-            return Err(OpenSnapshotError::Contradiction);
-        }
-        seals.check(&state)?;
-
+        let state = read_selection(input, similar, Selection::All, seals)?;
         let digest = state.content_digest();
-        let backup = Self { state, digest };
-        backup
-            .dry_run_restore()
-            .map_err(OpenSnapshotError::Rejected)?;
-        Ok(backup)
+        Ok(Self { state, digest })
     }
 
     /// Returns the number of keys, policies and other records in the snapshot.
@@ -162,11 +132,6 @@ impl OpenedSnapshot {
         &self.state
     }
 
-    /// Returns the ID of the cluster that the snapshot was taken from.
-    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
-        self.state.cluster_id()
-    }
-
     /// Returns the operations that restore the snapshot, in batches of one log entry each.
     pub(crate) fn batches(&self, restore_id: RestoreId) -> impl Iterator<Item = Vec<Op>> + Send {
         batches_of(self.operations(restore_id))
@@ -174,76 +139,10 @@ impl OpenedSnapshot {
 
     /// Returns the operations that restore the snapshot. The first one begins the restore.
     pub(crate) fn operations(&self, restore_id: RestoreId) -> impl Iterator<Item = Op> + Send {
-        let keys = self.key_operations(restore_id).flatten();
-        self.first_operations(restore_id)
+        let keys = key_operations(&self.state, restore_id).flatten();
+        first_operations(&self.state, restore_id)
             .chain(keys)
-            .chain(self.last_operations(restore_id))
-    }
-
-    /// Returns the operations that begin the restore, and restore the policies and identities.
-    fn first_operations(&self, restore_id: RestoreId) -> impl Iterator<Item = Op> + Send {
-        let begin = self.cluster_id().map(|cluster_id| Op::BeginRestore {
-            restore_id,
-            cluster_id,
-            roots: self.state.roots().to_vec(),
-        });
-
-        let policies = self.state.policies().map(move |(name, policy)| {
-            let name = name.to_owned();
-            let policy = policy.clone();
-            Op::LoadPolicy {
-                restore_id,
-                name,
-                policy,
-            }
-        });
-
-        let identities = self.state.identities().map(move |(identity, assignment)| {
-            let identity = identity.to_owned();
-            let assignment = assignment.clone();
-            Op::LoadIdentity {
-                restore_id,
-                identity,
-                assignment,
-            }
-        });
-
-        begin.into_iter().chain(policies).chain(identities)
-    }
-
-    /// Returns the operations that restore the keys, grouped by key name.
-    fn key_operations(&self, restore_id: RestoreId) -> impl Iterator<Item = Vec<Op>> + Send {
-        let names = self.state.key_names().into_iter();
-        names.map(move |name| restore_keys(restore_id, name, self.state.named_keys(name)))
-    }
-
-    /// Returns the operations that set the cluster clock, and end the restore.
-    fn last_operations(&self, restore_id: RestoreId) -> Vec<Op> {
-        let hours = self.state.needs_versions().then(|| Op::LoadHours {
-            restore_id,
-            hours: self.state.hours(),
-        });
-        let end = Op::EndRestore {
-            restore_id,
-            digest: self.digest,
-        };
-        hours.into_iter().chain([end]).collect()
-    }
-
-    /// Restores the snapshot into a scratch state, so that a rejection is found before the real
-    /// cluster has changed.
-    fn dry_run_restore(&self) -> Result<(), Rejection> {
-        let mut dry_run = RestoreDryRun::new(&self.state)?;
-        for batch in batches_of(self.first_operations(DRY_RUN_RESTORE_ID)) {
-            dry_run.apply(batch)?;
-        }
-
-        for of_name in self.key_operations(DRY_RUN_RESTORE_ID) {
-            batches_of(of_name.into_iter()).try_for_each(|batch| dry_run.apply(batch))?;
-            dry_run.release_keys()?;
-        }
-
-        dry_run.finish(self.last_operations(DRY_RUN_RESTORE_ID))
+            .chain(last_operations(&self.state, restore_id, self.digest))
     }
 }
 
@@ -255,7 +154,105 @@ impl OpenedSnapshot {
 /// [`OpenSnapshotError`] if the file cannot be read, decrypted or restored.
 pub fn read_snapshot(input: impl Read, keyring: Keyring) -> Result<State, OpenSnapshotError> {
     let seals = RecordSealer::new(keyring);
-    Ok(OpenedSnapshot::open(input, &State::default(), &seals)?.state)
+    read_selection(input, &State::default(), Selection::All, &seals)
+}
+
+/// Decrypts and validates a snapshot file, and returns the `selection` of its records. Records that
+/// `similar` has too take no memory. Blocks until done.
+///
+/// # Errors
+///
+/// [`OpenSnapshotError`] if the file cannot be read, decrypted or restored.
+pub(crate) fn read_selection(
+    mut input: impl Read,
+    similar: &State,
+    selection: Selection,
+    seals: &RecordSealer,
+) -> Result<State, OpenSnapshotError> {
+    let header = SnapshotHeader::read(&mut input)?;
+    let sealer = sealer_of(&header, seals)?;
+    let mut image = sealer.open_snapshot(&header, input)?;
+    let state = image::read_sharing(&mut image, &similar.for_snapshot(), selection);
+    let state = state.map_err(image_error)?;
+
+    let root = state.current_root();
+    let is_consistent = state.cluster_id() == Some(header.cluster_id)
+        && state.restore_in_progress().is_none()
+        && root.is_some_and(|root| {
+            (root.epoch, RootKeyId(root.key_id)) == (header.epoch, header.root_key_id)
+        });
+    if !is_consistent {
+        return Err(OpenSnapshotError::Contradiction);
+    }
+    seals.check(&state)?;
+
+    dry_run_restore(&state).map_err(OpenSnapshotError::Rejected)?;
+    Ok(state)
+}
+
+/// Restores `snapshot` into a scratch state, so that a rejection is found before the real cluster
+/// has changed.
+fn dry_run_restore(snapshot: &State) -> Result<(), Rejection> {
+    let mut dry_run = RestoreDryRun::new(snapshot)?;
+    for batch in batches_of(first_operations(snapshot, DRY_RUN_RESTORE_ID)) {
+        dry_run.apply(batch)?;
+    }
+
+    for of_name in key_operations(snapshot, DRY_RUN_RESTORE_ID) {
+        batches_of(of_name.into_iter()).try_for_each(|batch| dry_run.apply(batch))?;
+        dry_run.release_keys()?;
+    }
+
+    let digest = dry_run.finish_keys()?;
+    dry_run.apply(last_operations(snapshot, DRY_RUN_RESTORE_ID, digest))
+}
+
+/// Returns the operations that begin the restore, and restore the policies and identities.
+fn first_operations(snapshot: &State, restore_id: RestoreId) -> impl Iterator<Item = Op> + Send {
+    let begin = snapshot.cluster_id().map(|cluster_id| Op::BeginRestore {
+        restore_id,
+        cluster_id,
+        roots: snapshot.roots().to_vec(),
+    });
+
+    let policies = snapshot.policies().map(move |(name, policy)| {
+        let name = name.to_owned();
+        let policy = policy.clone();
+        Op::LoadPolicy {
+            restore_id,
+            name,
+            policy,
+        }
+    });
+
+    let identities = snapshot.identities().map(move |(identity, assignment)| {
+        let identity = identity.to_owned();
+        let assignment = assignment.clone();
+        Op::LoadIdentity {
+            restore_id,
+            identity,
+            assignment,
+        }
+    });
+
+    begin.into_iter().chain(policies).chain(identities)
+}
+
+/// Returns the operations that restore the keys, grouped by key name.
+fn key_operations(snapshot: &State, restore_id: RestoreId) -> impl Iterator<Item = Vec<Op>> + Send {
+    let names = snapshot.key_names().into_iter();
+    names.map(move |name| restore_keys(restore_id, name, snapshot.named_keys(name)))
+}
+
+/// Returns the operations that set the cluster clock, and end the restore if its result has the
+/// content digest `digest`.
+fn last_operations(snapshot: &State, restore_id: RestoreId, digest: Digest32) -> Vec<Op> {
+    let hours = snapshot.needs_versions().then(|| Op::LoadHours {
+        restore_id,
+        hours: snapshot.hours(),
+    });
+    let end = Op::EndRestore { restore_id, digest };
+    hours.into_iter().chain([end]).collect()
 }
 
 /// Builds the operations that restore the current key and all removed keys with the given name.

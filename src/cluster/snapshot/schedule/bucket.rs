@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use super::storage::{FileContent, SnapshotStorage, StorageError, StoredFile, check_read_back};
 use crate::root_key::seals::RecordSealer;
 use crate::snapshot::bucket::{list_snapshots, read_object, snapshot_marker};
-use crate::snapshot::open::OpenedSnapshot;
+use crate::snapshot::open::read_selection;
 use crate::snapshot::save::write_snapshot;
 
 /// A bucket with a blocking interface.
@@ -88,7 +88,7 @@ impl SnapshotStorage for SnapshotBucket {
         seals: &RecordSealer,
     ) -> io::Result<(FileContent, ObjectEncryption)> {
         read_object(&*self.bucket, name, &self.runtime, |input| {
-            OpenedSnapshot::open_selection(input, similar, selection, seals)
+            read_selection(input, similar, selection, seals)
         })
     }
 

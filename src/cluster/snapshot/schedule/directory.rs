@@ -24,7 +24,7 @@ use keswick_wire::diagnosis::SnapshotState;
 use super::storage::{FileContent, SnapshotStorage, StorageError, StoredFile, check_read_back};
 use crate::limits::DATA_DISK_RESERVE_BYTES;
 use crate::root_key::seals::RecordSealer;
-use crate::snapshot::open::OpenedSnapshot;
+use crate::snapshot::open::read_selection;
 use crate::snapshot::save::write_snapshot;
 
 /// A directory, which several nodes may share.
@@ -122,7 +122,7 @@ impl SnapshotStorage for SnapshotDirectory {
     ) -> io::Result<(FileContent, ObjectEncryption)> {
         let input = BufReader::new(File::open(self.path.join(name))?);
         Ok((
-            OpenedSnapshot::open_selection(input, similar, selection, seals),
+            read_selection(input, similar, selection, seals),
             ObjectEncryption::Independent,
         ))
     }

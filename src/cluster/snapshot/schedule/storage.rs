@@ -10,7 +10,7 @@ use keswick_state_machine::image::{ImageError, PARTS, Selection};
 use keswick_wire::diagnosis::SnapshotState;
 
 use crate::root_key::seals::RecordSealer;
-use crate::snapshot::open::{OpenSnapshotError, OpenedSnapshot};
+use crate::snapshot::open::OpenSnapshotError;
 use crate::snapshot::save::SaveSnapshotError;
 
 /// Memory that a file may always take beside the state, without being read in parts.
@@ -36,7 +36,7 @@ pub(super) struct StoredFile {
 }
 
 /// The result of decrypting a file that the storage has delivered.
-pub(super) type FileContent = Result<OpenedSnapshot, OpenSnapshotError>;
+pub(super) type FileContent = Result<State, OpenSnapshotError>;
 
 /// A directory or a bucket. It displays its kind and location, for messages.
 pub(super) trait SnapshotStorage: Display + Send + Sync {
@@ -85,7 +85,7 @@ pub(super) fn inspect_in_parts<T>(
 ) -> io::Result<PartResults<T>> {
     let read = |selection| {
         let (content, encryption) = storage.open(name, current, selection, seals)?;
-        io::Result::Ok(content.map(|opened| inspect(opened.state(), &encryption)))
+        io::Result::Ok(content.map(|saved| inspect(&saved, &encryption)))
     };
 
     let limit = UNSHARED_BYTES_MIN.max(current.peak_memory_bytes() / PARTS);
@@ -100,7 +100,7 @@ pub(super) fn inspect_in_parts<T>(
 /// Checks that the `content` of a new file is the state that was `written`.
 pub(super) fn check_read_back(content: FileContent, written: &State) -> Result<(), StorageError> {
     match content {
-        Ok(read) if read.state() == written => Ok(()),
+        Ok(read) if read == *written => Ok(()),
         Ok(_) => Err(StorageError::Verification(OpenSnapshotError::Contradiction)),
         Err(error) => Err(StorageError::Verification(error)),
     }
