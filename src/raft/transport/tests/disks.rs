@@ -180,12 +180,12 @@ async fn write_at_leader(nodes: &[Node], number: u32) -> Option<u64> {
 struct SlowWriteResult {
     /// Number of terms that passed.
     terms: u64,
-    /// Whether every write was acknowledged before the client's timeout.
-    is_in_time: bool,
+    /// Number of writes that were acknowledged only after the client's timeout.
+    late_writes: usize,
 }
 
 /// Writes entries while each fsync of the nodes `slow` takes `fsync_ms`, and checks that all nodes
-/// apply the acknowledged ones. Stops after a write that takes far too long.
+/// apply the acknowledged ones. Fails if a write takes three times the client's timeout.
 async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
     let (nodes, disks) = start_three_voters(&default_timing()).await;
     let term = |node: &Node| node.raft.metrics().borrow().current_term;
@@ -193,7 +193,7 @@ async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
     for index in slow {
         disks[*index].fsync_ms.store(fsync_ms, Ordering::SeqCst);
     }
-    let (mut last, mut is_in_time) = (0, true);
+    let (mut last, mut late_writes) = (0, 0);
     for number in 0..6 {
         let asked = Instant::now();
         let written = async {
@@ -204,12 +204,9 @@ async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
                 polling::pause().await;
             }
         };
-        let Ok(written) = tokio::time::timeout(3 * PROPOSE_TIMEOUT, written).await else {
-            is_in_time = false;
-            break;
-        };
-        last = written;
-        is_in_time &= asked.elapsed() < PROPOSE_TIMEOUT;
+        let written = tokio::time::timeout(3 * PROPOSE_TIMEOUT, written).await;
+        last = written.expect("an acknowledged write");
+        late_writes += usize::from(asked.elapsed() >= PROPOSE_TIMEOUT);
     }
     for node in &nodes {
         within_test_timeout(node.storage.wait_applied(last))
@@ -217,7 +214,7 @@ async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
             .expect("applied");
     }
     let terms = term(&nodes[0]) - before;
-    SlowWriteResult { terms, is_in_time }
+    SlowWriteResult { terms, late_writes }
 }
 
 /// Checks that no write on slow disks times out and, with `keeps_leader`, that the leader stays the
@@ -225,7 +222,7 @@ async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
 async fn write_in_time(slow: &[usize], fsync_ms: u64, keeps_leader: bool) {
     let result = write_on_slow_disks(slow, fsync_ms).await;
     assert!(
-        result.is_in_time && (result.terms == 0 || !keeps_leader),
+        result.late_writes == 0 && (result.terms == 0 || !keeps_leader),
         "{result:?}"
     );
 }
@@ -250,10 +247,13 @@ async fn timed_leader_fsyncs_of_one_second_lose_no_writes() {
     write_in_time(&[0], 1000, false).await;
 }
 
+/// The first slow fsync can cause an election, because no timeout is extended yet. As
+/// `deploy/cluster.md` says, changes can then fail for about 30 s. Afterwards, all are in time.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_fsyncs_of_one_second_on_all_nodes_lose_no_writes() {
-    write_in_time(&[0, 1, 2], 1000, false).await;
+    let result = write_on_slow_disks(&[0, 1, 2], 1000).await;
+    assert!(result.late_writes <= 1, "{result:?}");
 }
 
 /// The candidate takes longer than an election timeout to persist a vote. It must not keep
