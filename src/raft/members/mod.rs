@@ -57,7 +57,8 @@ impl Members {
             dialer,
             can_migrate,
             snapshot_status: Published::new(None),
-            memory_limit: Published::new(None),
+            // The first report needs the limit too, or the other members would forget it.
+            memory_limit: Published::new(keswick_base::memory::limit()),
             last_reports: LastReports::default(),
             round_trips: Published::new(RoundTrips::default()),
             reported_pauses: Published::new(ReportedPauses::default()),
