@@ -237,6 +237,16 @@ pub struct StoreDescription {
     pub location: String,
 }
 
+impl StoreDescription {
+    /// The kind of a cluster that stores its keys itself.
+    pub const CLUSTER: &'static str = "Cluster";
+
+    /// Returns whether the keys are in the cluster itself.
+    pub fn is_cluster(&self) -> bool {
+        self.kind == Self::CLUSTER
+    }
+}
+
 /// Leaves out the passwords in URLs.
 impl fmt::Display for StoreDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

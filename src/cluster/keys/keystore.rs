@@ -535,7 +535,7 @@ pub(super) fn is_aws_secret_record(name: &str, value: &SecretBytes) -> bool {
 impl<R: Replica> KeyStore for RaftKeyStore<R> {
     fn describe(&self) -> StoreDescription {
         StoreDescription {
-            kind: "Cluster",
+            kind: StoreDescription::CLUSTER,
             location: self.raft.node_name(),
         }
     }

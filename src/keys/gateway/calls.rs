@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use keswick_base::cluster_error::ClusterError;
 use keswick_base::limits::STORE_CALL_TIMEOUT;
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_base::tasks::task;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
 use keswick_keystore::kes::KesStore;
+use keswick_keystore::unavailable::cluster_unavailable;
 use keswick_keystore::versions::{DeletedPage, StoredKey};
 use keswick_keystore::{Freshness, Page, StoreError};
 use keswick_state_machine::AliasTarget;
@@ -244,6 +246,10 @@ impl KeystoreHandle {
         let result = match tokio::time::timeout(timeout, call).await {
             Ok(Ok(result)) => result,
             Ok(Err(_panic)) => Err(failed("the call of the keystore panicked")),
+            // The steps of a cluster have their own timeouts, but several slow ones add up.
+            Err(_elapsed) if self.store().describe().is_cluster() => {
+                Err(cluster_unavailable(ClusterError::TimedOut))
+            }
             Err(_elapsed) => Err(timed_out(timeout)),
         };
 

@@ -235,8 +235,8 @@ impl KeystoreHandle {
     ///
     /// # Errors
     ///
-    /// Returns the keystore's error, [`StoreError::Unreachable`] on timeout, or
-    /// [`Self::known_failure`] if the query is skipped.
+    /// Fails if the query fails or times out. Returns [`Self::known_failure`] if the query is
+    /// skipped.
     pub async fn probe_now(&self) -> Result<Duration, StoreError> {
         match self.known_failure() {
             Some(error) => Err(error),

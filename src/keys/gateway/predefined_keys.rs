@@ -175,7 +175,7 @@ pub async fn ensure_keys(
     let description = store.describe();
     // Skip the message for an in-memory keystore, which is always new.
     let is_new = was_empty && is_first && !description.location.is_empty();
-    if is_new && names.is_empty() && description.kind == "Cluster" {
+    if is_new && names.is_empty() && description.is_cluster() {
         // Every cluster begins like this, and `cluster.id` guards it against a missing volume.
         tracing::info!("the keystore is new: there are no keys in {description} yet");
     } else if is_new {

@@ -70,6 +70,11 @@ impl FaultStore {
         Self::from_inner(MemoryStore::ignoring_case())
     }
 
+    /// Creates an empty keystore that describes itself as a cluster.
+    pub fn described_as_cluster() -> Arc<Self> {
+        Self::from_inner(MemoryStore::described_as_cluster())
+    }
+
     fn from_inner(inner: MemoryStore) -> Arc<Self> {
         Arc::new(Self {
             inner,

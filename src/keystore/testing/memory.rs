@@ -33,6 +33,7 @@ const LATENCY: Duration = Duration::from_millis(1);
 pub struct MemoryStore {
     entries: Mutex<BTreeMap<String, StoredKey>>,
     ignores_case: bool,
+    is_cluster: bool,
 }
 
 impl MemoryStore {
@@ -46,6 +47,14 @@ impl MemoryStore {
     pub fn ignoring_case() -> Self {
         Self {
             ignores_case: true,
+            ..Self::default()
+        }
+    }
+
+    /// Creates an empty keystore that describes itself as a cluster.
+    pub fn described_as_cluster() -> Self {
+        Self {
+            is_cluster: true,
             ..Self::default()
         }
     }
@@ -123,7 +132,10 @@ impl MemoryStore {
 impl KeyStore for MemoryStore {
     fn describe(&self) -> StoreDescription {
         StoreDescription {
-            kind: KIND,
+            kind: match self.is_cluster {
+                true => StoreDescription::CLUSTER,
+                false => KIND,
+            },
             location: String::new(),
         }
     }

@@ -185,7 +185,7 @@ impl PreparedCluster {
         }
 
         StoreDescription {
-            kind: "Cluster",
+            kind: StoreDescription::CLUSTER,
             location: format!("{} ({})", self.settings.name, self.path.display()),
         }
     }

@@ -130,7 +130,7 @@ impl SealedKeyStore {
 impl KeyStore for SealedKeyStore {
     fn describe(&self) -> StoreDescription {
         StoreDescription {
-            kind: "Cluster",
+            kind: StoreDescription::CLUSTER,
             location: "sealed".to_owned(),
         }
     }
