@@ -23,7 +23,7 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     ("operate/backup.md", "(umask 077", PLAYBOOK),
     ("operate/backup.md", "for node in", PLAYBOOK),
     ("operate/backup.md", "(kes access ls", PLAYBOOK),
-    ("operate/backup.md", "kes cluster snapshot show", PLAYBOOK),
+    ("operate/backup.md", "archive=", PLAYBOOK),
     ("operate/certificates.md", "ansible-playbook", PLAYBOOK),
     ("operate/members.md", "ansible-playbook", PLAYBOOK),
     ("operate/restore.md", "ansible-playbook", PLAYBOOK),

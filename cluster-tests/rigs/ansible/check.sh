@@ -45,7 +45,7 @@ follow() { # PAGE TITLE [NUMBER]...
     script=$(for number in "${numbers[@]:-0}"; do commands "$root/src/docs/$1" "$2" sh "$number" || exit; done)
     script=$(sed -E "s,node([0-9]|\{1\.\.3\})\.example\.org,10.77.0.1\1,g; s,/mnt/,mnt/,g; s,/usr/share/,unpacked&,
         s,keswick\.deb,${package:-new.deb},; s,keswick-former\.deb,old.deb,; s,^ansible-playbook,& -e kes_pause=0," <<<"$script")
-    RSYNC_RSH="ssh -F $work/ssh.conf" paste_into bash "$script" </dev/null 2>&1 | tee -a all.log >last.log
+    RSYNC_RSH="ssh -F $work/ssh.conf" paste_into "${shell:-bash}" "$script" </dev/null 2>&1 | tee -a all.log >last.log
 }
 follows() { follow "$@" || fail "$*: $(tail -n 20 last.log | cut -c 1-700)"; }
 changes_no_host() { # COMMAND...
@@ -369,7 +369,9 @@ missing_routes() {
 restore() {
     stop_load
     retry 180 prints 'without a backup: 0' kes cluster snapshot ls
-    follows operate/backup.md 'What to keep' 1 2 3 5
+    follows operate/backup.md 'What to keep' 1 2 5
+    # Cron runs its jobs with sh.
+    shell='sh' follows operate/backup.md 'What to keep' 3
     grep -q '^minio ' mnt/safe/admins-and-marks-*
     prints key-first kes audit search mnt/safe/audit-*
     cp "$(find mnt/backup -name '*.snapshot' | sort | tail -n 1)" mnt/backup/kes-2026-12-01

@@ -14,10 +14,11 @@ commands() { # PAGE TITLE [LANGUAGE [NUMBER]]
         END { if (!found) { print FILENAME ": no such block in the section " title >"/dev/stderr"; exit 1 } }' "$1"
 }
 
-# Runs commands as if they were pasted into SHELL, which is bash or zsh. Stops at the first failure. zsh is interactive,
+# Runs commands as if they were pasted into SHELL, which is sh, bash or zsh. Stops at the first failure. zsh is interactive,
 # because it then has other rules, and reads the whole text before it runs a command.
 paste_into() { # SHELL COMMANDS
     case $1 in
+    sh) sh -eu -c "$2" ;;
     bash) bash -euo pipefail -c "$2" ;;
     zsh) printf '{\n%s\n} </dev/null; exit\nexit 1\n' "$2" | PS1='' PS2='' zsh -f -i -e +m +Z +o prompt_sp +o prompt_cr ;;
     esac
