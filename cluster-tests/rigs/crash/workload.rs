@@ -75,14 +75,17 @@ pub(super) fn entry(term: u64, index: u64) -> Entry {
     }
 }
 
-/// Returns an entry that deletes 5 MB of keys, and creates 1 MB. The storage writes the result to a new table.
+/// Returns an entry that deletes 6 MB of keys, and creates 1 MB. The storage writes the result to a new table.
+///
+/// The change is large enough even if the keys since the last snapshot are not stored yet, so that their deletion doesn't
+/// count.
 fn large_change(term: u64) -> Entry {
     let deletions = (0..LARGE_CHANGE_INDEX).map(|index| Op::DeleteKey {
         name: format!("key-{index}"),
     });
     let creations = (0..60).map(|number| Op::CreateKey {
         name: format!("new-{number}"),
-        record: record(term, 3 * number),
+        record: record(term, 5 * number),
     });
 
     let proposals = deletions.chain(creations).zip(1 << 100..);
@@ -96,14 +99,10 @@ fn large_change(term: u64) -> Entry {
     }
 }
 
-/// Returns a key record of realistic size. Every third has the maximum size, so that the state fills several segments
+/// Returns a key record of realistic size. Two in five have the maximum size, so that the state fills several segments
 /// of the database file.
 fn record(term: u64, index: u64) -> KeyRecord {
-    let length = if index.is_multiple_of(3) {
-        15 << 10
-    } else {
-        110
-    };
+    let length = if index % 5 < 2 { 15 << 10 } else { 110 };
     let mut sealed = vec![u8::try_from(index % 251).unwrap_or(0); length];
     sealed[..5].copy_from_slice(&[1, 0, 0, 0, 1]);
     sealed[5..13].copy_from_slice(&term.to_be_bytes());
