@@ -368,6 +368,7 @@ missing_routes() {
 
 restore() {
     stop_load
+    new_data_key last
     retry 180 prints 'without a backup: 0' kes cluster snapshot ls
     follows operate/backup.md 'What to keep' 1 2 5
     # Cron runs its jobs with sh.
@@ -376,11 +377,11 @@ restore() {
     prints key-first kes audit search mnt/safe/audit-*
     cp "$(find mnt/backup -name '*.snapshot' | sort | tail -n 1)" mnt/backup/kes-2026-12-01
     if follow operate/backup.md 'What to keep' 4; then
-        grep -q key-first last.log
+        grep -q key-last last.log
     else
         grep -q "opens only with service 'bao'" last.log
         cp mnt/backup/kes-2026-12-01 host1/root/srv/copy
-        prints key-first on 1 kes cluster snapshot show /srv/copy
+        prints key-last on 1 kes cluster snapshot show /srv/copy
     fi
 
     for number in 1 2 3; do on $number systemctl stop kes && on $number "sh -c 'mv /var/lib/kes/data* /srv'"; done
