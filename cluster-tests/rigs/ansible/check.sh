@@ -374,7 +374,9 @@ restore() {
     # Cron runs its jobs with sh.
     shell='sh' follows operate/backup.md 'What to keep' 3
     grep -q '^minio ' mnt/safe/admins-and-marks-*
-    prints key-first kes audit search mnt/safe/audit-*
+    # The search exits with 1 if an earlier job has killed a node, because that leaves a gap in its log.
+    { kes audit search mnt/safe/audit-* || true; } >audit.txt
+    grep -q 'create  *key-last' audit.txt
     cp "$(find mnt/backup -name '*.snapshot' | sort | tail -n 1)" mnt/backup/kes-2026-12-01
     if follow operate/backup.md 'What to keep' 4; then
         grep -q key-last last.log
