@@ -130,6 +130,8 @@ impl TestDirectory {
             .env("HOME", self.dir())
             .env("TMPDIR", self.path("tmp"))
             .env("TZ", "UTC")
+            // Print a backtrace for each panic, but capture none for errors, which is slow.
+            .envs([("RUST_BACKTRACE", "1"), ("RUST_LIB_BACKTRACE", "0")])
             // `rigs/other-machine` simulates its processors with a library.
             .envs(std::env::var_os("LD_PRELOAD").map(|libraries| ("LD_PRELOAD", libraries)))
             .envs(NO_METADATA_SERVICES)
