@@ -40,8 +40,67 @@ pub fn run_system<T>(main: impl Future<Output = T>) -> Result<T, NodeError> {
     });
 
     let outcome = system.block_on(main);
+
     // Leak the runtime, since the process is about to exit. Dropping it would wait for file
     // operations, which never finish on a hung volume.
     std::mem::forget(system);
+
+    // Leak a handle of the system too. A worker thread that ends after this thread would otherwise
+    // drop the last handle in a thread-local destructor. That wakes a task of the leaked runtime,
+    // and tokio panics if such a destructor wakes a local task.
+    std::mem::forget(actix::System::current());
+
     Ok(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    /// Reports that it is being dropped, and then blocks its thread until `resume` is closed.
+    struct PauseOnDrop {
+        paused: Option<oneshot::Sender<()>>,
+        resume: mpsc::Receiver<()>,
+    }
+
+    impl Drop for PauseOnDrop {
+        fn drop(&mut self) {
+            drop(self.paused.take());
+            self.resume.recv().expect_err("no message");
+        }
+    }
+
+    #[test]
+    fn a_worker_thread_can_end_after_the_main_thread() {
+        let (paused, has_paused) = oneshot::channel();
+        let (resume_worker, resume) = mpsc::channel();
+        let pause = PauseOnDrop {
+            paused: Some(paused),
+            resume,
+        };
+
+        let stop_worker = async move {
+            let worker = actix::Arbiter::new();
+            worker.spawn(async move {
+                let _pause = pause;
+                actix::Arbiter::current().stop();
+                std::future::pending::<()>().await;
+            });
+            has_paused.await.expect_err("no message");
+
+            // Let the system handle the worker's last message.
+            actix::spawn(async {}).await.expect("an empty task");
+            tokio::task::yield_now().await;
+            worker
+        };
+        let main = std::thread::spawn(|| run_system(stop_worker).expect("a runtime"));
+        let worker = main.join().expect("the main thread ends");
+
+        drop(resume_worker);
+        worker.join().expect("the worker thread ends");
+    }
 }
