@@ -179,6 +179,21 @@ async fn idle_connections_of_unknown_clients_are_closed_sooner() {
     signer.exchange(&signed).await.expect("an open connection");
 }
 
+/// Released clients repeat a change after this response. If the connection were only closed, they could not know that
+/// the change had no effect.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connection_without_a_request_expires_with_408() {
+    let server = Server::with_recorded_config("http.yml");
+    let admin = ClientSettings::named(server.port, "admin");
+    let mut connection = admin.connect().await.expect("connect");
+
+    let (responses, end) = connection.read_all(Instant::now() + WAIT_TIMEOUT).await;
+
+    let statuses = Vec::from_iter(responses.iter().map(|response| response.status));
+    assert_eq!(statuses, [408]);
+    assert_ne!(end, ConnectionEnd::Open);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_header_timeout_also_applies_to_the_second_request() {
     let server = Server::with_recorded_config("http.yml");

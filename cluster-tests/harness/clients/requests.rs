@@ -75,7 +75,8 @@ pub(crate) async fn until_status(expected: u16, ask: impl AsyncFn() -> Response)
     }
 }
 
-/// Retries `request` on 503 and on connection errors. Returns the status, the body and whether a retry was needed.
+/// Retries `request` on 408, 503 and connection errors. Returns the status, the body and whether an earlier attempt may
+/// have taken effect.
 pub(crate) async fn request_with_retries(
     dial: &ClientSettings,
     request: &Request,
@@ -84,6 +85,8 @@ pub(crate) async fn request_with_retries(
     let mut was_lost = false;
     loop {
         match dial.request(request).await {
+            // The connection has expired, for example while the node was paused. The request had no effect.
+            Ok(answer) if answer.status == 408 => {}
             Ok(answer) if answer.status != 503 => {
                 return (answer.status, answer.json(), was_lost);
             }

@@ -1,4 +1,4 @@
-//! Detects clients that don't complete an HTTP request head in time.
+//! Detects clients that start sending an HTTP request head but don't finish it in time.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,22 +15,14 @@ use crate::limits::REQUEST_HEAD_TIMEOUT;
 /// If the first bytes of a head arrive together with the previous request, the idle timeout applies
 /// instead. Detecting this case would require parsing all bytes twice, because the HTTP parser
 /// doesn't expose where a request ends.
+#[derive(Default)]
 pub(super) struct RequestHeadTimer {
-    /// When the timeout of the pending head began, or `None` if no head is pending.
+    /// When the first bytes of an incomplete head arrived, or `None` if no head is pending.
     began: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl RequestHeadTimer {
-    /// Starts the timeout for the first request head of a connection. The timeout of each later
-    /// head begins with its first bytes.
-    pub(super) fn start() -> Self {
-        Self {
-            began: Some(Instant::now()),
-            timer: None,
-        }
-    }
-
     /// Records that bytes have arrived. If no request is in progress, they are the start of a new
     /// request head.
     pub(super) fn record_read(&mut self, connection: &Connection) {
@@ -47,8 +39,8 @@ impl RequestHeadTimer {
         }
     }
 
-    /// Returns whether the pending request head has timed out. Only called when there is nothing to
-    /// read.
+    /// Returns whether a partially received request head has timed out. Only called when there is
+    /// nothing to read.
     pub(super) fn is_overdue(
         &mut self,
         connection: &Connection,
@@ -98,7 +90,7 @@ mod tests {
     async fn a_head_times_out_even_without_a_check_since_the_previous_head() {
         for is_asked_between in [false, true] {
             let connection = Connection::new(peer(None, &[]), ClientChain::default());
-            let mut watch = RequestHeadTimer::start();
+            let mut watch = RequestHeadTimer::default();
             watch.record_read(&connection);
             drop(connection.begin_request(Instant::now()));
             if is_asked_between {

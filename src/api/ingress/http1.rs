@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use actix_http::{Extensions, HttpService, Protocol};
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, fn_service, map_config};
@@ -26,6 +26,7 @@ use super::listener::LocalFuture;
 use super::memory::header_bytes;
 use super::request_handler::{Connection, HandledRequest, RequestHandler};
 use super::stream::IdentifiedStream;
+use crate::limits::REQUEST_HEAD_TIMEOUT;
 use crate::{Draining, Headers, ReplyBody, RequestHead};
 
 /// Size of the parts in which a large response is passed to actix-web. It copies each part into a
@@ -61,9 +62,9 @@ impl Connections {
 
         let service = HttpService::build()
             .keep_alive(KeepAlive::Timeout(KEEP_ALIVE))
-            // Disable this timeout, because the stream enforces it. After a pause of the process,
-            // actix-web would respond with 408 to a request that has arrived in time.
-            .client_request_timeout(Duration::ZERO)
+            // The stream has its own timer, but only this one responds with 408. That status shows
+            // a client that its first request had no effect, so that it can repeat a change.
+            .client_request_timeout(REQUEST_HEAD_TIMEOUT)
             .client_disconnect_timeout(SHUTDOWN_GRACE)
             .h1_allow_half_closed(false)
             // This option is undocumented. actix-web's `HttpServer` normally sets it, but that

@@ -43,7 +43,7 @@ impl IdentifiedStream {
             connection,
             write_stall: None,
             read_ahead: ReadAhead::default(),
-            head: watches_heads.then(RequestHeadTimer::start),
+            head: watches_heads.then(RequestHeadTimer::default),
         }
     }
 
