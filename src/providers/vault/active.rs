@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use http::Method;
-use keswick_http_client::{RemoteError, RemoteResponse, Request, Token};
+use keswick_http_client::{HttpClient, RemoteError, RemoteResponse, Request, Token};
 use reqwest::Url;
 
 use super::api::{Api, health_request, in_namespace, with_token};
@@ -23,29 +23,12 @@ impl Api {
         &self,
         request: Request,
     ) -> Result<RemoteResponse, RemoteError> {
-        let leader = match self.leader().await {
-            // A proxy may allow only the paths that MinIO KES needs, which exclude `sys/leader`.
-            Err(error) if error.is_refusal() => {
-                self.ensure_no_stale_standby(&error).await?;
-                return self.call(request).await;
-            }
-            leader => leader?,
+        let active = ActiveNode {
+            client: &self.client,
+            setting: "keystore.vault.endpoint",
         };
-
-        if !leader.ha_enabled {
-            // Without high availability, this is the only node.
+        let Some(address) = active.find().await? else {
             return self.call(request).await;
-        }
-        if leader.leader_address.is_empty() {
-            return Err(no_active_node("Vault has no active node at the moment"));
-        }
-
-        let address = match self.active_address(&leader.leader_address).await {
-            Ok(address) => address,
-            Err(error) => {
-                self.ensure_no_stale_standby(&error).await?;
-                return self.call(request).await;
-            }
         };
 
         let request = in_namespace(request, &self.namespace)?;
@@ -59,8 +42,47 @@ impl Api {
         };
         let answer = self.session.call(send).await?;
 
-        match self.health(&address).await?.may_be_behind() {
-            None => Ok(answer),
+        active.confirm(&address).await.map(|()| answer)
+    }
+}
+
+/// Looks up the active node of the Vault that `client` connects to.
+pub(super) struct ActiveNode<'a> {
+    pub(super) client: &'a HttpClient,
+    /// Name of the setting or flag with the client's address, for error messages.
+    pub(super) setting: &'static str,
+}
+
+impl ActiveNode<'_> {
+    /// Returns the address of the active node, or `None` if the configured address has the newest
+    /// data too.
+    pub(super) async fn find(&self) -> Result<Option<Url>, RemoteError> {
+        let leader = match self.leader().await {
+            // A proxy may allow only the paths that MinIO KES needs, which exclude `sys/leader`.
+            Err(error) if error.is_refusal() => {
+                return self.ensure_no_stale_standby(&error).await.map(|()| None);
+            }
+            leader => leader?,
+        };
+
+        if !leader.ha_enabled {
+            // Without high availability, this is the only node.
+            return Ok(None);
+        }
+        if leader.leader_address.is_empty() {
+            return Err(no_active_node("Vault has no active node at the moment"));
+        }
+
+        match self.active_address(&leader.leader_address).await {
+            Ok(address) => Ok(Some(address)),
+            Err(error) => self.ensure_no_stale_standby(&error).await.map(|()| None),
+        }
+    }
+
+    /// Checks that the node at `address`, which has just responded, is still active.
+    pub(super) async fn confirm(&self, address: &Url) -> Result<(), RemoteError> {
+        match self.health(address).await?.may_be_behind() {
+            None => Ok(()),
             Some(_) => Err(no_active_node("the active node changed during the request")),
         }
     }
@@ -115,10 +137,10 @@ impl Api {
                 Some(true) => {
                     return Err(no_active_node(&format!(
                         "{error}: a standby that may not have the newest keys yet answers at {}; \
-                         let this server reach the active node at its api_addr, or set \
-                         keystore.vault.endpoint to an address that always leads to the active \
-                         node",
+                         let this host reach the active node at its api_addr, or set {} to an \
+                         address that always leads to the active node",
                         address.origin().ascii_serialization(),
+                        self.setting,
                     )));
                 }
             }

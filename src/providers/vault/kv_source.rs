@@ -10,7 +10,6 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::source::{SourceEngine, data};
-use super::wire::Names;
 
 /// A KV engine from which secrets are copied.
 pub struct KvSource(pub SourceEngine);
@@ -91,11 +90,8 @@ impl KvSource {
 
     /// Returns the secrets and subfolders in `folder`, which is empty or ends with a slash.
     pub async fn list(&self, folder: &str) -> Result<Vec<String>, RemoteError> {
-        let listed = self.get("metadata", folder, "?list=true", "list the folder");
-        match listed.await {
-            Err(RemoteError::Refused { status: 404, .. }) => Ok(Vec::new()),
-            response => Ok(data::<Names>(&response?)?.keys),
-        }
+        let path = self.url_path("metadata", folder);
+        self.0.list(&path, "list the folder").await
     }
 
     /// Returns the metadata of the secret at `path`.
@@ -129,8 +125,12 @@ impl KvSource {
         query: &str,
         what: &str,
     ) -> Result<RemoteResponse, RemoteError> {
-        let path = Request::path_of(path.split('/'));
-        let target = format!("/v1/{}/{segment}{path}{query}", self.0.mount());
+        let target = self.url_path(segment, path) + query;
         self.0.send(Request::new(Method::GET, target), what).await
+    }
+
+    fn url_path(&self, segment: &str, path: &str) -> String {
+        let path = Request::path_of(path.split('/'));
+        format!("/v1/{}/{segment}{path}", self.0.mount())
     }
 }

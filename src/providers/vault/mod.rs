@@ -16,6 +16,7 @@ mod api;
 mod config;
 mod engine;
 mod kv_source;
+mod listing;
 #[cfg(test)]
 mod live_tests;
 mod login;
@@ -42,6 +43,7 @@ use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_http_client::{HttpClient, RemoteResponse, Request};
+use keswick_keystore::quota::QuotaWaiter;
 use keswick_keystore::remote::{
     IntoStoreError as _, NameLocks, RecentlyDeletedNames, RemoteStore, WasDeleted,
 };
@@ -51,6 +53,7 @@ use api::{Api, STORE, failed, refused};
 pub use config::{KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit};
 use engine::Engine;
 pub use kv_source::{KvMetadata, KvSettings, KvSource, KvVersionMetadata};
+use listing::{FIRST_PAGE, all_entries};
 use path::{KvVersion, Layout};
 use progress::Freshness;
 use read::{EntryState, StoredText, pruned_error, soft_deleted_error};
@@ -119,6 +122,30 @@ impl VaultStore {
             ))),
         }
     }
+
+    /// Returns the entries on the page of the listing that `query` selects.
+    async fn page(&self, query: &str) -> Result<Vec<String>, StoreError> {
+        let request = Request::new(Method::GET, self.layout.folder() + query);
+        let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let answer = self.api.call_newest(request).await;
+        let answer = answer.map_err(|error| error.into_store(STORE))?;
+
+        if !matches!(answer.status, 200 | 404) {
+            return Err(refused(&answer, "list keys"));
+        }
+
+        // A name takes about 32 bytes.
+        let count = answer.body.len() / 32;
+        let parse = move || (answer.json::<Reply<Names>>(), answer);
+        let (reply, answer) = keswick_keystore::remote::process_names(count, parse).await;
+
+        let reply = reply.map_err(|error| error.into_store(STORE))?;
+        match reply.data {
+            Some(Names { keys }) => Ok(keys),
+            None if answer.status == 404 && has_no_errors_or_warnings(&reply) => Ok(Vec::new()),
+            None => Err(refused(&answer, "list keys")),
+        }
+    }
 }
 
 /// Checks a health response. Fails with `Some(reason)` if the server is sealed or not initialized,
@@ -174,33 +201,29 @@ impl RemoteStore for VaultStore {
         &self.api.client
     }
 
-    async fn names(&self, _enough: usize) -> Result<Vec<String>, StoreError> {
-        let request = Request::new(Method::GET, format!("{}?list=true", self.layout.folder()));
-        let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
-        let answer = self.api.call_newest(request).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+    async fn names(&self, enough: usize) -> Result<Vec<String>, StoreError> {
+        // Wait for a quota between pages, because each new attempt at a long listing would use it
+        // up again.
+        let waiter = &QuotaWaiter::default();
+        let fetch = |query: String| async move {
+            let has_begun = || query != FIRST_PAGE;
+            waiter.run_while(has_begun, || self.page(&query)).await
+        };
+        let listed = all_entries(enough, |error| error.into_store(STORE), fetch).await;
 
-        if !matches!(answer.status, 200 | 404) {
-            return Err(refused(&answer, "list keys"));
+        // Verify the engine if Vault has responded, because callers treat unlisted keys as
+        // nonexistent.
+        if !listed
+            .as_ref()
+            .is_err_and(|error| error.is_transient() || error.is_access_denied())
+        {
+            self.engine.check(&self.api).await?;
         }
 
-        // One response has all names, which take about 32 bytes each.
-        let count = answer.body.len() / 32;
-        let parse = move || (answer.json::<Reply<Names>>(), answer);
-        let (reply, answer) = keswick_keystore::remote::process_names(count, parse).await;
-
-        // Verify the engine, because callers treat unlisted keys as nonexistent.
-        self.engine.check(&self.api).await?;
-
-        let reply = reply.map_err(|error| error.into_store(STORE))?;
-        match reply.data {
-            // Names that end in a slash are folders.
-            Some(Names { keys }) => {
-                Ok(keys.into_iter().filter(|key| !key.ends_with('/')).collect())
-            }
-            None if answer.status == 404 && has_no_errors_or_warnings(&reply) => Ok(Vec::new()),
-            None => Err(refused(&answer, "list keys")),
-        }
+        // Names that end in a slash are folders.
+        let mut names = listed?;
+        names.retain(|name| !name.ends_with('/'));
+        Ok(names)
     }
 
     /// Checks each server until it finds an unsealed one.

@@ -1,4 +1,10 @@
 //! The connection to an engine of Vault or OpenBao, for the commands that import from it.
+//!
+//! Every read goes to the active node. A standby that is cut off still responds, but without the
+//! newest keys.
+
+use std::convert::identity;
+use std::sync::OnceLock;
 
 use http::Method;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
@@ -11,9 +17,12 @@ use keswick_keystore::remote::IntoStoreError as _;
 use reqwest::Url;
 use serde::de::DeserializeOwned;
 
+use super::active::ActiveNode;
 use super::api::{STORE, in_namespace, refusal, with_token};
+use super::listing::all_entries;
 use super::path::engine_path;
-use super::wire::Reply;
+use super::progress::{Freshness, ReplicationProgress};
+use super::wire::{Names, Reply};
 
 /// An engine from which keys or secrets are copied.
 pub struct SourceEngine {
@@ -22,6 +31,9 @@ pub struct SourceEngine {
     namespace: String,
     /// Path of the engine, starting with `/v1/`.
     engine: String,
+    progress: ReplicationProgress,
+    /// Set once a response has shown whether the servers report their replication index.
+    has_responded: OnceLock<()>,
     quota: QuotaWaiter,
     /// Called each time that a request waits for a rate limit.
     pub on_wait: fn(),
@@ -55,6 +67,8 @@ impl SourceEngine {
         Ok(Self {
             client: HttpClient::new(settings).map_err(|error| error.to_string())?,
             token,
+            progress: ReplicationProgress::default(),
+            has_responded: OnceLock::new(),
             quota: QuotaWaiter::default(),
             on_wait: || {},
             namespace: namespace.to_owned(),
@@ -88,13 +102,16 @@ impl SourceEngine {
 
         // The outer error stands for a rate limit.
         let attempt = || async {
-            match self.client.send(&request).await {
-                Ok(response) if response.status == 429 => {
+            let sent = self.send_to_active_node(&request).await;
+            let checked = sent.and_then(|response| match response.status {
+                200..300 => Ok(response),
+                _ => Err(refusal(&response, &what)),
+            });
+
+            match checked {
+                Err(error @ RemoteError::Refused { status: 429, .. }) => {
                     (self.on_wait)();
-                    Err(refusal(&response, &what).into_store(STORE))
-                }
-                Ok(response) if !(200..300).contains(&response.status) => {
-                    Ok(Err(refusal(&response, &what)))
+                    Err(error.into_store(STORE))
                 }
                 result => Ok(result),
             }
@@ -106,6 +123,50 @@ impl SourceEngine {
             status: 429,
             message: "the rate limit does not end".to_owned(),
         })?
+    }
+
+    /// Returns all entries of the folder at the URL path `folder`. A missing folder has none.
+    pub(super) async fn list(&self, folder: &str, what: &str) -> Result<Vec<String>, RemoteError> {
+        let fetch = |query| async move {
+            let request = Request::new(Method::GET, format!("{folder}{query}"));
+            match self.send(request, what).await {
+                Err(RemoteError::Refused { status: 404, .. }) => Ok(Vec::new()),
+                response => Ok(data::<Names>(&response?)?.keys),
+            }
+        };
+        all_entries(usize::MAX, identity, fetch).await
+    }
+
+    async fn send_to_active_node(&self, request: &Request) -> Result<RemoteResponse, RemoteError> {
+        // Send the first read twice, because its response shows how to reach the active node.
+        if request.is_read() && self.has_responded.get().is_none() {
+            let response = self.client.send(request).await?;
+            if !matches!(response.status, 200..300 | 404) {
+                return Ok(response);
+            }
+            self.progress.record_index(&response.headers);
+            self.has_responded.get_or_init(|| ());
+        }
+
+        let active = ActiveNode {
+            client: &self.client,
+            setting: "--from",
+        };
+        if request.is_read()
+            && self.progress.cluster().is_none()
+            && let Some(address) = active.find().await?
+        {
+            let response = self.client.send_once_to(request, &address).await?;
+            return active.confirm(&address).await.map(|()| response);
+        }
+
+        // A standby forwards writes, and reads that require newer data than it has.
+        let request = self
+            .progress
+            .require_freshness(Freshness::Newest, request.clone())?;
+        let response = self.client.send(&request).await?;
+        self.progress.record_index(&response.headers);
+        Ok(response)
     }
 }
 

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::source::{SourceEngine, data};
-use super::wire::{DecryptResponse, EncryptResponse, Names};
+use super::wire::{DecryptResponse, EncryptResponse};
 use crate::vault::rights::missing;
 
 /// A transit engine from which keys are copied.
@@ -86,17 +86,17 @@ impl TransitKeyInfo {
 }
 
 impl TransitSource {
-    /// Returns the names of all keys. Fails with the status 404 if there are none.
-    pub async fn names(&self) -> Result<Vec<String>, RemoteError> {
-        let request = Request::new(
-            Method::GET,
-            format!("/v1/{}/keys?list=true", self.0.mount()),
-        );
-        let mut names = data::<Names>(&self.0.send(request, "list the keys").await?)?.keys;
+    /// Returns the names of all keys, or `None` if the engine is empty or missing.
+    pub async fn names(&self) -> Result<Option<Vec<String>>, RemoteError> {
+        let path = format!("/v1/{}/keys", self.0.mount());
+        let mut names = self.0.list(&path, "list the keys").await?;
+        if names.is_empty() {
+            return Ok(None);
+        }
 
         // The engine lists the folder of the key with which clients wrap their imports.
         names.retain(|name| name != "import/");
-        Ok(names)
+        Ok(Some(names))
     }
 
     /// Returns the settings of a key.

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
-use keswick_http_client::RemoteError;
 use keswick_providers::vault::TransitSource;
 
 use self::args::ImportVaultArgs;
@@ -89,13 +88,13 @@ async fn select_names<'a>(
 ) -> Result<Vec<(String, &'a str)>, Failure> {
     let mut names = Vec::new();
     for (mount, copier) in copiers {
-        let listed = copier.source.names().await.map_err(|error| {
-            Failure::Refused(match error {
-                RemoteError::Refused { status: 404, .. } => {
-                    format!("the source has no keys at the mount {}", quote(mount))
-                }
-                error => format!("source: {error}"),
-            })
+        let listed = copier.source.names().await;
+        let listed = listed.map_err(|error| Failure::Refused(format!("source: {error}")))?;
+        let listed = listed.ok_or_else(|| {
+            Failure::Refused(format!(
+                "the source has no keys at the mount {}",
+                quote(mount)
+            ))
         })?;
         names.extend(listed.into_iter().map(|name| (name, *mount)));
     }
