@@ -84,7 +84,12 @@ fn compare_file(
                 .iter()
                 // `describe_key` names the deleted versions of a current secret.
                 .filter(|name| StoredName::decode(name).is_key() || cluster.key(name).is_none())
-                .map(|name| subject(name) + ": in use in the old data, removed in the cluster"),
+                .map(|name| match cluster.key(name) {
+                    Some(_) => {
+                        subject(name) + ": the old data has versions that the cluster has removed"
+                    }
+                    None => subject(name) + ": in use in the old data, removed in the cluster",
+                }),
         );
 
         let differing = report.deleted.union(&report.conflicts);

@@ -41,7 +41,7 @@ use crate::root_key::seals::{RecordSealer, SealError};
 #[derive(Default, Debug)]
 pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
-    /// Whether a source in use, or a readable version of a secret, stays removed or purged. A name
+    /// Whether a source in use, or one of its versions, stays removed or purged. A name
     /// that the cluster has used again is a conflict instead.
     pub(super) is_deleted: bool,
     pub(crate) conflicts: BTreeSet<MergeConflict>,

@@ -201,6 +201,8 @@ impl Planner<'_> {
             self.plan.change_settings(op, usage);
         }
 
+        self.plan.is_deleted |= usage == Usage::InUse && has_removed_version(counterpart, source);
+
         for (number, version) in source.later_versions() {
             let Some(known) = counterpart.key.version(number) else {
                 self.add_version(counterpart, number, version, usage)?;
@@ -309,4 +311,23 @@ impl Planner<'_> {
         cluster.alias_target(alias).is_some()
             || !ids(cluster).is_subset(&ids(self.sides.snapshot.state))
     }
+}
+
+/// Returns whether `counterpart` has removed or erased a version whose material `source` has. The
+/// snapshot may then have the last copy of that version.
+fn has_removed_version(counterpart: &Entry, source: &Entry) -> bool {
+    counterpart.key.versions.iter().any(|(number, version)| {
+        // The first version has no record while it is enabled.
+        let stage_in_source = source.key.version(*number).map(|version| version.stage);
+        let stage_in_source =
+            stage_in_source.or((*number == FIRST_VERSION).then_some(VersionStage::Used));
+
+        match (stage_in_source, version.stage) {
+            (None | Some(VersionStage::Erased), _) => false,
+            (Some(VersionStage::Removed { .. }), VersionStage::Removed { .. }) => false,
+            (Some(_), stage) => {
+                matches!(stage, VersionStage::Removed { .. } | VersionStage::Erased)
+            }
+        }
+    })
 }

@@ -365,9 +365,33 @@ fn a_key_is_recognized_after_its_first_version_was_erased() {
             cluster.material("key"),
             [first, snapshot.material("key").remove(1)]
         );
-        assert_eq!(snapshot.compare(&cluster).same, 1);
+        let reverse = snapshot.compare(&cluster);
+        assert_eq!(
+            (reverse.deleted, reverse.conflicts),
+            (names(&["key"]), names(&[]))
+        );
     }
     assert_eq!(other.compare(&snapshot).conflicts, names(&["key"]));
+}
+
+#[test]
+fn a_version_that_the_cluster_has_removed_or_erased_counts_as_deleted() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    snapshot.rotate("key");
+    snapshot.rotate("key");
+
+    for number in [1, 2] {
+        for (steps, deleted) in [(1, names(&[])), (2, names(&["key"])), (3, names(&["key"]))] {
+            let mut cluster = snapshot.fork();
+            cluster.withdraw_version("key", number, steps);
+
+            let report = cluster.compare(&snapshot);
+            assert_eq!(report.deleted, deleted, "{number}, {steps}");
+            assert!(!report.has_lost_keys);
+            assert!(cluster.compare(&cluster).deleted.is_empty());
+        }
+    }
 }
 
 #[test]
