@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use keswick_access::Access;
 use keswick_api::{Route, kes_routes};
 use keswick_wire::{
-    audit_search, aws_secrets, cluster, diagnosis, identity, key, kv, log, log_level, policy,
-    reload, signing, status,
+    audit_search, aws_secrets, cluster, diagnosis, identity, key, kv, log, log_level, migration,
+    policy, reload, signing, status,
 };
 use schemars::Schema;
 use schemars::generate::SchemaSettings;
@@ -245,7 +245,7 @@ fn derived_schemas() -> Map<String, Value> {
         key::KeyPurgeResponse, key::KeyRotationResponse, log::AuditEvent, log::ErrorEvent,
         log_level::LogLevels, policy::PolicyDescription, policy::PolicyList, policy::PolicyResponse,
         reload::ReloadReport, status::ApiRoute, status::StatusResponse, status::VersionResponse,
-        kv::SecretImportResponse, kv::SecretList,
+        kv::SecretImportResponse, kv::SecretList, migration::MigrationReport,
         audit_search::SearchPart, signing::SignResponse, signing::VerifyResponse,
     ));
     requests

@@ -60,6 +60,7 @@ fn migration_status(view: &MigrationView) -> KeystoreMigration {
         copied: view.copied,
         conflicts: view.conflicts.clone(),
         problem: view.problem.clone(),
+        skipped: view.skipped.clone(),
     }
 }
 
@@ -222,10 +223,7 @@ mod tests {
 
     fn view(failure: Option<CallOutcome>, refuses: Option<bool>) -> KeystoreStatusSnapshot {
         KeystoreStatusSnapshot {
-            description: StoreDescription {
-                kind: "Test",
-                location: "https://host".to_owned(),
-            },
+            description: StoreDescription::new("Test", "https://host".to_owned()),
             health: HealthView {
                 failure: failure.map(|outcome| Failure {
                     outcome,

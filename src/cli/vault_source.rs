@@ -19,10 +19,16 @@ use crate::failure::Failure;
 use crate::terminal::output::{Output, print_note};
 
 /// Number of keys or secrets that are copied at the same time.
-const CONCURRENT_COPIES: usize = 8;
+pub(crate) const CONCURRENT_COPIES: usize = 8;
 
 /// Result of a key or secret that the cluster lacks, that differs, or that could not be checked.
 const FAILED: &str = "failed";
+
+/// Result of a key or secret that is deleted at the source, or has no value.
+pub(crate) const SKIPPED: &str = "skipped";
+
+/// Maximum number of names in a note.
+const NOTED_NAMES_MAX: usize = 20;
 
 /// The flags that name the source.
 #[derive(Args)]
@@ -185,4 +191,22 @@ pub(crate) async fn copy_all(
         true => Err(Failure::LeftOut),
         false => Ok(()),
     }
+}
+
+/// Prints a note with the `names` that only the cluster has, unless there are none. `what` says what
+/// they are, and `advice` how to stop their use.
+pub(crate) fn note_only_in_cluster(what: &str, names: &[String], advice: &str) {
+    if names.is_empty() {
+        return;
+    }
+
+    let shown = names.get(..NOTED_NAMES_MAX).unwrap_or(names).join(", ");
+    let more = match names.len().saturating_sub(NOTED_NAMES_MAX) {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    print_note(&format!(
+        "the cluster has {what} that the source lacks: {shown}{more}. If they were deleted there, \
+         they still work here; {advice}"
+    ));
 }

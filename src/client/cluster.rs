@@ -10,6 +10,7 @@ use keswick_wire::cluster::{
     self, ClusterStatus, JoinRequest, KeyShareStatus, MemberChangeRequest, RotationSummary,
     UpgradeSummary,
 };
+use keswick_wire::migration::MigrationReport;
 use keswick_wire::routes;
 use reqwest::Method;
 
@@ -24,6 +25,9 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(2 * 60);
 const UNSEAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for an operation that rewrites all stored data.
 pub(crate) const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// Maximum size of the report of a migration, which names up to 20,000 keys.
+const MIGRATION_REPORT_BYTES_MAX: usize = 16 << 20;
 
 impl Client {
     /// `GET /v1/cluster/status`: returns the cluster status as seen by the responding node.
@@ -210,7 +214,7 @@ impl Client {
     /// `POST /v1/cluster/migrate/`: starts or ends a keystore migration.
     ///
     /// The request is not retried, because a retry would be rejected as already done.
-    pub async fn migrate(&self, step: &str) -> Result<(), ClientError> {
+    pub async fn migrate(&self, step: &str) -> Result<MigrationReport, ClientError> {
         let endpoint = self.responsive_endpoint().await?;
         let answer = self
             .send_once_to(
@@ -218,7 +222,7 @@ impl Client {
                 &membership_call(&format!("{}{step}", routes::CLUSTER_MIGRATE)),
             )
             .await?;
-        answer.into_success().await.map(drop)
+        read(answer, MIGRATION_REPORT_BYTES_MAX, MigrationReport::parse).await
     }
 
     /// Picks a responsive server for a request that must not be retried. Servers are tested with a

@@ -29,6 +29,7 @@ use tokio::sync::Semaphore;
 
 use crate::external::shared_keystore::SharedKeyStore;
 use crate::full_disks::MemberDisks;
+use crate::keys::import::check_accepts_keys;
 use crate::keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
 use crate::keys::limit::key_limit_warning;
 use crate::keys::memory::memory_shortage;
@@ -147,6 +148,15 @@ impl ClusterAdmin {
     /// can't catch up.
     pub async fn require_level(&self, level: Level) -> Result<(), StoreError> {
         catch_up_to_level(&self.raft, level).await
+    }
+
+    /// Checks that the cluster would store a new key now. Changes no key.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`] if the cluster is full, or can't commit changes.
+    pub async fn check_accepts_keys(&self) -> Result<(), StoreError> {
+        check_accepts_keys(&self.raft).await
     }
 
     /// Creates an admin handle for the cluster. Long-running operations are spawned on `runtime`.
@@ -379,7 +389,7 @@ impl ClusterAdmin {
             counts: state.counts(),
             secrets: state.secret_usage().count,
             place: state.key_location(),
-            copying: self.migration.copying.get(),
+            copying: self.migration.status(state.key_location()),
             root,
             root_problem,
             old_records,

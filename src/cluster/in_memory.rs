@@ -150,10 +150,7 @@ impl Replica for SingleReplica {
 
 impl KeyStore for InMemoryKeyStore {
     fn describe(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "In Memory",
-            location: String::new(),
-        }
+        StoreDescription::new("In Memory", String::new())
     }
 
     fn properties(&self) -> KeystoreGuarantees {

@@ -31,7 +31,9 @@ pub use external::shared_keystore::{NotShared, SharedKeyStore};
 pub use in_memory::InMemoryKeyStore;
 pub use keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
 pub use keys::maintenance::{ClusterHourDuration, run_key_maintenance};
-pub use migration::{CutOverError, MigratableKeyStore, MigrationError, MigrationProgress};
+pub use migration::{
+    CutOverError, MigratableKeyStore, MigrationError, MigrationProgress, RollBackError,
+};
 pub use policies::{
     AssignedIdentities, EnforcedRevisionTracker, PolicyAdmin, PolicyChangeError,
     replicated_policies, replicated_update,

@@ -379,6 +379,24 @@ pub(crate) fn decode_timestamp(message: prost_types::Timestamp) -> Timestamp {
     }
 }
 
+/// Returns whether `stored`, which may not decode, has a part of the stored form of a key. Such a
+/// value is a damaged key, and not the secret of another program.
+pub fn resembles_stored_key(stored: &[u8]) -> bool {
+    // The base64 of the fields in front of the secret key, with and without a cipher.
+    const STARTS: [&[u8]; 2] = [b"CiQKI", b"CiIKI"];
+    // The fields in front of the HMAC key.
+    const HMAC_HEADER: &[u8] = &[0x12, 0x24, 0x0a, 0x20];
+    const LEGACY_MEMBER: &[u8] = b"\"bytes\"";
+
+    let contains = |all: &[u8], part: &[u8]| all.windows(part.len()).any(|window| window == part);
+    let text = stored.trim_ascii();
+    STARTS
+        .iter()
+        .any(|start| text.starts_with(start) || start.starts_with(text))
+        || contains(text, LEGACY_MEMBER)
+        || base64::decode(text).is_ok_and(|bytes| contains(&Zeroizing::new(bytes), HMAC_HEADER))
+}
+
 /// Returns the stored form of a fixed test key with the creator `created_by`.
 #[cfg(any(test, feature = "test-util"))]
 pub fn encoded_test_key(created_by: &str) -> SecretBytes {

@@ -5,23 +5,30 @@
 //! deleted.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use keswick_base::limits::{KEY_COPY_CONCURRENCY, STORE_CALL_TIMEOUT};
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_crypto::key_version::{KeyVersion, resembles_stored_key};
+use keswick_wire::migration::SkipReason;
 use tokio::time::timeout;
 
 use crate::quota::QuotaWaiter;
-use crate::{KeyStore, StoreError};
+use crate::{ForeignEntry, KeyStore, Page, StoreError};
 
 /// How the entries with one name compare in an old and a new keystore.
 pub enum KeyComparison {
     /// Neither keystore has the key.
     Absent,
+    /// Neither keystore has a key, but one has an entry with the name.
+    Skipped(SkipReason),
     /// Both keystores have the same value.
     Same,
-    /// The new keystore has another value than the old one, or a value that can't be decrypted.
+    /// The new keystore has another value than the old one, a value that can't be decrypted, or an
+    /// entry of another program.
     Differs,
     /// Only the old keystore has the key, with this value.
     OnlyInOld(SecretBytes),
@@ -41,15 +48,19 @@ impl KeyComparison {
         old: Result<SecretBytes, StoreError>,
         new: Result<SecretBytes, StoreError>,
     ) -> Result<Self, StoreError> {
-        Ok(match (value_if_present(old), value_if_present(new)) {
+        Ok(match (Entry::of(old), Entry::of(new)) {
             (Err(error @ StoreError::NotAuthentic { .. }), _) => Self::OldUndecryptable(error),
             (Ok(_), Err(StoreError::NotAuthentic { .. })) => Self::Differs,
             (Err(error), _) | (_, Err(error)) => return Err(error),
-            (Ok(None), Ok(None)) => Self::Absent,
-            (Ok(Some(old)), Ok(Some(new))) if old == new => Self::Same,
-            (Ok(Some(_)), Ok(Some(_))) => Self::Differs,
-            (Ok(Some(old)), Ok(None)) => Self::OnlyInOld(old),
-            (Ok(None), Ok(Some(new))) => Self::OnlyInNew(new),
+            (Ok(Entry::Value(old)), Ok(Entry::Value(new))) if old == new => Self::Same,
+            (Ok(Entry::Value(_)), Ok(Entry::Value(_) | Entry::Foreign)) => Self::Differs,
+            (Ok(Entry::Value(old)), Ok(_)) => Self::OnlyInOld(old),
+            (Ok(_), Ok(Entry::Value(new))) => Self::OnlyInNew(new),
+            (Ok(Entry::Deleted), Ok(_)) => Self::Skipped(SkipReason::Deleted),
+            (Ok(Entry::Foreign), Ok(_)) | (Ok(_), Ok(Entry::Foreign)) => {
+                Self::Skipped(SkipReason::Foreign)
+            }
+            (Ok(Entry::Absent), Ok(_)) => Self::Absent,
         })
     }
 
@@ -63,23 +74,57 @@ impl KeyComparison {
         new: &dyn KeyStore,
         name: KeyName<'_>,
     ) -> Result<Self, StoreError> {
-        let (old, new) = tokio::join!(old.get_newest(name), new.get_newest(name));
+        let (old, new) = tokio::join!(read_key(old, name), read_key(new, name));
         Self::of(old, new)
     }
 
     /// Returns whether clients would notice a switch from one keystore to the other.
     pub fn is_difference(&self) -> bool {
-        !matches!(self, Self::Absent | Self::Same)
+        !matches!(self, Self::Absent | Self::Skipped(_) | Self::Same)
     }
 }
 
-fn value_if_present(
-    read: Result<SecretBytes, StoreError>,
-) -> Result<Option<SecretBytes>, StoreError> {
-    match read {
-        Err(StoreError::NotFound | StoreError::Deleted { .. }) => Ok(None),
-        read => read.map(Some),
+/// What one keystore has under a name.
+enum Entry {
+    Value(SecretBytes),
+    Absent,
+    Deleted,
+    /// An entry that KES did not write.
+    Foreign,
+}
+
+impl Entry {
+    fn of(read: Result<SecretBytes, StoreError>) -> Result<Self, StoreError> {
+        match read {
+            Ok(value) => Ok(Self::Value(value)),
+            Err(StoreError::NotFound) => Ok(Self::Absent),
+            Err(StoreError::Deleted { .. }) => Ok(Self::Deleted),
+            Err(error) if error.is_foreign_entry() => Ok(Self::Foreign),
+            Err(error) => Err(error),
+        }
     }
+}
+
+/// Reads the value of a key, which may be damaged, from the primary server of `store`.
+///
+/// # Errors
+///
+/// A [`ForeignEntry`] if the value doesn't resemble a key, and any error of
+/// [`KeyStore::get_newest`]. A key directory is not shared with other programs, so each of its
+/// files counts as a key.
+pub async fn read_key(store: &dyn KeyStore, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+    let value = store.get_newest(name).await?;
+    let is_key = store.files().is_some()
+        || resembles_stored_key(value.expose())
+        || KeyVersion::decode(value.expose()).is_ok();
+    if is_key {
+        return Ok(value);
+    }
+
+    Err(StoreError::Failed {
+        store: "keystore",
+        source: ForeignEntry(format!("the entry '{name}' is no key: not written by KES")).into(),
+    })
 }
 
 /// Returns whether the result of reading a key back from a keystore is the `value` that was
@@ -94,6 +139,7 @@ pub fn is_written_value(
 ) -> Result<bool, StoreError> {
     match read {
         Err(StoreError::NotAuthentic { .. }) => Ok(false),
+        Err(error) if error.is_foreign_entry() => Ok(false),
         read => Ok(read? == *value),
     }
 }
@@ -114,26 +160,33 @@ pub async fn find_keys(
     is_wanted: fn(&KeyComparison) -> bool,
     limit: usize,
 ) -> Result<Vec<(String, KeyComparison)>, StoreError> {
-    let waiter = &QuotaWaiter::default();
-    let compared = stream::iter(names).map(|name| async move {
-        // Skip an invalid name, which no request can refer to.
-        let Some(key) = KeyName::parse(&name) else {
-            return Ok(None);
+    let waiter = QuotaWaiter::default();
+    compare_keys(old, new, names, &waiter)
+        .try_filter(|(_, compared)| ready(is_wanted(compared)))
+        .take(limit)
+        .try_collect()
+        .await
+}
+
+/// Compares the keys `names` in both keystores, several at a time, and yields the results in order.
+pub(crate) fn compare_keys<'a>(
+    old: &'a dyn KeyStore,
+    new: &'a dyn KeyStore,
+    names: Vec<String>,
+    waiter: &'a QuotaWaiter,
+) -> BoxStream<'a, Result<(String, KeyComparison), StoreError>> {
+    let compare = move |name: String| async move {
+        let compared = match KeyName::parse(&name) {
+            Some(key) => waiter.run(|| compare_in_time(old, new, key)).await?,
+            None => KeyComparison::Skipped(SkipReason::Foreign),
         };
-        let compared = waiter.run(|| compare_in_time(old, new, key)).await?;
-        Ok(is_wanted(&compared).then_some((name, compared)))
-    });
-    let mut compared = compared.buffered(KEY_COPY_CONCURRENCY);
-
-    let mut found = Vec::new();
-    while found.len() < limit
-        && let Some(key) = compared.next().await
-    {
-        let key: Result<_, StoreError> = key;
-        found.extend(key?);
-    }
-
-    Ok(found)
+        Ok((name, compared))
+    };
+    Box::pin(
+        stream::iter(names)
+            .map(compare)
+            .buffered(KEY_COPY_CONCURRENCY),
+    )
 }
 
 async fn compare_in_time(
@@ -158,8 +211,17 @@ pub async fn list_all(store: &dyn KeyStore, prefix: &str) -> Result<Vec<String>,
     Ok(store.list(prefix, None, usize::MAX).await?.names)
 }
 
+/// Returns the whole listing of `store`. Waits if its quota is used up.
+///
+/// # Errors
+///
+/// [`StoreError`] if the keystore fails.
+pub async fn whole_listing(store: &dyn KeyStore) -> Result<Page, StoreError> {
+    let list = || store.list("", None, usize::MAX);
+    QuotaWaiter::default().run(list).await
+}
+
 /// Returns all key names that `store` lists. Waits if its quota is used up.
 pub(crate) async fn all_names(store: &dyn KeyStore) -> Result<BTreeSet<String>, StoreError> {
-    let names = QuotaWaiter::default().run(|| list_all(store, "")).await?;
-    Ok(BTreeSet::from_iter(names))
+    Ok(whole_listing(store).await?.names.into_iter().collect())
 }

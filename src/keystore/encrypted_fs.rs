@@ -144,10 +144,7 @@ impl EncryptedFsStore {
 
 impl KeyStore for EncryptedFsStore {
     fn describe(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "Encrypted Filesystem",
-            location: self.files.location(),
-        }
+        StoreDescription::new("Encrypted Filesystem", self.files.location())
     }
 
     fn properties(&self) -> KeystoreGuarantees {

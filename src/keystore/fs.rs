@@ -58,10 +58,7 @@ impl FsStore {
 
 impl KeyStore for FsStore {
     fn describe(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "Filesystem",
-            location: self.files.location(),
-        }
+        StoreDescription::new("Filesystem", self.files.location())
     }
 
     fn properties(&self) -> KeystoreGuarantees {

@@ -151,7 +151,17 @@ pub enum StoreError {
     },
 }
 
+/// Cause of a [`StoreError::Failed`] for an entry that KES did not write. Holds the message.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ForeignEntry(pub String);
+
 impl StoreError {
+    /// Returns whether the entry belongs to another program.
+    pub fn is_foreign_entry(&self) -> bool {
+        matches!(self, Self::Failed { source, .. } if source.is::<ForeignEntry>())
+    }
+
     /// Returns whether the keystore, or the keystore of the central server, doesn't support the
     /// operation.
     pub fn is_unsupported(&self) -> bool {
@@ -217,6 +227,8 @@ pub struct Page {
     pub names: Vec<String>,
     /// First name of the next page, or `None` if this is the last page.
     pub next: Option<String>,
+    /// Names with the prefix that the listing omits because their entries have expired.
+    pub expired: Vec<String>,
 }
 
 /// How recent the result of a lookup must be.
@@ -235,11 +247,23 @@ pub struct StoreDescription {
     pub kind: &'static str,
     /// Path or endpoint; empty if there is none.
     pub location: String,
+    /// Place of the keys at the endpoint, such as Vault's engine and prefix; empty if there is none.
+    /// Only the messages of migrations show it.
+    pub folder: String,
 }
 
 impl StoreDescription {
     /// The kind of a cluster that stores its keys itself.
     pub const CLUSTER: &'static str = "Cluster";
+
+    /// Describes a keystore without a folder.
+    pub fn new(kind: &'static str, location: String) -> Self {
+        Self {
+            kind,
+            location,
+            folder: String::new(),
+        }
+    }
 
     /// Returns whether the keys are in the cluster itself.
     pub fn is_cluster(&self) -> bool {

@@ -37,6 +37,7 @@ pub fn page(
     Page {
         names: first.into_iter().collect(),
         next,
+        expired: Vec::new(),
     }
 }
 

@@ -1,5 +1,7 @@
-//! Lets migrations wait for a keystore whose request quota is used up. Requests of clients don't
-//! wait: they get a 503.
+//! Lets migrations wait for a keystore whose request quota is used up, and then continue more
+//! slowly. Requests of clients don't wait: they get a 503.
+
+mod pace;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,6 +10,7 @@ use keswick_base::tasks::backoff::{next_pause, with_jitter};
 use keswick_http_client::RemoteError;
 use tokio::time::{Instant, sleep};
 
+use self::pace::Pace;
 use crate::StoreError;
 
 /// Pause before the first retry. Each further pause is twice as long, up to [`QUOTA_PAUSE_MAX`].
@@ -30,25 +33,39 @@ impl StoreError {
     /// Returns whether the keystore works, but the caller has to wait: the cause is status 429 or
     /// [`RetryLater`].
     pub fn is_throttled(&self) -> bool {
-        let Self::Unavailable { source, .. } = self else {
-            return false;
-        };
+        self.is_rate_limited() || self.cause_of_unavailability::<RetryLater>().is_some()
+    }
 
-        source.is::<RetryLater>()
-            || matches!(
-                source.downcast_ref(),
-                Some(RemoteError::Refused { status: 429, .. })
-            )
-            || source.downcast_ref().is_some_and(Self::is_throttled)
+    fn is_rate_limited(&self) -> bool {
+        matches!(
+            self.cause_of_unavailability(),
+            Some(RemoteError::Refused { status: 429, .. })
+        )
+    }
+
+    /// Returns the innermost cause of [`Self::Unavailable`], or `None` if that is no `E`.
+    fn cause_of_unavailability<E: std::error::Error + 'static>(&self) -> Option<&E> {
+        let Self::Unavailable { source, .. } = self else {
+            return None;
+        };
+        source
+            .downcast_ref()
+            .or_else(|| source.downcast_ref::<Self>()?.cause_of_unavailability())
     }
 }
 
 /// Repeats throttled keystore calls. Concurrent calls share one waiter, so that none fails while
-/// the others use up the quota.
+/// the others use up the quota, and so that all slow down together.
 #[derive(Default)]
 pub struct QuotaWaiter {
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
     /// When the last call succeeded. `None` until one has.
-    succeeded_at: Mutex<Option<Instant>>,
+    succeeded_at: Option<Instant>,
+    pace: Pace,
 }
 
 impl QuotaWaiter {
@@ -83,29 +100,34 @@ impl QuotaWaiter {
         let mut pause = QUOTA_PAUSE_FIRST;
 
         loop {
+            let turn = self.state().pace.reserve();
+            let reserved_at = Instant::now();
+            sleep_while(&may_repeat, turn).await;
+
             let error = match call().await {
                 Ok(result) => {
-                    *self.succeeded_at() = Some(Instant::now());
+                    let mut state = self.state();
+                    state.succeeded_at = Some(Instant::now());
+                    state.pace.record_success();
                     return Ok(result);
                 }
                 Err(error) => error,
             };
 
+            if error.is_rate_limited() {
+                self.state().pace.slow_down(reserved_at);
+            }
             if !(error.is_throttled() || (throttled_at.is_some() && error.is_transient())) {
                 return Err(error);
             }
 
             let since = *throttled_at.get_or_insert_with(Instant::now);
-            let since = self.succeeded_at().map_or(since, |at| at.max(since));
+            let since = self.state().succeeded_at.map_or(since, |at| at.max(since));
             if since.elapsed() >= QUOTA_STALL_MAX {
                 return Err(error);
             }
 
-            let repeat_at = Instant::now() + with_jitter(pause, 0.25);
-            while may_repeat() && Instant::now() < repeat_at {
-                let left = repeat_at.saturating_duration_since(Instant::now());
-                sleep(left.min(QUOTA_PAUSE_FIRST)).await;
-            }
+            sleep_while(&may_repeat, Instant::now() + with_jitter(pause, 0.25)).await;
             if !may_repeat() {
                 return Err(error);
             }
@@ -114,17 +136,26 @@ impl QuotaWaiter {
         }
     }
 
-    fn succeeded_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        // Ignore poisoning: each change is a single assignment.
-        self.succeeded_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Ignore poisoning: no operation leaves the state half-updated.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Sleeps until `end`, or until `is_needed` returns false.
+async fn sleep_while(is_needed: impl Fn() -> bool, end: Instant) {
+    while Instant::now() < end && is_needed() {
+        let left = end.saturating_duration_since(Instant::now());
+        sleep(left.min(QUOTA_PAUSE_FIRST)).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::future::ready;
+
+    use futures_util::{StreamExt as _, stream};
 
     use super::*;
     use crate::remote::IntoStoreError as _;
@@ -166,6 +197,35 @@ mod tests {
             }
         };
         tokio::join!(starved, others).0.expect("not given up");
+    }
+
+    /// The service allows 50 calls in each second, and blocks all calls for 30 s after one more.
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_calls_stay_below_a_quota_that_they_have_exceeded() {
+        let (began, waiter) = (Instant::now(), QuotaWaiter::default());
+        let (second, count, blocks) = (Cell::new(0), Cell::new(0), Cell::new(0));
+        let blocked_until = Cell::new(began);
+        let call = || {
+            let now = began.elapsed().as_secs();
+            count.set(if second.replace(now) == now {
+                count.get() + 1
+            } else {
+                1
+            });
+            if count.get() > 50 && Instant::now() >= blocked_until.get() {
+                blocked_until.set(Instant::now() + Duration::from_secs(30));
+                blocks.set(blocks.get() + 1);
+            }
+            let is_allowed = Instant::now() >= blocked_until.get();
+            ready(is_allowed.then_some(()).ok_or_else(|| refused(429)))
+        };
+
+        let calls = stream::iter(0..5000).map(|_| waiter.run(call));
+        let results = calls.buffer_unordered(32).collect::<Vec<_>>().await;
+
+        assert!(results.iter().all(Result::is_ok));
+        assert_eq!(blocks.get(), 1);
+        assert!(began.elapsed() < Duration::from_secs(300));
     }
 
     #[tokio::test(start_paused = true)]

@@ -309,7 +309,7 @@ async fn compare(
 mod tests {
     use std::time::Duration;
 
-    use keswick_base::secret::SecretBytes;
+    use keswick_crypto::key_version::encoded_test_key;
 
     use super::*;
     use crate::testing::fault_store::FaultStore;
@@ -322,7 +322,7 @@ mod tests {
     async fn store(keys: &[(&str, &str)]) -> MemoryStore {
         let store = MemoryStore::new();
         for (key, value) in keys {
-            let value = SecretBytes::new(value.as_bytes().to_vec());
+            let value = encoded_test_key(value);
             store.create(name(key), value).await.expect("created");
         }
         store
@@ -375,7 +375,7 @@ mod tests {
             check().await.expect_err("refused"),
             "does not have the key 'k29' of the keystore in use"
         );
-        copy.create(name("k29"), SecretBytes::new(b"2".to_vec()))
+        copy.create(name("k29"), encoded_test_key("2"))
             .await
             .expect("created");
         assert_eq!(

@@ -205,6 +205,7 @@ impl Node {
 
         let mut replies = Vec::new();
         let mut keystore_error = None;
+        let mut cut_over_warning = None;
         // Send all messages before waiting for any reply, so that a slow actor doesn't delay the
         // others.
         match next.await {
@@ -214,6 +215,7 @@ impl Node {
                 replies.push(send_with_reply(&self.gateway_actor, "gateway", |reply| {
                     ReplaceStore { store, reply }
                 }));
+                cut_over_warning = self.migration.cut_over_warning();
                 self.migration.set_current(migration, prints);
             }
             Err(error) if applied.keystore == prints => {
@@ -230,6 +232,7 @@ impl Node {
             mut warnings,
             ..
         } = prepared;
+        warnings.extend(cut_over_warning);
         warnings.extend(crate::routes::lost_access_warnings(
             &self.routes.load(),
             &routes,

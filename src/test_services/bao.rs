@@ -29,6 +29,7 @@ pub struct Bao {
     node: String,
     child: Option<Child>,
     port: u16,
+    cluster_port: u16,
     unseal_key: String,
     /// The root token.
     pub token: String,
@@ -114,9 +115,18 @@ impl Bao {
             node: node.to_owned(),
             child: None,
             port,
+            cluster_port: cluster,
             unseal_key: String::new(),
             token: String::new(),
         }
+    }
+
+    /// Makes the other servers connect to the port that `proxy` returns for this prepared server's
+    /// own cluster port.
+    pub fn route_cluster_traffic(&mut self, proxy: impl FnOnce(u16) -> u16) {
+        let setting = |port| format!("cluster_addr = \"http://127.0.0.1:{port}\"");
+        let own = self.cluster_port;
+        self.config = self.config.replace(&setting(own), &setting(proxy(own)));
     }
 
     /// Starts and unseals a prepared server as the first of its cluster.

@@ -17,6 +17,7 @@ pub struct State {
     pub tokens: BTreeMap<String, Instant>,
     pub token_life: Duration,
     pub may_delete: bool,
+    pub may_export: bool,
     /// Secrets to delete during listings: each listing deletes one after its first page.
     pub delete_while_listing: Vec<String>,
 }
@@ -33,6 +34,7 @@ impl Default for State {
             tokens: BTreeMap::new(),
             token_life: Duration::from_secs(300),
             may_delete: true,
+            may_export: true,
             delete_while_listing: Vec::new(),
         }
     }
@@ -90,7 +92,7 @@ impl State {
     }
 
     fn export(&self, name: &str) -> FakeResponse {
-        match self.secrets.get(name) {
+        match self.secrets.get(name).filter(|_| self.may_export) {
             Some(secret) => FakeResponse::json(200, &json!({ "material": secret["material"] })),
             None => error_response(404, "NCERRResourceNotFound: Resource not found"),
         }
@@ -109,7 +111,14 @@ impl State {
             number("skip").expect("a skip"),
             number("limit").expect("a limit"),
         );
-        let names = self.secrets.keys().skip(skip).take(limit);
+        let is_selected =
+            |name: &&String| request.parameter("name").is_none_or(|only| only == *name);
+        let names = self
+            .secrets
+            .keys()
+            .filter(is_selected)
+            .skip(skip)
+            .take(limit);
         let resources: Vec<Value> = names.map(|name| json!({ "name": name })).collect();
         let body = json!({
             "skip": skip, "limit": limit, "total": self.secrets.len(), "resources": resources,

@@ -8,6 +8,7 @@ use serde::de::MapAccess;
 use serde::{Deserialize, Serialize};
 
 use crate::go_json;
+use crate::migration::SkippedEntries;
 use crate::object::{self, Members, is_field};
 use crate::released_texts;
 use crate::request::InvalidBody;
@@ -277,14 +278,17 @@ pub struct MigrationStatus {
     /// Current step: `starting`, `copying`, `complete`, `cutting over` or `rolling back`.
     pub step: String,
     /// Number of key names examined so far. Only the leader, which does the copying, reports
-    /// `seen`, `copied`, `conflicts` and `problem`.
+    /// `seen`, `copied`, `conflicts`, `problem` and `skipped`.
     pub seen: u64,
     /// Number of examined keys that had to be copied.
     pub copied: u64,
     /// Names of keys that conflict with a key at the destination. A long list is truncated.
     pub conflicts: Vec<String>,
-    /// Reason why keys could not be copied.
+    /// Reason why keys could not be copied, or why a cut-over or a roll-back was refused.
     pub problem: String,
+    /// Entries that were not copied because they hold no usable key; omitted if there are none.
+    #[serde(skip_serializing_if = "SkippedEntries::is_empty")]
+    pub skipped: SkippedEntries,
 }
 
 impl MigrationStatus {
@@ -551,7 +555,7 @@ pub struct RestoreSummary {
 pub struct MergeSummary {
     /// Keys in the snapshot file that were missing from the cluster.
     pub missing: TruncatedKeyList,
-    /// Keys that were deleted in the cluster and stay deleted.
+    /// Keys that were deleted in the cluster, or of which a version was, and stay deleted.
     pub deleted: TruncatedKeyList,
     /// Keys that can't be fully merged, for example because the cluster has a different key with
     /// the same name.
@@ -584,6 +588,11 @@ pub struct TruncatedKeyList {
 }
 
 impl TruncatedKeyList {
+    /// Returns whether the count is 0.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
     /// Counts `names` and keeps the first `MERGED_NAMES_MAX`.
     pub fn of(names: &BTreeSet<String>) -> Self {
         Self {
@@ -736,6 +745,7 @@ mod tests {
                 copied: 2,
                 conflicts: vec!["k".to_owned()],
                 problem: "p".to_owned(),
+                skipped: SkippedEntries::default(),
             },
             ..status()
         };

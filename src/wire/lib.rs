@@ -18,6 +18,7 @@ pub mod key;
 pub mod kv;
 pub mod log;
 pub mod log_level;
+pub mod migration;
 pub mod policy;
 pub mod policy_request;
 pub mod released_texts;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::lenient::{is_false, is_zero, truncated_integer};
+use crate::migration::SkippedEntries;
 use crate::released_texts;
 
 /// Response body of `/version`.
@@ -170,6 +171,9 @@ pub struct KeystoreMigration {
     /// Error that stopped the last migration pass.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
+    /// Entries that were not copied because they hold no usable key.
+    #[serde(skip_serializing_if = "SkippedEntries::is_empty")]
+    pub skipped: SkippedEntries,
 }
 
 /// Status of the key cache, in the response of `/v1/status`. Times are in RFC 3339 format.

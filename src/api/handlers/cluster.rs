@@ -20,6 +20,7 @@ use keswick_wire::cluster::{
     RootKeyStatus, RotationSummary, UpgradeSummary,
 };
 use keswick_wire::go_json::to_go_json;
+use keswick_wire::migration::MigrationReport;
 
 use crate::context::Api;
 use crate::message::error::ApiError;
@@ -78,17 +79,24 @@ pub(crate) async fn migrate(api: &Api, request: &RoutedRequest<'_>) -> Result<Re
     let cluster = cluster(api)?.clone();
     let action = request.resource().to_owned();
     run_recorded(api, request, async move {
-        match action.as_str() {
-            "into-cluster" => cluster.begin_migration(true).await?,
-            "to-keystore" => cluster.begin_migration(false).await?,
+        let report = match action.as_str() {
+            "into-cluster" | "to-keystore" => {
+                cluster.begin_migration(action == "into-cluster").await?;
+                MigrationReport::default()
+            }
             "cut-over" => cluster.cut_over(false).await?,
             "force-cut-over" => cluster.cut_over(true).await?,
-            "roll-back" => cluster.roll_back().await?,
+            "roll-back" => cluster.roll_back(false).await?,
+            "force-roll-back" => cluster.roll_back(true).await?,
             _ => return Err(ApiError::InvalidBody),
-        }
+        };
 
         tracing::info!(action, "key migration request succeeded");
-        Ok(Reply::empty())
+        if report.is_empty() {
+            Ok(Reply::empty())
+        } else {
+            Ok(Reply::json(to_go_json(&report)))
+        }
     })
     .await
 }
@@ -414,6 +422,7 @@ fn migration_status(overview: &ClusterStatusView) -> MigrationStatus {
         copied: copying.copied,
         conflicts: copying.conflicts,
         problem: copying.problem,
+        skipped: copying.skipped,
     }
 }
 

@@ -9,7 +9,7 @@ use keswick_base::phase::Phase;
 use keswick_base::text::printable::escape_for_display;
 use keswick_cluster::{
     CutOverError, MigrationError, OpenSnapshotError, PolicyChangeError, RestoreError,
-    RotationError, SaveSnapshotError, SealError, SecretError, UploadError,
+    RollBackError, RotationError, SaveSnapshotError, SealError, SecretError, UploadError,
 };
 use keswick_crypto::at_rest::SnapshotFormatError;
 use keswick_keys::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
@@ -268,9 +268,13 @@ fn migration_error(error: &MigrationError) -> (u16, Cow<'static, str>) {
         | MigrationError::InProgress
         | MigrationError::None
         | MigrationError::Incomplete
+        | MigrationError::NotRolledBack(RollBackError::Differs(_) | RollBackError::Deleted(_))
         | MigrationError::NotCutOver(CutOverError::NotShared(_) | CutOverError::Differs(_)) => 409,
         MigrationError::Waiting(_)
+        | MigrationError::WaitingToRollBack(..)
         | MigrationError::Comparing(_)
+        | MigrationError::ComparingToRollBack
+        | MigrationError::NotRolledBack(RollBackError::NotVerified(_))
         | MigrationError::NotCutOver(
             CutOverError::NotCompared(_) | CutOverError::SourceUnreachable(_),
         )

@@ -187,9 +187,21 @@ pub(crate) enum MigrateCommand {
     /// Abort the migration and keep the old location
     #[command(
         override_usage = "kes cluster migrate roll-back [options]",
-        after_help = "Examples:\n    $ kes cluster migrate roll-back"
+        after_help = "After 'into-cluster', keys that only the cluster has are first written back \
+                      to the keystore.\nIf that is not possible, the command changes nothing.\n\n\
+                      Examples:\n    $ kes cluster migrate roll-back"
     )]
-    RollBack(ServerCommandArgs),
+    RollBack(RollBackArgs),
+}
+
+/// Flags of `kes cluster migrate roll-back`.
+#[derive(Args)]
+pub(crate) struct RollBackArgs {
+    /// Roll back even if keys cannot be written back. They may be lost, and are named
+    #[arg(short, long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Flags of `kes cluster migrate cut-over`.

@@ -7,6 +7,7 @@ pub(crate) mod args;
 mod erasure;
 mod join_secret;
 mod members;
+mod migrate;
 mod recover;
 mod reset;
 mod root_key;
@@ -191,7 +192,7 @@ enum Request<'a> {
     Merge(&'a Path, &'a SnapshotMergeArgs),
     RotateRootKey(&'a RootKeyRotateArgs),
     Upgrade,
-    Migrate(&'static str),
+    Migrate { step: &'static str, json: bool },
 }
 
 impl<'a> Plan<'a> {
@@ -302,11 +303,17 @@ impl<'a> Plan<'a> {
                 ("cut-over", "force-cut-over", &args.call)
             }
             MigrateCommand::CutOver(args) => ("cut-over", "cut-over", &args.call),
-            MigrateCommand::RollBack(args) => ("roll-back", "roll-back", args),
+            MigrateCommand::RollBack(args) if args.force => {
+                ("roll-back", "force-roll-back", &args.call)
+            }
+            MigrateCommand::RollBack(args) => ("roll-back", "roll-back", &args.call),
         };
 
         Self::server_request(&format!("migrate {command}"), args, |_| {
-            Ok(Request::Migrate(step))
+            Ok(Request::Migrate {
+                step,
+                json: args.json,
+            })
         })
     }
 
@@ -414,17 +421,6 @@ impl Request<'_> {
                 "The server has left its cluster".to_owned(),
                 json!({ "removed": true }),
             ),
-            Self::Migrate(step) => {
-                let state = match *step {
-                    "into-cluster" | "to-keystore" => "started",
-                    "roll-back" => "rolled back",
-                    _ => "completed",
-                };
-                (
-                    format!("The migration was {state}"),
-                    json!({ "migration": state }),
-                )
-            }
             Self::Status(_)
             | Self::Erase { .. }
             | Self::Replace(..)
@@ -434,6 +430,7 @@ impl Request<'_> {
             | Self::Restore(..)
             | Self::Merge(..)
             | Self::RotateRootKey(_)
+            | Self::Migrate { .. }
             | Self::Upgrade => return None,
         })
     }
@@ -519,11 +516,7 @@ impl Request<'_> {
             Self::Merge(path, args) => snapshot::merge(client, output, path, args).await,
             Self::RotateRootKey(args) => root_key::rotate(client, output, args).await,
             Self::Upgrade => upgrade(client, output).await,
-            Self::Migrate(step) => without_output(
-                with_progress("Migrating", client, client.migrate(step))
-                    .await
-                    .or_failure(""),
-            ),
+            Self::Migrate { step, json } => without_output(migrate::run(client, step, *json).await),
         }
     }
 }

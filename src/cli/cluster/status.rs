@@ -277,6 +277,9 @@ fn migration_text(status: &ClusterStatus) -> String {
     if !migration.problem.is_empty() {
         text.push_str(&format!("; {}", migration.problem));
     }
+    if !migration.skipped.is_empty() {
+        text.push_str(&format!("; {:.20}", migration.skipped));
+    }
     text
 }
 

@@ -11,14 +11,15 @@ use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_http_client::RemoteError;
 use keswick_providers::vault::{KvMetadata, KvSettings, KvSource, KvVersionMetadata};
+use keswick_wire::kv::ListingKind;
 
 use super::args::KvImportArgs;
 use super::parse_prefix;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
-use crate::terminal::output::print_labeled_error;
-use crate::vault_source::{CopyError, CopyResult, copy_all};
+use crate::terminal::output::{print_labeled_error, print_note};
+use crate::vault_source::{CopyError, CopyResult, SKIPPED, copy_all, note_only_in_cluster};
 
 const COMMAND: &str = "kes kv import-vault";
 
@@ -55,6 +56,8 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
         args,
     };
     let paths = copier.paths(prefix).await?;
+    copier.note_secrets_deleted_at_source(prefix, &paths).await;
+
     let copies = paths
         .iter()
         .map(|path| (format!("{mount}/{path}"), copier.copy(path)));
@@ -113,7 +116,7 @@ impl Copier<'_> {
 
     /// Copies the secret at `path` below the mount, or compares it with its earlier copy.
     async fn copy(&self, path: &str) -> CopyResult {
-        if path.is_empty() || path.ends_with('/') {
+        if is_folder(path) {
             self.list(path).await?;
         }
 
@@ -121,10 +124,21 @@ impl Copier<'_> {
         let metadata = self.source.metadata(path).await?;
         warn_of_settings(&target.to_string(), &metadata.settings);
         if metadata.current_version == 0 {
-            return Ok(("skipped", "it has no version".to_owned()));
+            return Ok((SKIPPED, "it has no version".to_owned()));
         }
 
-        let versions = self.read_versions(path, &metadata).await?;
+        let (versions, deleted) = self.read_versions(path, &metadata).await?;
+        if let Some(number) = deleted.filter(|_| !self.args.skip_deleted) {
+            if versions.iter().all(|(_, json)| json.is_none()) {
+                let reason = "it is deleted at the source; an earlier copy stays readable here";
+                return Ok((SKIPPED, reason.to_owned()));
+            }
+            return Err(CopyError::Single(format!(
+                "version {number} is deleted; undelete it at the source, or give it up with \
+                 --skip-deleted"
+            )));
+        }
+
         let versions = Vec::from_iter(
             versions
                 .iter()
@@ -147,18 +161,20 @@ impl Copier<'_> {
         Ok((result, remark))
     }
 
-    /// Returns the creation time of each version, and its JSON unless it is destroyed or dropped.
+    /// Returns the creation time of each version, and its JSON if it is readable. Also returns the
+    /// number of the first version that is deleted but can be undeleted, if there is one.
     async fn read_versions(
         &self,
         path: &str,
         metadata: &KvMetadata,
-    ) -> Result<Vec<(Timestamp, Option<SecretString>)>, CopyError> {
+    ) -> Result<(Vec<(Timestamp, Option<SecretString>)>, Option<u32>), CopyError> {
         let refused = |reason: &str| CopyError::Single(reason.to_owned());
         if metadata.current_version > KEY_VERSIONS_MAX {
             return Err(refused(&format!("it has over {KEY_VERSIONS_MAX} versions")));
         }
 
         let mut versions = Vec::new();
+        let mut deleted = None;
         let mut bytes = 0;
         for number in 1..=metadata.current_version {
             let version = metadata.versions.get(&number);
@@ -167,7 +183,11 @@ impl Copier<'_> {
             let time = time.ok_or_else(|| refused("source: invalid creation time"))?;
 
             let json = match version.filter(|version| !version.destroyed) {
-                Some(version) => self.read(path, number, version).await?,
+                Some(version) => {
+                    let json = self.read(path, number, version).await?;
+                    deleted = deleted.or(json.is_none().then_some(number));
+                    json
+                }
                 None => None,
             };
 
@@ -178,10 +198,10 @@ impl Copier<'_> {
             versions.push((time, json));
         }
 
-        Ok(versions)
+        Ok((versions, deleted))
     }
 
-    /// Reads a version that is not destroyed. Returns `None` if it is deleted and may be skipped.
+    /// Reads a version that is not destroyed. Returns `None` if it is deleted.
     async fn read(
         &self,
         path: &str,
@@ -190,18 +210,54 @@ impl Copier<'_> {
     ) -> Result<Option<SecretString>, CopyError> {
         // The time of the deletion may be in the future, so try to read the version in any case.
         match self.source.read(path, number).await {
-            Err(RemoteError::Refused { status: 404, .. }) if !version.deletion_time.is_empty() => {}
-            json => return Ok(Some(json?)),
-        }
-
-        match self.args.skip_deleted {
-            true => Ok(None),
-            false => Err(CopyError::Single(format!(
-                "version {number} is deleted; undelete it at the source, or give it up with \
-                 --skip-deleted"
-            ))),
+            Err(RemoteError::Refused { status: 404, .. }) if !version.deletion_time.is_empty() => {
+                Ok(None)
+            }
+            json => Ok(Some(json?)),
         }
     }
+
+    /// Names the cluster's secrets with `prefix` that are not among the sorted `paths` of the
+    /// source, or below one of its folders that could not be listed.
+    async fn note_secrets_deleted_at_source(&self, prefix: &str, paths: &[String]) {
+        let start = format!("{}/", self.mount);
+        let wanted = format!("{start}{prefix}");
+        let secrets = match self
+            .cluster
+            .list_secrets(ListingKind::Current, &wanted)
+            .await
+        {
+            Ok(listed) => listed.secrets,
+            Err(error) => {
+                return print_note(&format!(
+                    "not checked whether the source has deleted secrets that were copied earlier: \
+                     {error}"
+                ));
+            }
+        };
+
+        let unlisted = paths
+            .iter()
+            .filter(|path| is_folder(path))
+            .collect::<Vec<_>>();
+        let is_at_source = |path: &str| {
+            paths
+                .binary_search_by(|known| known.as_str().cmp(path))
+                .is_ok()
+                || unlisted.iter().any(|folder| path.starts_with(*folder))
+        };
+        let only_in_cluster = secrets
+            .into_iter()
+            .map(|secret| secret.path)
+            .filter(|path| !path.strip_prefix(&start).is_some_and(is_at_source))
+            .collect::<Vec<_>>();
+        note_only_in_cluster("secrets", &only_in_cluster, "see connect/kv.md");
+    }
+}
+
+/// Returns whether `path`, which is below the mount, is that of a folder.
+fn is_folder(path: &str) -> bool {
+    path.is_empty() || path.ends_with('/')
 }
 
 impl From<InvalidSecretPath> for CopyError {

@@ -13,8 +13,8 @@ use clap::Args;
                   Keys are copied\n\
                   as they are stored, and each copy is read back. PATTERN selects names: * ? \
                   [a-z]. To resume after\n\
-                  an interruption, use --merge. The exit status is 3 if conflicting or unreadable \
-                  keys were skipped.\n\
+                  an interruption, use --merge. The exit status is 3 if entries were left out, \
+                  which are named.\n\
                   To migrate keys while servers use them, and into or out of a cluster, see\n\
                   'kes cluster migrate --help'.\n\n\
                   Examples:\n    $ kes migrate --from vault.yml --to fs.yml\n    \
@@ -30,7 +30,7 @@ pub(crate) struct MigrateArgs {
     /// Skip keys that already exist in the target
     #[arg(long)]
     pub(crate) merge: bool,
-    /// Replace keys that already exist in the target
+    /// Replace keys that already exist in the target; back it up first
     #[arg(short = 'f', long)]
     pub(crate) force: bool,
     /// Show what would be copied, without changing anything

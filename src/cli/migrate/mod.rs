@@ -36,7 +36,7 @@ use keswick_base::os::signals::{Signal, SignalKind};
 use keswick_base::secret::SecretBytes;
 use keswick_config::{self as config, ConfigError};
 use keswick_crypto::key_version::KeyVersion;
-use keswick_keystore::comparison::{KeyComparison, find_keys, is_written_value, list_all};
+use keswick_keystore::comparison::{KeyComparison, find_keys, is_written_value, read_key};
 use keswick_keystore::migration::{check_in_use, mark_complete, mark_incomplete};
 use keswick_keystore::quota::QuotaWaiter;
 use keswick_keystore::{KeyStore, StoreError};
@@ -340,7 +340,8 @@ impl Migration<'_> {
         }
 
         // A server would report an unread key as absent, and let clients create it again.
-        if is_whole && self.counts.unreadable.get() == 0 && check_in_use(self.to).await.is_err() {
+        let has_all_keys = is_whole && self.counts.damaged.borrow().is_empty();
+        if has_all_keys && check_in_use(self.to).await.is_err() {
             self.check_complete().await?;
             let marked = self.call(|| mark_complete(self.to)).await;
             marked.map_err(MigrateError::Note)?;
@@ -406,35 +407,41 @@ impl Migration<'_> {
         }
     }
 
-    /// Lists the source names that match the pattern.
+    /// Lists the source names that match the pattern. Records the expired entries among them.
     async fn names(&self) -> Result<Vec<String>, Failure> {
         let prefix = self.glob.prefix();
-        let listed = self.call(|| list_all(self.from, &prefix)).await;
+        let listed = self
+            .call(|| self.from.list(&prefix, None, usize::MAX))
+            .await;
         if self.stopping.get() {
             return Err(Failure::Interrupted { context: None });
         }
 
-        let mut names = listed.map_err(MigrateError::List)?;
-        names.retain(|name| self.glob.matches(name));
-        Ok(names)
+        let mut page = listed.map_err(MigrateError::List)?;
+        for name in page.expired.iter().filter(|name| self.glob.matches(name)) {
+            self.counts.skip(name, "the entry has expired");
+        }
+
+        page.names.retain(|name| self.glob.matches(name));
+        Ok(page.names)
     }
 
     /// Reads a key from the source keystore. Returns `None` if the entry is missing, unreadable or
     /// not a valid key.
     ///
-    /// Such entries are skipped and listed in the summary. They neither stop the migration nor
-    /// replace a key at the target.
+    /// Such entries are listed in the summary. They neither stop the migration nor replace a key at
+    /// the target.
     async fn read(&self, name: KeyName<'_>) -> Result<Option<SecretBytes>, MigrateError> {
-        let problem = match self.call(|| self.from.get_newest(name)).await {
+        let counts = &self.counts;
+        match self.call(|| read_key(self.from, name)).await {
             Ok(value) => match KeyVersion::decode(value.expose()) {
                 Ok(_) => return Ok(Some(value)),
-                Err(error) => error.to_string(),
+                Err(error) => counts.add_damaged(name.as_str(), error),
             },
             // Keys with dots in their names are stored under other entry names, so this entry
             // belongs to another program.
             Err(StoreError::NotFound) if has_dots(name.as_str()) => {
-                self.counts.foreign.borrow_mut().push(name.to_string());
-                return Ok(None);
+                counts.foreign.borrow_mut().push(name.to_string());
             }
             // A keystore that deletes in the background still lists keys that it no longer has.
             Err(
@@ -442,23 +449,18 @@ impl Migration<'_> {
                 | StoreError::Deleted {
                     frees_itself: true, ..
                 },
-            ) => {
-                self.counts.absent.borrow_mut().push(name.to_string());
-                return Ok(None);
-            }
+            ) => counts.absent.borrow_mut().push(name.to_string()),
             // The key is soft-deleted in the source keystore, and a migration can't recover it.
-            Err(error @ StoreError::Deleted { .. }) => error.to_string(),
+            Err(error @ StoreError::Deleted { .. }) => counts.skip(name.as_str(), error),
+            Err(error) if error.is_foreign_entry() => counts.skip(name.as_str(), error),
             Err(error @ (StoreError::Failed { .. } | StoreError::NotAuthentic { .. }))
-                if self.counts.unreadable.get() < UNREADABLE_MAX =>
+                if counts.unreadable.get() < UNREADABLE_MAX =>
             {
-                self.counts.unreadable.set(self.counts.unreadable.get() + 1);
-                error.to_string()
+                counts.unreadable.set(counts.unreadable.get() + 1);
+                counts.add_damaged(name.as_str(), error);
             }
             Err(source) => return Err(key_error(name, source)),
-        };
-
-        let mut damaged = self.counts.damaged.borrow_mut();
-        damaged.push(format!("{name}: {problem}"));
+        }
         Ok(None)
     }
 

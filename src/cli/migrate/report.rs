@@ -1,6 +1,10 @@
 //! Progress output and final summary of `kes migrate`.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use keswick_base::text::printable::escape_for_display;
 
 use super::{Migration, OnConflict};
 use crate::terminal::output::Output;
@@ -27,6 +31,8 @@ pub(crate) struct MigrationCounts {
     pub(crate) absent: RefCell<Vec<String>>,
     /// Names in the source that are not valid key names.
     pub(crate) foreign: RefCell<Vec<String>>,
+    /// Names of entries that are soft-deleted, expired or not written by KES, each with the reason.
+    pub(crate) skipped: RefCell<BTreeSet<String>>,
     /// Names whose source value is corrupted or unreadable, each with the reason.
     pub(crate) damaged: RefCell<Vec<String>>,
     /// Number of entries in `damaged` that could not be read at all.
@@ -37,7 +43,19 @@ impl MigrationCounts {
     /// Returns whether any source key is missing from the target or differs there.
     pub(crate) fn has_unmigrated_keys(&self, on_conflict: OnConflict) -> bool {
         let stay = on_conflict != OnConflict::Replace && !self.differing.borrow().is_empty();
-        stay || !self.damaged.borrow().is_empty()
+        stay || !self.damaged.borrow().is_empty() || !self.skipped.borrow().is_empty()
+    }
+
+    /// Records an entry that holds no usable key. The target is complete without it.
+    pub(crate) fn skip(&self, name: &str, reason: impl Display) {
+        self.skipped
+            .borrow_mut()
+            .insert(format!("{name}: {reason}"));
+    }
+
+    /// Records a key that can't be read or decoded. The target is incomplete without it.
+    pub(crate) fn add_damaged(&self, name: &str, reason: impl Display) {
+        self.damaged.borrow_mut().push(format!("{name}: {reason}"));
     }
 }
 
@@ -48,13 +66,15 @@ pub(crate) fn add_one(count: &Cell<u64>) {
 /// Returns the final summary for `--json`.
 pub(crate) fn summary_json(migration: &Migration<'_>) -> serde_json::Value {
     let counts = &migration.counts;
+    let (damaged, skipped) = (counts.damaged.borrow(), counts.skipped.borrow());
     serde_json::json!({
         "complete": !counts.has_unmigrated_keys(migration.on_conflict),
         "dry_run": migration.dry_run,
         "migrated": counts.migrated.get(),
         "same": counts.same.get(),
         "different": *counts.differing.borrow(),
-        "unreadable": *counts.damaged.borrow(),
+        "unreadable": damaged.iter().chain(&*skipped).collect::<Vec<_>>(),
+        "skipped": *skipped,
         "deleted": *counts.absent.borrow(),
         "invalid_names": *counts.foreign.borrow(),
     })
@@ -78,12 +98,11 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
         ));
     }
 
-    let mut tell = |names: &RefCell<Vec<String>>, what: &str| {
-        let names = names.borrow();
+    let mut tell = |names: &[String], what: &str| {
         if !names.is_empty() {
             text.push_str(&format!("         {:6} keys {what}:\n", names.len()));
-            for name in &*names {
-                text.push_str(&format!("         {name}\n"));
+            for name in names {
+                text.push_str(&format!("         {}\n", escape_for_display(name)));
             }
         }
     };
@@ -93,20 +112,27 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
         (OnConflict::Replace, false) => "in the target were replaced by different ones",
         _ => "are different in the target, and were not replaced",
     };
-    tell(&counts.differing, stay);
+    tell(&counts.differing.borrow(), stay);
     tell(
-        &counts.damaged,
+        &counts.damaged.borrow(),
         "are corrupted or unreadable in the source, and were not copied",
     );
     tell(
-        &counts.absent,
+        &counts.skipped.borrow().iter().cloned().collect::<Vec<_>>(),
+        "are deleted, expired or not written by KES in the source, and were left alone",
+    );
+    tell(
+        &counts.absent.borrow(),
         "are listed in the source, but were deleted there",
     );
-    tell(&counts.foreign, "have invalid names, and were skipped");
+    tell(
+        &counts.foreign.borrow(),
+        "have invalid names, and were skipped",
+    );
 
-    if counts.unreadable.get() > 0 && !migration.dry_run {
+    if !counts.damaged.borrow().is_empty() && !migration.dry_run {
         text.push_str(
-            "Make these keys readable and run this again with '--merge'. Until then, no server \
+            "Repair the corrupted or unreadable keys, and run this again with '--merge'. Until then, no server \
              starts with a target that was empty, unless it has `allow_missing_keys: true`.\n",
         );
     }

@@ -335,6 +335,9 @@ fn migration_rows(migration: &KeystoreMigration) -> Vec<(&'static str, String)> 
     if !migration.problem.is_empty() {
         rows.push(("· Error", migration.problem.clone()));
     }
+    if !migration.skipped.is_empty() {
+        rows.push(("· Skipped", format!("{:.20}", migration.skipped)));
+    }
     rows
 }
 
@@ -432,6 +435,7 @@ mod tests {
                     copied: 3,
                     conflicts: Vec::new(),
                     problem: "vault: sealed".to_owned(),
+                    ..KeystoreMigration::default()
                 }),
             }),
             cache: Some(CacheStatus {

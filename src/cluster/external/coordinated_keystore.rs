@@ -13,6 +13,7 @@
 //!   keystore responds.
 //! * All nodes drop a key from their caches when a claim on its name is released.
 
+mod copies;
 mod deletions;
 mod removed_keys;
 mod spellings;
@@ -30,7 +31,7 @@ use keswick_base::tasks::task;
 use keswick_http_client::CircuitView;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
-use keswick_keystore::migration::conflict::{Conflict, ReconcileOutcome, is_refusal};
+use keswick_keystore::migration::conflict::is_refusal;
 use keswick_keystore::remote::WasDeleted;
 use keswick_keystore::versions::{DeletedPage, StoredKey};
 use keswick_keystore::{
@@ -55,6 +56,7 @@ use crate::migration::MigrationProgress;
 use crate::migration::copier::copy_keys;
 use crate::migration::keystore_selector::{ActiveKeyStores, KeyStoreSelector};
 use crate::migration::pair::{KeyCreationOutcome, MigrationPair, MigrationSide};
+use crate::migration::roll_back::roll_back_on_request;
 use crate::replica::Replica;
 use crate::root_key::seals::RecordSealer;
 
@@ -112,6 +114,10 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
         let store = Arc::clone(&placed) as Arc<dyn KeyStore>;
         let fronted = Self::start(records, store, Some(placed), shared, runtime);
 
+        drop(task::spawn_on(
+            runtime,
+            roll_back_on_request(Arc::downgrade(&fronted), Arc::clone(&progress)),
+        ));
         drop(task::spawn_on(
             runtime,
             copy_keys(Arc::downgrade(&fronted), progress),
@@ -370,54 +376,6 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 Err(error)
             }
             _ => Ok(()),
-        }
-    }
-
-    /// Locks a key name and copies the key from the migration source to the target.
-    pub(crate) async fn copy(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
-        self.reconcile(name, PendingKeyChange::Copy).await
-    }
-
-    /// Locks a key name and brings the migration target in line with the source for that key.
-    /// `change` is either a copy or a deletion.
-    async fn reconcile(
-        &self,
-        name: KeyName<'_>,
-        change: PendingKeyChange,
-    ) -> Result<ReconcileOutcome, StoreError> {
-        let deadline = Instant::now() + CLAIM_WAIT_MAX;
-        let may_remove = change == PendingKeyChange::Delete;
-
-        loop {
-            self.wait_until_other_spellings_unclaimed(name, deadline)
-                .await?;
-            let claim = with_deadline(deadline, self.claim(name, change.clone())).await?;
-            if let Some(claim) = self
-                .extend_claim_to_all_spellings(name, claim, deadline)
-                .await?
-            {
-                let copied = match self
-                    .active_keystores_for_holder(&claim)
-                    .map(ActiveKeyStores::pair)
-                {
-                    Ok(Some(pair)) => pair.reconcile(&claim, name, may_remove).await,
-                    Ok(None) => Err(cluster_unavailable(KeyLocationMismatch::Moved)),
-                    Err(error) => Err(error),
-                };
-
-                let is_done = match &copied {
-                    Ok(_) => true,
-                    Err(error) => is_refusal(error) || Conflict::of(error).is_some(),
-                };
-                // Keep the lock if the outcome is unknown, because the keystore may still carry out
-                // the change.
-                if is_done {
-                    self.release_best_effort(&claim).await;
-                }
-                return copied;
-            }
-
-            self.wait_until_unclaimed(name, deadline).await?;
         }
     }
 

@@ -1,20 +1,43 @@
 //! Stores a key from Vault with all its versions and settings, in one log entry.
 
+use keswick_base::limits::CLUSTER_KEYS_MAX;
 use keswick_crypto::signing::SigningKeyVersion;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::StoreError;
 use keswick_keystore::versions::{StoredVersion, VersionState};
-use keswick_raft::request_id;
+use keswick_raft::{ProposeError, request_id};
 use keswick_state_machine::level::{IMPORTED_KEYS_LEVEL, SIGNING_KEYS_LEVEL};
 use keswick_state_machine::{
-    KeyEdit, KeyRecord, KeySettings, MergedKey, MergedRecord, Op, Sealed, VersionRecord,
+    KeyEdit, KeyRecord, KeySettings, MergedKey, MergedRecord, Op, Rejection, Sealed, VersionRecord,
     VersionStage,
 };
 
 use crate::error::{failed, propose_error};
 use crate::keys::keystore::RaftKeyStore;
+use crate::keys::memory::check_memory;
 use crate::keys::versions::seal_version;
 use crate::replica::Replica;
+
+/// Checks that the cluster would store a new key now, so that an import can find that out before it
+/// makes a key exportable at the source.
+pub(crate) async fn check_accepts_keys(replica: &impl Replica) -> Result<(), StoreError> {
+    check_memory(replica).await?;
+    if replica.with_state(|state| state.counts().keys) >= CLUSTER_KEYS_MAX {
+        return Err(propose_error(ProposeError::Rejected(Rejection::TooMany)));
+    }
+
+    // Only a commit shows that enough disks have space. Propose an operation that the state machine
+    // always rejects.
+    let op = Op::ReleaseClaim {
+        name: String::new(),
+        holder: 0,
+    };
+    let id = request_id().map_err(propose_error)?;
+    match replica.propose(id, op).await {
+        Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),
+        Err(error) => Err(propose_error(error)),
+    }
+}
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Creates the key `name` with `versions`, and applies `edit` to it.

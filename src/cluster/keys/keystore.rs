@@ -518,6 +518,7 @@ impl<R: Replica> RaftKeyStore<R> {
             Page {
                 names: names.by_ref().take(limit).collect(),
                 next: names.next(),
+                expired: Vec::new(),
             }
         })
         .await
@@ -534,10 +535,7 @@ pub(super) fn is_aws_secret_record(name: &str, value: &SecretBytes) -> bool {
 
 impl<R: Replica> KeyStore for RaftKeyStore<R> {
     fn describe(&self) -> StoreDescription {
-        StoreDescription {
-            kind: StoreDescription::CLUSTER,
-            location: self.raft.node_name(),
-        }
+        StoreDescription::new(StoreDescription::CLUSTER, self.raft.node_name())
     }
 
     fn has_secrets(&self) -> bool {

@@ -4,7 +4,7 @@ pub(crate) mod added_versions;
 pub(crate) mod attributes;
 mod erasure;
 mod essential;
-mod import;
+pub(crate) mod import;
 pub(crate) mod keystore;
 pub(crate) mod limit;
 pub(crate) mod maintenance;

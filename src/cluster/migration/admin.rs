@@ -4,9 +4,13 @@ use std::time::Duration;
 
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
 use keswick_state_machine::level::KEPT_AFTER_MIGRATION_LEVEL;
-use keswick_state_machine::{KeyLocation, Migration, MigrationStep, Op, Rejection, State};
+use keswick_state_machine::{
+    KeyLocation, Migration, MigrationStep, Op, Rejection, RequestId, State,
+};
+use keswick_wire::migration::MigrationReport;
 
 use super::cut_over::{CutOverError, join_truncated};
+use super::roll_back::RollBackError;
 use crate::admin::ClusterAdmin;
 
 /// How long a request waits for a migration to end. A migration can't end until all key name locks
@@ -52,7 +56,7 @@ pub enum MigrationError {
     #[error(
         "the cluster cannot keep its keys for 30 days after the cut-over: that needs feature level \
          {KEPT_AFTER_MIGRATION_LEVEL}, and space for as many removed keys. Run 'kes cluster \
-         upgrade', or purge removed keys. To cut over anyway, save a snapshot and use --force"
+         upgrade'. Otherwise save a snapshot, and then purge removed keys or use --force"
     )]
     KeysNotKept,
     /// The keys are already in the requested location.
@@ -68,7 +72,10 @@ pub enum MigrationError {
     #[error("no migration in progress")]
     None,
     /// The migration target doesn't have all keys yet.
-    #[error("the migration is not complete yet; see 'kes cluster status'")]
+    #[error(
+        "the migration is not complete yet, so a cut-over would leave keys behind, also with \
+         --force; see 'kes cluster status' on the leader"
+    )]
     Incomplete,
     /// The migration can't end until this many pending key changes have completed.
     #[error(
@@ -86,6 +93,21 @@ pub enum MigrationError {
     /// The comparison of all keys failed, or found differences.
     #[error(transparent)]
     NotCutOver(CutOverError),
+    /// The comparison before the roll-back is still running.
+    #[error(
+        "all keys are being compared before the roll-back, which follows if no key would be lost; \
+         see 'kes cluster status' on this server. Its log names the keys that are written back"
+    )]
+    ComparingToRollBack,
+    /// The roll-back would lose keys, or that could not be ruled out.
+    #[error(transparent)]
+    NotRolledBack(#[from] RollBackError),
+    /// The roll-back is committed with this result, but waits for this many pending key changes.
+    #[error(
+        "{0} key changes are still pending; the roll-back finishes once the keystore completes \
+         them; {1:.20}"
+    )]
+    WaitingToRollBack(usize, Box<MigrationReport>),
     /// The cluster did not commit the change.
     #[error(transparent)]
     Propose(#[from] ProposeError),
@@ -150,7 +172,8 @@ impl ClusterAdmin {
         }
     }
 
-    /// Compares all keys, then switches to the new keystore. Waits until the switch is complete.
+    /// Compares all keys, then switches to the new keystore. Waits until the switch is complete, and
+    /// reports the entries that were left out.
     ///
     /// In a migration into the cluster, `force` skips the comparison if the old keystore is
     /// unreachable. In the other direction, it allows a cut-over after which the cluster can't keep
@@ -161,7 +184,7 @@ impl ClusterAdmin {
     /// [`MigrationError`] if the cut-over is rejected or doesn't finish in time. After
     /// [`MigrationError::Comparing`] or [`MigrationError::Waiting`], the cut-over may still
     /// complete in the background.
-    pub async fn cut_over(&self, force: bool) -> Result<(), MigrationError> {
+    pub async fn cut_over(&self, force: bool) -> Result<MigrationReport, MigrationError> {
         let raft = self.raft();
         raft.reads()
             .read_barrier()
@@ -171,7 +194,10 @@ impl ClusterAdmin {
         let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
         match migration.step {
             MigrationStep::Complete => {}
-            MigrationStep::CuttingOver => return until_ended_or_timeout(raft, migration).await,
+            MigrationStep::CuttingOver => {
+                until_ended_or_timeout(raft, migration).await?;
+                return Ok(MigrationReport::default());
+            }
             _ => return Err(MigrationError::Incomplete),
         }
 
@@ -192,10 +218,11 @@ impl ClusterAdmin {
         let progress = self.migration_progress();
         progress.request_cut_over(migration.id, force);
         tokio::select! {
-            reason = progress.wait_for_rejection(migration.id) => Err(reason.into()),
+            reason = progress.cut_over.wait_for_rejection(migration.id) => Err(reason.into()),
             ended = until_ended_or_timeout(raft, migration) => match ended {
                 Ok(()) if raft.local().with_state(State::key_location) == target(migration) => {
-                    Ok(())
+                    let skipped = progress.cut_over.skipped();
+                    Ok(MigrationReport { skipped, ..MigrationReport::default() })
                 }
                 // The migration was rolled back in the meantime.
                 Ok(()) => Err(MigrationError::None),
@@ -212,11 +239,14 @@ impl ClusterAdmin {
 
     /// Aborts a migration, and waits until only the old keystore is in use.
     ///
+    /// In a migration into the cluster, first writes the keys that only the cluster has back to the
+    /// keystore. `force` gives up the keys for which that is not possible.
+    ///
     /// # Errors
     ///
-    /// [`MigrationError`] if there is no migration, or it doesn't end in time. After
-    /// [`MigrationError::Waiting`], the rollback still completes in the background.
-    pub async fn roll_back(&self) -> Result<(), MigrationError> {
+    /// [`MigrationError`] if there is no migration, keys could be lost, or the migration doesn't
+    /// end in time. In the last case, the rollback continues in the background.
+    pub async fn roll_back(&self, force: bool) -> Result<MigrationReport, MigrationError> {
         let raft = self.raft();
         raft.reads()
             .read_barrier()
@@ -224,17 +254,41 @@ impl ClusterAdmin {
             .map_err(ProposeError::from)?;
         let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
 
-        let id = migration.id;
-        let cut_over = false;
-        match raft
-            .writes()
-            .propose(Op::EndMigration { id, cut_over })
-            .await
-        {
-            Ok(_) => until_ended_or_timeout(raft, migration).await,
-            Err(ProposeError::Rejected(Rejection::Changed)) => Err(MigrationError::None),
-            Err(error) => Err(error.into()),
+        let report = if migration.into_cluster && migration.step != MigrationStep::RollingBack {
+            let proposed = self.migration_progress().roll_back(migration.id, force);
+            let proposed = tokio::time::timeout(MIGRATION_STEP_TIMEOUT, proposed).await;
+            match proposed {
+                Ok(Ok(report)) => report,
+                // Another request has ended the migration in the meantime.
+                _ if migration_in_progress(raft).is_none() => return Err(MigrationError::None),
+                Ok(Err(reason)) => return Err(reason.into()),
+                Err(_elapsed) => return Err(MigrationError::ComparingToRollBack),
+            }
+        } else {
+            propose_roll_back(raft, migration.id).await?;
+            MigrationReport::default()
+        };
+
+        match until_ended_or_timeout(raft, migration).await {
+            Err(MigrationError::Waiting(claims)) if !report.is_empty() => {
+                Err(MigrationError::WaitingToRollBack(claims, Box::new(report)))
+            }
+            ended => ended.map(|()| report),
         }
+    }
+}
+
+/// Proposes to roll back the migration `id`, without comparing any keys.
+async fn propose_roll_back(raft: &RaftHandle, id: RequestId) -> Result<(), MigrationError> {
+    let cut_over = false;
+    match raft
+        .writes()
+        .propose(Op::EndMigration { id, cut_over })
+        .await
+    {
+        Ok(_) => Ok(()),
+        Err(ProposeError::Rejected(Rejection::Changed)) => Err(MigrationError::None),
+        Err(error) => Err(error.into()),
     }
 }
 

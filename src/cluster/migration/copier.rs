@@ -11,14 +11,17 @@ use keswick_base::name::KeyName;
 use keswick_keystore::attempts::RetrySchedule;
 use keswick_keystore::migration::conflict::ReconcileOutcome;
 use keswick_keystore::migration::progress::CopyProgress;
-use keswick_keystore::migration::rounds::{KeyCopier, compare_all, report_listing_lag};
+use keswick_keystore::migration::rounds::{
+    Conflicts, KeyCopier, compare_all, log_skipped, report_listing_lag,
+};
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_raft::request_id;
 use keswick_state_machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
 use tokio::time::Instant;
 
-use super::cut_over::{MigrationProgress, cut_over_if_requested};
+use super::cut_over::{CONFLICT_ADVICE, cut_over_if_requested};
 use super::pair::MigrationPair;
+use super::progress::MigrationProgress;
 use crate::error::{cluster_unavailable, propose_error};
 use crate::external::coordinated_keystore::CoordinatedKeyStore;
 use crate::replica::Replica;
@@ -63,7 +66,12 @@ pub(crate) async fn copy_keys<R: Replica>(
             Ok(pause) => attempts.postpone(pause),
             Err(error) => {
                 tracing::warn!(%error, "key migration failed; will retry");
-                progress.copying.record_problem(error.to_string());
+                progress
+                    .copying
+                    .record_problem(match Conflicts::of(&error) {
+                        Some(_) => format!("{error}; {CONFLICT_ADVICE}"),
+                        None => error.to_string(),
+                    });
                 attempts.record_failure();
             }
         }
@@ -161,6 +169,7 @@ async fn copy_all<R: Replica>(
     let id = request_id().map_err(propose_error)?;
     let replica = store.claims().replica();
     replica.propose(id, op).await.map_err(propose_error)?;
+    log_skipped(&state.skipped);
     tracing::info!(
         keys = state.seen,
         copied = state.copied,

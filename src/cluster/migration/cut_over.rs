@@ -3,34 +3,42 @@
 //! The comparison can outlast the request timeout, so it runs in the background on the node that
 //! received the request. The request waits for the result as long as it can.
 
+use std::sync::Arc;
+
 use keswick_base::clock::Timestamp;
 use keswick_base::tasks::task;
 use keswick_keystore::StoreError;
-use keswick_keystore::migration::CopyProgress;
-use keswick_keystore::migration::rounds::{Conflicts, KeyCopier as _, compare_all, compare_some};
+use keswick_keystore::migration::rounds::{
+    Conflicts, KeyCopier as _, compare_all, compare_some, log_skipped,
+};
 use keswick_raft::request_id;
 use keswick_state_machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
+use keswick_wire::migration::SkippedEntries;
 use tokio::sync::watch;
 
 use super::copier::ClusterKeyCopier;
 use super::pair::MigrationPair;
+use super::progress::MigrationProgress;
 use crate::error::{cluster_unavailable, propose_error};
 use crate::external::coordinated_keystore::CoordinatedKeyStore;
 use crate::replica::Replica;
-use std::sync::Arc;
 
 /// Maximum number of key names in an error message.
 const KEY_NAMES_REPORTED_MAX: usize = 20;
 
-/// This node's progress in copying keys for a migration, or in comparing them before the cut-over.
+/// Advice for keys that keep a migration from ending.
+pub(super) const CONFLICT_ADVICE: &str = "the log has the reasons. If a key is denied or damaged in the old location, repair it. \
+     Otherwise run 'kes cluster migrate roll-back', which keeps every key, and begin again; a \
+     migration to a keystore then needs an empty directory or prefix";
+
+/// State of the cut-over that an operator has requested on this node.
 #[derive(Default)]
-pub struct MigrationProgress {
-    /// Progress of copying or comparing keys.
-    pub copying: CopyProgress,
-    cut_over: watch::Sender<CutOverState>,
+pub(crate) struct CutOverRequests {
+    state: watch::Sender<CutOverState>,
+    /// Entries that the comparison for the last request has left out.
+    skipped: watch::Sender<SkippedEntries>,
 }
 
-/// State of a cut-over that an operator has requested on this node.
 #[derive(Clone, Default)]
 enum CutOverState {
     #[default]
@@ -56,9 +64,8 @@ pub enum CutOverError {
     NotShared(Vec<String>),
     /// These keys differ between the two keystores.
     #[error(
-        "these keys are not the same in both locations, or only exist in the new one: {}; remove \
-         them from the new location if the old one has the right keys, and cut over again, or roll \
-         back",
+        "these keys are not the same in both locations, or only exist in the new one: {}; \
+         {CONFLICT_ADVICE}",
         join_truncated(.0)
     )]
     Differs(Vec<String>),
@@ -85,34 +92,32 @@ pub(super) fn join_truncated(names: &[String]) -> String {
     }
 }
 
-impl MigrationProgress {
-    /// Asks this node to compare all keys and then switch to the new keystore.
-    pub(crate) fn request_cut_over(&self, migration: RequestId, force: bool) {
+impl CutOverRequests {
+    pub(super) fn request(&self, migration: RequestId, force: bool) {
         let request = CutOverRequest { migration, force };
-        self.cut_over.send_replace(CutOverState::Requested(request));
+        self.state.send_replace(CutOverState::Requested(request));
     }
 
-    fn pending_request(&self) -> Option<CutOverRequest> {
-        match &*self.cut_over.borrow() {
+    /// Drops the result of an earlier cut-over, and stops one that has not ended the migration.
+    pub(super) fn cancel(&self) {
+        self.state.send_replace(CutOverState::None);
+    }
+
+    fn pending(&self) -> Option<CutOverRequest> {
+        match &*self.state.borrow() {
             CutOverState::Requested(request) => Some(*request),
             CutOverState::None | CutOverState::Rejected(..) => None,
         }
     }
 
-    fn is_forced(&self) -> bool {
-        self.pending_request().is_some_and(|request| request.force)
-    }
-
-    fn reject(&self, migration: RequestId, reason: CutOverError) {
-        tracing::warn!(%reason, "the key migration was not cut over");
-        self.copying.record_problem(reason.to_string());
-        self.cut_over
-            .send_replace(CutOverState::Rejected(migration, reason));
+    /// Returns the entries that the last comparison has left out.
+    pub(crate) fn skipped(&self) -> SkippedEntries {
+        self.skipped.borrow().clone()
     }
 
     /// Waits until the migration's cut-over is rejected, and returns the reason.
     pub(crate) async fn wait_for_rejection(&self, migration: RequestId) -> CutOverError {
-        let mut cut_over = self.cut_over.subscribe();
+        let mut cut_over = self.state.subscribe();
         loop {
             if let CutOverState::Rejected(id, reason) = &*cut_over.borrow_and_update()
                 && *id == migration
@@ -126,22 +131,10 @@ impl MigrationProgress {
         }
     }
 
-    /// Returns whether the current migration's cut-over was rejected. If so, the progress report
-    /// shows the reason.
-    fn is_cut_over_rejected(&self, place: KeyLocation) -> bool {
-        match (&*self.cut_over.borrow(), place) {
-            (CutOverState::Rejected(id, _), KeyLocation::Migrating(migration)) => {
-                *id == migration.id
-            }
-            _ => false,
-        }
-    }
-
-    /// Clears the progress report, unless it shows why a cut-over was rejected.
-    pub(super) fn end_copying(&self, place: KeyLocation) {
-        if !self.is_cut_over_rejected(place) {
-            self.copying.end();
-        }
+    /// Returns whether the cut-over of `migration` was rejected. If so, the progress report shows
+    /// the reason.
+    pub(super) fn is_rejected(&self, migration: RequestId) -> bool {
+        matches!(*self.state.borrow(), CutOverState::Rejected(id, _) if id == migration)
     }
 }
 
@@ -153,7 +146,7 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
 ) -> bool {
     let replica = store.claims().replica();
     let (Some(request), KeyLocation::Migrating(migration)) = (
-        progress.pending_request(),
+        progress.cut_over.pending(),
         replica.with_state(State::key_location),
     ) else {
         return false;
@@ -162,9 +155,18 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
         return false;
     }
 
-    let ended = match compare(store, progress, migration).await {
-        // The operator may have repeated the request with `--force` in the meantime.
-        Err(problem @ CutOverError::SourceUnreachable(_)) if progress.is_forced() => {
+    let compared = compare(store, progress, migration).await;
+    // The operator may have rolled back, or repeated the request with `--force`, in the meantime.
+    let Some(request) = progress.cut_over.pending() else {
+        return true;
+    };
+
+    let skipped = progress.copying.get().unwrap_or_default().skipped;
+    log_skipped(&skipped);
+    progress.cut_over.skipped.send_replace(skipped);
+
+    let ended = match compared {
+        Err(problem @ CutOverError::SourceUnreachable(_)) if request.force => {
             tracing::warn!(%problem, "cutting over without a comparison, as requested");
             end(replica, migration).await
         }
@@ -176,7 +178,12 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
         Ok(()) => tracing::info!("the key migration is being cut over"),
         // A reload has replaced this keystore object, and the new one takes over the request.
         Err(_) if store.is_closed() => {}
-        Err(reason) => progress.reject(migration.id, reason),
+        Err(reason) => {
+            tracing::warn!(%reason, "the key migration was not cut over");
+            progress.copying.record_problem(reason.to_string());
+            let rejected = CutOverState::Rejected(migration.id, reason);
+            progress.cut_over.state.send_replace(rejected);
+        }
     }
     true
 }

@@ -6,7 +6,11 @@ mod cut_over;
 pub(crate) mod keystore_selector;
 mod migratable_keystore;
 pub(crate) mod pair;
+mod progress;
+pub(crate) mod roll_back;
 
 pub use admin::MigrationError;
-pub use cut_over::{CutOverError, MigrationProgress};
+pub use cut_over::CutOverError;
 pub use migratable_keystore::MigratableKeyStore;
+pub use progress::MigrationProgress;
+pub use roll_back::RollBackError;

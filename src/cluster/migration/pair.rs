@@ -13,7 +13,7 @@
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::command::{Change, ChangeOutcome, KeyCommand};
-use keswick_keystore::comparison::{KeyComparison, is_written_value};
+use keswick_keystore::comparison::{KeyComparison, is_written_value, read_key};
 use keswick_keystore::migration::conflict::{
     Conflict, ReconcileOutcome, ReconcileStep, is_refusal,
 };
@@ -52,6 +52,15 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
 
     async fn get(&self, claim: &HeldClaim, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         claim.run_within_lease(self.store().get_newest(name)).await
+    }
+
+    /// Like [`Self::get`], but fails for a value of another program.
+    async fn get_key(
+        &self,
+        claim: &HeldClaim,
+        name: KeyName<'_>,
+    ) -> Result<SecretBytes, StoreError> {
+        claim.run_within_lease(read_key(self.store(), name)).await
     }
 
     async fn create(
@@ -120,6 +129,31 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
             Err(error) => Err(error),
         }
     }
+
+    /// Stores a copy of a key. Reads it back even after an atomic create, because it will soon be
+    /// the only copy. Fails with a [`Conflict`] if the name has another value.
+    async fn write_copy(
+        &self,
+        claim: &HeldClaim,
+        name: KeyName<'_>,
+        value: &SecretBytes,
+    ) -> Result<(), StoreError> {
+        self.write(claim, name, value).await?;
+        if is_written_value(self.get(claim, name).await, value)? {
+            Ok(())
+        } else {
+            Err(Conflict::Differs.error())
+        }
+    }
+}
+
+/// What to do with a key that only the target of a migration has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum WriteBack {
+    /// Only report the key.
+    DryRun,
+    /// Write the key to the source.
+    Write,
 }
 
 /// Which value is stored under a key name after an attempt to create the key.
@@ -236,6 +270,7 @@ impl<R: Replica> MigrationPair<'_, R> {
                 value.is_none() && self.target_has_only_copies
             }
             (Err(StoreError::NotFound | StoreError::Deleted { .. }), _) => false,
+            (Err(error), _) if error.is_foreign_entry() => false,
             (Err(error), _) => return Err(error),
         };
 
@@ -256,24 +291,49 @@ impl<R: Replica> MigrationPair<'_, R> {
         name: KeyName<'_>,
         may_remove: bool,
     ) -> Result<ReconcileOutcome, StoreError> {
-        let old = self.from.get(claim, name).await;
-        let new = self.to.get(claim, name).await;
+        let old = self.from.get_key(claim, name).await;
+        let new = self.to.get_key(claim, name).await;
 
         match ReconcileStep::of(KeyComparison::of(old, new)?, |_| {
             may_remove && self.target_has_only_copies
         })? {
             ReconcileStep::None(outcome) => return Ok(outcome),
             ReconcileStep::Remove(_) => ignore_not_found(self.to.delete(claim, name).await)?,
-            ReconcileStep::Copy(value) => {
-                self.to.write(claim, name, &value).await?;
-                // Read back even after an atomic create, because this will soon be the only copy.
-                if !is_written_value(self.to.get(claim, name).await, &value)? {
-                    return Err(Conflict::Differs.error());
-                }
-            }
+            ReconcileStep::Copy(value) => self.to.write_copy(claim, name, &value).await?,
         }
 
         Ok(ReconcileOutcome::Copied)
+    }
+
+    /// Returns whether only the target had the key `name`, and writes it to the source if `mode`
+    /// says so.
+    ///
+    /// Never overwrites an entry. Fails with a [`Conflict`] if the source has another value, and
+    /// with [`StoreError::Deleted`] if a deleted entry occupies the name.
+    pub(crate) async fn write_back(
+        &self,
+        claim: &HeldClaim,
+        name: KeyName<'_>,
+        mode: WriteBack,
+    ) -> Result<bool, StoreError> {
+        let value = match self.to.get_key(claim, name).await {
+            Err(StoreError::NotFound) => return Ok(false),
+            // Released versions have also copied the entries of other programs.
+            Err(error) if error.is_foreign_entry() => return Ok(false),
+            read => read?,
+        };
+
+        match is_written_value(self.from.get(claim, name).await, &value) {
+            Ok(true) => return Ok(false),
+            Ok(false) => return Err(Conflict::Differs.error()),
+            Err(StoreError::NotFound) => {}
+            Err(error) => return Err(error),
+        }
+
+        if mode == WriteBack::Write {
+            self.from.write_copy(claim, name, &value).await?;
+        }
+        Ok(true)
     }
 
     /// Returns whether both keystores have the same key under `name`. Doesn't lock the name, so it

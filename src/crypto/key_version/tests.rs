@@ -293,3 +293,20 @@ proptest! {
         let _ = KeyVersion::decode(&changed);
     }
 }
+
+#[test]
+fn a_damaged_key_resembles_a_key_and_a_password_does_not() {
+    for cipher in [Cipher::Aes256, Cipher::ChaCha20] {
+        let key = KeyVersion::generate(cipher, Timestamp::ZERO, "me").expect("a key");
+        let stored = key.encode().expect("encoded").expose().to_vec();
+        for length in 0..stored.len() {
+            assert!(resembles_stored_key(&stored[..length]), "{length}");
+        }
+        assert!(resembles_stored_key(&[b"AAAA", &stored[4..]].concat()));
+    }
+    assert!(resembles_stored_key(br#"{"bytes":"AAEC"#));
+
+    for foreign in ["hunter2", "aHVudGVyMg==", r#"{"password":"x"}"#] {
+        assert!(!resembles_stored_key(foreign.as_bytes()), "{foreign}");
+    }
+}

@@ -104,10 +104,7 @@ struct KesStoreInner {
 
 impl KeyStore for KesStore {
     fn describe(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "KES",
-            location: self.shared.location.clone(),
-        }
+        StoreDescription::new("KES", self.shared.location.clone())
     }
 
     fn properties(&self) -> KeystoreGuarantees {

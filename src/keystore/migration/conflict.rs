@@ -1,6 +1,8 @@
 //! Outcomes of comparing one key between the old and the new keystore of a migration.
 
 use keswick_base::secret::SecretBytes;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_wire::migration::SkipReason;
 
 use crate::StoreError;
 use crate::comparison::KeyComparison;
@@ -13,9 +15,8 @@ pub enum ReconcileOutcome {
     Same,
     /// The new keystore was updated to match the old one.
     Copied,
-    /// Neither keystore has the key, although its name was listed. The key was deleted by another
-    /// program or after the listing.
-    Absent,
+    /// Neither keystore has a key with the name, although it was listed.
+    Skipped(SkipReason),
 }
 
 /// The change that makes the new keystore match the old one for one key.
@@ -41,8 +42,12 @@ impl ReconcileStep {
         is_own_copy: impl FnOnce(&SecretBytes) -> bool,
     ) -> Result<Self, StoreError> {
         match compared {
-            KeyComparison::Absent => Ok(Self::None(ReconcileOutcome::Absent)),
+            KeyComparison::Absent => Ok(Self::None(ReconcileOutcome::Skipped(SkipReason::Deleted))),
+            KeyComparison::Skipped(reason) => Ok(Self::None(ReconcileOutcome::Skipped(reason))),
             KeyComparison::Same => Ok(Self::None(ReconcileOutcome::Same)),
+            KeyComparison::OnlyInOld(value) if KeyVersion::decode(value.expose()).is_err() => {
+                Err(Conflict::Damaged.error())
+            }
             KeyComparison::OnlyInOld(value) => Ok(Self::Copy(value)),
             KeyComparison::OnlyInNew(value) => match is_own_copy(&value) {
                 true => Ok(Self::Remove(value)),
@@ -62,12 +67,12 @@ pub enum Conflict {
     #[error("the target keystore has a different key with this name")]
     Differs,
     /// Only the new keystore has the key.
-    #[error("only the target keystore has a key with this name")]
+    #[error("only the target keystore has a key with this name; it may be the last copy")]
     Extra,
     /// The entry of the old keystore is not a valid key.
     #[error(
         "the entry with this name in the source keystore is not a valid key; restore the key from \
-         a backup, or delete the entry"
+         a backup, or move the entry out of the keystore"
     )]
     Damaged,
 }

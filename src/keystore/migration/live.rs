@@ -28,6 +28,7 @@ use keswick_base::limits::LIVE_COPY_TIMEOUT;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::task;
+use keswick_wire::migration::SkippedEntries;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, RwLock};
 use tokio::time::timeout;
@@ -68,6 +69,8 @@ pub struct MigrationView {
     /// Reason why the last copying round didn't finish, or why its result is in doubt. Empty
     /// otherwise.
     pub problem: String,
+    /// Entries that the current or last round has left out.
+    pub skipped: SkippedEntries,
 }
 
 /// Presents the old and the new keystore of a migration as one keystore.
@@ -154,6 +157,7 @@ impl LiveMigration {
             copied: state.copied,
             conflicts: state.conflicts,
             problem: state.problem,
+            skipped: state.skipped,
         })
     }
 
@@ -325,6 +329,7 @@ impl LiveMigration {
             | Err(
                 StoreError::NotFound | StoreError::Deleted { .. } | StoreError::NotAuthentic { .. },
             ) => Ok(()),
+            Err(error) if error.is_foreign_entry() => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -40,8 +40,9 @@ pub enum KeystoreUnusable {
     /// The keys have moved to another keystore.
     #[error(
         "the keys of {store} have moved to {to}, and may have changed there; configure {to} in the \
-         section `keystore`, and remove 'migrate'. To use only the old keys, set \
-         `allow_missing_keys: true` in the section `keystore`"
+         section `keystore`, and remove 'migrate'. To use only the old keys, or if another \
+         server has moved out of a keystore that both used, set `allow_missing_keys: true` in the \
+         section `keystore` for one start"
     )]
     Moved {
         /// Kind and location of the old keystore.
@@ -130,9 +131,13 @@ pub(super) fn marker_text(
     Ok(SecretBytes::new(text.into_bytes()))
 }
 
-/// Returns the kind and location of `store`, without passwords.
+/// Returns the kind, location and folder of `store`, without passwords.
 pub(super) fn describe_store(store: &dyn KeyStore) -> String {
-    store.describe().to_string()
+    let description = store.describe();
+    match description.folder.as_str() {
+        "" => description.to_string(),
+        folder => format!("{description} ({folder})"),
+    }
 }
 
 /// Reads the marker `name` once. Returns `None` only if the keystore reports that there is no

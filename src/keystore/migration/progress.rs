@@ -3,8 +3,10 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keswick_state_machine::RequestId;
+use keswick_wire::migration::SkippedEntries;
 
 use super::conflict::ReconcileOutcome;
+use crate::quota::QuotaWaiter;
 
 /// Maximum number of conflicting keys that a migration reports by name.
 const REPORTED_CONFLICTS_MAX: usize = 100;
@@ -13,6 +15,7 @@ const REPORTED_CONFLICTS_MAX: usize = 100;
 #[derive(Default)]
 pub struct CopyProgress {
     state: Mutex<CopyState>,
+    waiter: QuotaWaiter,
 }
 
 /// Progress of the current or last round of copying keys.
@@ -25,8 +28,8 @@ pub struct CopyState {
     pub seen: u64,
     /// Number of keys that had to be copied in this round.
     pub copied: u64,
-    /// Number of listed names for which no key exists.
-    pub(crate) absent: u64,
+    /// Entries that this round has left out.
+    pub skipped: SkippedEntries,
     /// Names of keys that can't be copied or didn't come from the old keystore. Truncated if there
     /// are many.
     pub conflicts: Vec<String>,
@@ -56,19 +59,29 @@ impl CopyProgress {
         };
     }
 
-    /// Resets the progress at the end of a migration.
-    pub fn end(&self) {
-        *self.state() = CopyState::default();
+    /// Resets the progress when this node no longer copies keys. Keeps the skipped entries if they
+    /// belong to the migration `current`, which is `None` if there is no migration.
+    pub fn end(&self, current: Option<RequestId>) {
+        let mut state = self.state();
+        let ended = std::mem::take(&mut *state);
+        if ended.id == current {
+            state.id = current;
+            state.skipped = ended.skipped;
+        }
+    }
+
+    /// Returns the waiter for all keystore calls of the migration. It remembers the rate that the
+    /// keystore's quota allows.
+    pub fn waiter(&self) -> &QuotaWaiter {
+        &self.waiter
     }
 
     pub(super) fn count(&self, name: &str, reconciled: ReconcileOutcome) {
         let mut state = self.state();
         state.seen += 1;
         state.copied += u64::from(reconciled == ReconcileOutcome::Copied);
-        state.absent += u64::from(reconciled == ReconcileOutcome::Absent);
-
-        if reconciled == ReconcileOutcome::Absent && state.absent <= REPORTED_CONFLICTS_MAX as u64 {
-            tracing::info!(key = %name, "skipped a key that is listed but was deleted");
+        if let ReconcileOutcome::Skipped(reason) = reconciled {
+            state.skipped.add(name, reason);
         }
     }
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use keswick_base::limits::KEY_COPY_CONCURRENCY;
 use keswick_base::name::KeyName;
+use keswick_wire::migration::{SkipReason, SkippedEntries};
 use tokio::time::Instant;
 
 use super::conflict::{Conflict, ReconcileOutcome};
 use super::markers::describe_store;
 use super::progress::{CopyProgress, CopyState};
-use crate::comparison::{all_names, list_all};
-use crate::quota::QuotaWaiter;
+use crate::comparison::{all_names, list_all, whole_listing};
 use crate::unavailable::cluster_unavailable;
 use crate::{KeyStore, StoreError};
 
@@ -82,14 +82,17 @@ pub async fn compare_all(
         logged_at: Instant::now(),
     };
 
-    let known = all_names(copying.source()).await?;
-    round.copy(Vec::from_iter(known.iter().cloned())).await?;
+    let listing = whole_listing(copying.source()).await?;
+    for name in &listing.expired {
+        progress.count(name, ReconcileOutcome::Skipped(SkipReason::Deleted));
+    }
+    round.copy(listing.names.clone()).await?;
 
     // Also check keys that only the new keystore has, because clients would see them after the
     // cut-over.
     let mut extra = copying.unlisted();
     extra.extend(all_names(copying.target()).await?);
-    extra.retain(|name| !known.contains(name));
+    extra.retain(|name| listing.names.binary_search(name).is_err());
     round.copy(extra).await?;
 
     Conflicts::check(progress)
@@ -112,6 +115,13 @@ pub async fn compare_some(
     };
     round.copy(names).await?;
     Conflicts::check(progress).map(drop)
+}
+
+/// Logs the entries that a finished round has left out, if there are any.
+pub fn log_skipped(skipped: &SkippedEntries) {
+    if !skipped.is_empty() {
+        tracing::warn!(entries = %skipped, "the key migration leaves out entries");
+    }
 }
 
 /// Logs that another round of copying is needed because `store` lists new keys with a delay.
@@ -157,12 +167,12 @@ impl<C: KeyCopier> Round<'_, C> {
     async fn copy(&mut self, names: Vec<String>) -> Result<(), StoreError> {
         let copying = self.copying;
         let progress = self.progress;
-        let waiter = &QuotaWaiter::default();
+        let waiter = progress.waiter();
 
         let copied = stream::iter(names).map(|name| async move {
             let Some(parsed) = KeyName::parse(&name) else {
                 // Skip an invalid name, which no request can refer to.
-                progress.count(&name, ReconcileOutcome::Same);
+                progress.count(&name, ReconcileOutcome::Skipped(SkipReason::Foreign));
                 return Ok(());
             };
 
@@ -204,7 +214,7 @@ impl<C: KeyCopier> Round<'_, C> {
 
 /// Returns whether `error` may concern a single key rather than the whole keystore. One unreadable
 /// entry must not keep the other keys from being copied.
-fn may_be_key_specific(error: &StoreError) -> bool {
+pub fn may_be_key_specific(error: &StoreError) -> bool {
     matches!(
         error,
         StoreError::Failed { .. }

@@ -68,6 +68,14 @@ pub trait RemoteStore: Send + Sync + 'static {
     /// `enough`](super::has_enough_names) names of keys.
     fn names(&self, enough: usize) -> impl Future<Output = Result<Vec<String>, StoreError>> + Send;
 
+    /// Lists all names, and separately those of expired entries. Only a service whose
+    /// [`Self::names`] omits such entries overrides this method.
+    fn names_and_expired(
+        &self,
+    ) -> impl Future<Output = Result<(Vec<String>, Vec<String>), StoreError>> + Send {
+        async { Ok((self.names(usize::MAX).await?, Vec::new())) }
+    }
+
     /// Checks that the service responds, and returns how long that took.
     fn health(&self) -> impl Future<Output = Result<Duration, StoreError>> + Send {
         rest::check_reachable(Self::NAME, self.client())
@@ -85,14 +93,11 @@ pub trait RemoteStore: Send + Sync + 'static {
     }
 }
 
-/// Lists the entries of `store` as [`RemoteStore::names`] does, and converts their names to key
-/// names.
-async fn key_names<S: RemoteStore>(
-    store: &S,
-    enough: usize,
-) -> Result<impl ExactSizeIterator<Item = String> + use<S>, StoreError> {
-    let entries = store.names(enough).await?.into_iter();
-    Ok(entries.map(|entry| dotted_name_of_entry(&entry).unwrap_or(entry)))
+/// Converts the names of entries to key names.
+fn key_names(entries: Vec<String>) -> impl Iterator<Item = String> {
+    entries
+        .into_iter()
+        .map(|entry| dotted_name_of_entry(&entry).unwrap_or(entry))
 }
 
 impl<S: RemoteStore> KeyStore for S {
@@ -139,19 +144,23 @@ impl<S: RemoteStore> KeyStore for S {
         limit: usize,
     ) -> StoreFuture<'a, Page> {
         Box::pin(async move {
-            let names = key_names(self, usize::MAX).await?;
+            let (names, expired) = self.names_and_expired().await?;
             let prefix = prefix.to_owned();
             let start = start.map(str::to_owned);
-            let count = names.len();
-            let select = move || listing::page(names, &prefix, start.as_deref(), limit);
+            let count = names.len() + expired.len();
+            let select = move || Page {
+                expired: listing::page(key_names(expired), &prefix, None, usize::MAX).names,
+                ..listing::page(key_names(names), &prefix, start.as_deref(), limit)
+            };
             Ok(process_names(count, select).await)
         })
     }
 
     fn sample(&self, limit: usize) -> StoreFuture<'_, Vec<String>> {
-        Box::pin(
-            async move { Ok(listing::page(key_names(self, limit).await?, "", None, limit).names) },
-        )
+        Box::pin(async move {
+            let names = key_names(self.names(limit).await?);
+            Ok(listing::page(names, "", None, limit).names)
+        })
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {

@@ -132,6 +132,7 @@ impl MemoryStore {
 impl KeyStore for MemoryStore {
     fn describe(&self) -> StoreDescription {
         StoreDescription {
+            folder: String::new(),
             kind: match self.is_cluster {
                 true => StoreDescription::CLUSTER,
                 false => KIND,

@@ -184,10 +184,10 @@ impl PreparedCluster {
             return external.store.describe();
         }
 
-        StoreDescription {
-            kind: StoreDescription::CLUSTER,
-            location: format!("{} ({})", self.settings.name, self.path.display()),
-        }
+        StoreDescription::new(
+            StoreDescription::CLUSTER,
+            format!("{} ({})", self.settings.name, self.path.display()),
+        )
     }
 }
 

@@ -130,6 +130,15 @@ impl CurrentMigration {
         Ok(running.store.store_after_cut_over(next))
     }
 
+    /// Returns a warning about the entries that the cut-over has left out, or `None` if there are
+    /// none or there was no cut-over.
+    pub(crate) fn cut_over_warning(&self) -> Option<String> {
+        let running = self.0.load_full();
+        let store = &running.as_ref().as_ref()?.store;
+        let skipped = store.skipped();
+        (store.is_cut_over() && !skipped.is_empty()).then(|| format!("migrate: {skipped}"))
+    }
+
     /// Returns the running migration if its keystore fingerprints match `prints` and it has not
     /// been cut over yet.
     fn matching_migration(&self, prints: &StoreFingerprints) -> Option<Arc<LiveMigration>> {

@@ -161,10 +161,7 @@ impl PreparedKeyLocation {
                 keystore.store.describe()
             }
             Self::Cluster(cluster) => cluster.describe(),
-            Self::Unavailable(error) => StoreDescription {
-                kind: "Unavailable",
-                location: error.to_string(),
-            },
+            Self::Unavailable(error) => StoreDescription::new("Unavailable", error.to_string()),
         }
     }
 }

@@ -129,10 +129,7 @@ impl SealedKeyStore {
 
 impl KeyStore for SealedKeyStore {
     fn describe(&self) -> StoreDescription {
-        StoreDescription {
-            kind: StoreDescription::CLUSTER,
-            location: "sealed".to_owned(),
-        }
+        StoreDescription::new(StoreDescription::CLUSTER, "sealed".to_owned())
     }
 
     fn properties(&self) -> KeystoreGuarantees {

@@ -232,10 +232,7 @@ impl RemoteStore for AwsStore {
     const NAME: &'static str = STORE;
 
     fn description(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "AWS SecretsManager",
-            location: self.endpoint.clone(),
-        }
+        StoreDescription::new("AWS SecretsManager", self.endpoint.clone())
     }
 
     fn guarantees(&self) -> KeystoreGuarantees {

@@ -174,10 +174,7 @@ impl RemoteStore for AzureStore {
     const NAME: &'static str = STORE;
 
     fn description(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "Azure KeyVault",
-            location: self.location.clone(),
-        }
+        StoreDescription::new("Azure KeyVault", self.location.clone())
     }
 
     fn guarantees(&self) -> KeystoreGuarantees {

@@ -29,6 +29,7 @@ use keswick_keystore::remote::{IntoStoreError as _, RemoteStore, all_pages};
 use keswick_keystore::rest::{self, CreateOutcome};
 use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
 use serde::Serialize;
+use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
 use login::EntrustAuthenticator;
@@ -158,9 +159,12 @@ impl EntrustStore {
         }
     }
 
+    /// Returns the names on the page `mark`, and the mark of the next page. Adds the names of
+    /// expired secrets to `expired` instead, because they can't be read.
     async fn page(
         &self,
         mark: Option<String>,
+        expired: &Mutex<Vec<String>>,
     ) -> Result<(Vec<String>, Option<String>), StoreError> {
         let body = ListBody {
             box_id: &self.box_id,
@@ -188,9 +192,16 @@ impl EntrustStore {
         }
 
         let page: Secrets = answer.json().map_err(|error| error.into_store(STORE))?;
-        // Skip expired secrets, because they can't be read.
-        let live = page.secrets.into_iter().filter(|secret| !secret.expired);
-        let names = live.map(|secret| secret.name).collect();
+        let mut expired = expired.lock().await;
+        let mut names = Vec::new();
+        for secret in page.secrets {
+            let list = if secret.expired {
+                &mut *expired
+            } else {
+                &mut names
+            };
+            list.push(secret.name);
+        }
         Ok((names, page.next_token.filter(|token| !token.is_empty())))
     }
 }
@@ -212,10 +223,7 @@ impl RemoteStore for EntrustStore {
     const NAME: &'static str = STORE;
 
     fn description(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "Entrust KeyControl",
-            location: self.location.clone(),
-        }
+        StoreDescription::new("Entrust KeyControl", self.location.clone())
     }
 
     fn guarantees(&self) -> KeystoreGuarantees {
@@ -288,7 +296,14 @@ impl RemoteStore for EntrustStore {
     }
 
     async fn names(&self, enough: usize) -> Result<Vec<String>, StoreError> {
-        all_pages(STORE, enough, |mark| self.page(mark)).await
+        let expired = Mutex::default();
+        all_pages(STORE, enough, |mark| self.page(mark, &expired)).await
+    }
+
+    async fn names_and_expired(&self) -> Result<(Vec<String>, Vec<String>), StoreError> {
+        let expired = Mutex::default();
+        let names = all_pages(STORE, usize::MAX, |mark| self.page(mark, &expired)).await?;
+        Ok((names, expired.into_inner()))
     }
 
     async fn health(&self) -> Result<Duration, StoreError> {

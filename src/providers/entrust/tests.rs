@@ -66,6 +66,7 @@ async fn thousands_of_keys_are_listed_page_by_page() {
     let page = store.list("", None, usize::MAX).await.expect("a listing");
     assert_eq!(page.names.len(), 4999);
     assert!(!page.names.contains(&"key-0007".to_owned()));
+    assert_eq!(page.expired, ["key-0007"]);
     assert_eq!(control.server.count("POST /vault/1.0/ListSecretIds/"), 20);
 }
 

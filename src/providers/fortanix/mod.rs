@@ -136,10 +136,7 @@ impl RemoteStore for FortanixStore {
     const NAME: &'static str = STORE;
 
     fn description(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "Fortanix SDKMS",
-            location: self.location.clone(),
-        }
+        StoreDescription::new("Fortanix SDKMS", self.location.clone())
     }
 
     fn guarantees(&self) -> KeystoreGuarantees {

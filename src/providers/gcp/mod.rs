@@ -291,10 +291,7 @@ impl RemoteStore for GcpStore {
     const NAME: &'static str = STORE;
 
     fn description(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "GCP SecretManager",
-            location: format!("Project={}", self.project),
-        }
+        StoreDescription::new("GCP SecretManager", format!("Project={}", self.project))
     }
 
     fn guarantees(&self) -> KeystoreGuarantees {

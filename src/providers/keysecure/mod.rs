@@ -110,9 +110,10 @@ impl KeySecureStore {
         self.session.call(send).await
     }
 
-    /// Fetches the page of secrets that starts at offset `skip`.
-    async fn page(&self, skip: usize) -> Result<Secrets, StoreError> {
-        let path = format!("/api/v1/vault/secrets?limit={PAGE}&skip={skip}");
+    /// Fetches the page of secrets that starts at offset `skip`. `filter` is empty, or the rest of
+    /// the query string.
+    async fn page(&self, skip: usize, filter: &str) -> Result<Secrets, StoreError> {
+        let path = format!("/api/v1/vault/secrets?limit={PAGE}&skip={skip}{filter}");
         let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let answer = self.call(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
@@ -139,7 +140,7 @@ impl KeySecureStore {
         let mut skip = 0;
 
         for _ in 0..REMOTE_PAGES_MAX {
-            let page = self.page(skip).await?;
+            let page = self.page(skip, "").await?;
             if total.is_some_and(|total| page.total < total) {
                 return Ok(None);
             }
@@ -176,10 +177,7 @@ impl RemoteStore for KeySecureStore {
     const NAME: &'static str = STORE;
 
     fn description(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "Gemalto KeySecure",
-            location: self.location.clone(),
-        }
+        StoreDescription::new("Gemalto KeySecure", self.location.clone())
     }
 
     fn guarantees(&self) -> KeystoreGuarantees {
@@ -222,6 +220,31 @@ impl RemoteStore for KeySecureStore {
             _ => Err(answer
                 .refused("read a key", extract_error_message)
                 .into_store(STORE)),
+        }
+    }
+
+    async fn newest_value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        match self.value(name).await {
+            Err(StoreError::NotFound) => {}
+            read => return read,
+        }
+
+        // The service also returns 404 if the export is not permitted, but it lists such a secret.
+        let listed = self.page(0, &format!("&name={name}")).await?.resources;
+        if !listed
+            .iter()
+            .flatten()
+            .any(|secret| secret.name == name.as_str())
+        {
+            return Err(StoreError::NotFound);
+        }
+
+        // Read again, because the secret may have been created in the meantime.
+        match self.value(name).await {
+            Err(StoreError::NotFound) => Err(failed(&format!(
+                "the secret '{name}' exists, but this user may not export it"
+            ))),
+            read => read,
         }
     }
 

@@ -103,6 +103,20 @@ async fn a_delete_without_permission_fails() {
     assert!(matches!(again, Err(StoreError::NotFound)));
 }
 
+/// Otherwise a migration would take the key for deleted, and leave it behind.
+#[tokio::test]
+async fn a_secret_that_may_not_be_exported_is_not_absent() {
+    let manager = FakeManager::start();
+    let store = manager.open().await;
+    manager.put("key", "CiQKIA==");
+    manager.state().may_export = false;
+
+    let denied = store.get_newest(name("key")).await;
+    assert!(matches!(denied, Err(StoreError::Failed { .. })));
+    let absent = store.get_newest(name("other")).await;
+    assert!(matches!(absent, Err(StoreError::NotFound)));
+}
+
 #[tokio::test]
 async fn thousands_of_keys_are_listed_page_by_page() {
     let manager = FakeManager::start();

@@ -187,6 +187,7 @@ impl RemoteStore for VaultStore {
         StoreDescription {
             kind: "Hashicorp Vault",
             location: self.location.clone(),
+            folder: self.layout.describe(),
         }
     }
 

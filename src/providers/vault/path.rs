@@ -77,6 +77,12 @@ impl Layout {
         }
     }
 
+    /// Names the engine and the prefix, for messages.
+    pub(super) fn describe(&self) -> String {
+        let (engine, prefix) = (self.engine.join("/"), self.prefix.join("/"));
+        format!("engine '{engine}', prefix '{prefix}'")
+    }
+
     /// Returns the policy paths and capabilities that this server needs to manage the key `name`.
     pub(super) fn required_capabilities(
         &self,

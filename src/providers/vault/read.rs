@@ -7,13 +7,15 @@
 use http::Method;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretString;
+use keswick_crypto::key_version::resembles_stored_key;
 use keswick_http_client::{RemoteError, RemoteResponse, Request};
-use keswick_keystore::StoreError;
 use keswick_keystore::remote::IntoStoreError as _;
+use keswick_keystore::{ForeignEntry, StoreError};
 
 use super::api::{STORE, failed, refused};
 use super::path::KvVersion;
 use super::progress::Freshness;
+use super::transit::is_wrapped;
 use super::wire::{Field, Fields, Reply, Version, VersionedEntry};
 use super::{VaultStore, has_no_errors_or_warnings};
 
@@ -121,9 +123,13 @@ impl VaultStore {
     /// Reads a key from K/V version 2, where it is stored as the entry's first version. If only
     /// later versions exist, reports the key as pruned rather than absent.
     async fn read_v2_entry(&self, name: KeyName<'_>) -> Result<EntryState, StoreError> {
-        let Some(latest) = self.latest_version(name).await? else {
+        let Some(newest) = self.latest_version(name).await? else {
             return Ok(EntryState::Absent);
         };
+        let latest = newest.metadata.version.unwrap_or(1);
+        let is_foreign = newest
+            .data
+            .is_some_and(|fields| !may_hold_key(&fields, name));
 
         Ok(
             match self
@@ -132,6 +138,9 @@ impl VaultStore {
             {
                 VersionLookup::Text(text, version) => EntryState::key(text, version),
                 VersionLookup::Deleted => EntryState::Deleted,
+                VersionLookup::Nothing if latest > 1 && is_foreign => {
+                    return Err(foreign_error(name));
+                }
                 VersionLookup::Nothing if latest > 1 => EntryState::Pruned { latest },
                 // The entry was deleted between the two reads.
                 VersionLookup::Nothing => EntryState::Absent,
@@ -139,9 +148,12 @@ impl VaultStore {
         )
     }
 
-    /// Returns the number of the entry's latest version, even if that version is soft-deleted.
+    /// Returns the entry's latest version, even if that version is soft-deleted.
     /// Returns `None` if the entry doesn't exist.
-    async fn latest_version(&self, name: KeyName<'_>) -> Result<Option<u64>, StoreError> {
+    async fn latest_version(
+        &self,
+        name: KeyName<'_>,
+    ) -> Result<Option<VersionedEntry>, StoreError> {
         let request = Request::new(Method::GET, self.layout.item(name));
         let answer = self.api.call_newest(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
@@ -152,8 +164,8 @@ impl VaultStore {
         };
         let reply = reply.map_err(|error| error.into_store(STORE))?;
 
-        match &reply.data {
-            Some(latest) => Ok(Some(latest.metadata.version.unwrap_or(1))),
+        match reply.data {
+            Some(latest) => Ok(Some(latest)),
             None if answer.status == 404 && has_no_errors_or_warnings(&reply) => Ok(None),
             None => Err(refused(&answer, "read a key")),
         }
@@ -201,9 +213,7 @@ impl VaultStore {
         match fields {
             Some(mut fields) if answer.status == 200 => match fields.remove(name.as_str()) {
                 Some(Field::Text(text)) => Ok(VersionLookup::Text(text, metadata)),
-                _ => Err(failed(format!(
-                    "entry for key '{name}' has no string field '{name}': not written by KES"
-                ))),
+                _ => Err(foreign_error(name)),
             },
             None if answer.status == 404 && is_silent => Ok(VersionLookup::Nothing),
             _ => Err(refused(answer, "read a key")),
@@ -215,6 +225,24 @@ impl EntryState {
     fn key(text: SecretString, version: Version) -> Self {
         let end = version.scheduled_deletion();
         Self::Key(StoredText { text, end })
+    }
+}
+
+/// Returns whether `fields` has the field `name`, with a text that may be a key.
+fn may_hold_key(fields: &Fields, name: KeyName<'_>) -> bool {
+    let Some(Field::Text(text)) = fields.get(name.as_str()) else {
+        return false;
+    };
+    is_wrapped(text.expose()) || resembles_stored_key(text.expose().as_bytes())
+}
+
+/// Builds the error for an entry of another program.
+fn foreign_error(name: KeyName<'_>) -> StoreError {
+    let message =
+        format!("entry for key '{name}' has no string field '{name}': not written by KES");
+    StoreError::Failed {
+        store: STORE,
+        source: ForeignEntry(message).into(),
     }
 }
 
@@ -237,7 +265,7 @@ pub(super) fn pruned_error(name: KeyName<'_>, latest: u64) -> StoreError {
     failed(format!(
         "version 1 of the entry of the key '{name}', which is the key, is no longer in Vault's \
          history: later versions were written by hand and displaced it (max_versions); if version \
-         {latest} has the same value, save it, delete the metadata of the entry, and write it \
-         again as version 1"
+         {latest} has the same value, copy it to another path, delete the metadata of the entry, \
+         and write it again as version 1"
     ))
 }

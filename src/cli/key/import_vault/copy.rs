@@ -17,7 +17,7 @@ use keswick_wire::transit::BackupRequest;
 
 use super::args::ImportVaultArgs;
 use crate::terminal::output::print_note;
-use crate::vault_source::{CopyError, CopyResult};
+use crate::vault_source::{CopyError, CopyResult, SKIPPED};
 
 /// Plaintext and context of the ciphertexts that prove a copy.
 const TEST_MESSAGE: &[u8] = b"kes key import-vault";
@@ -39,7 +39,18 @@ impl Copier<'_> {
     /// Copies the key `name`, or compares it with its earlier copy. Returns the result for the
     /// report, and what the key can do only at the source.
     pub(super) async fn copy(&self, name: &str) -> CopyResult {
-        let info = self.check_settings(name).await?;
+        if !is_valid_key_name(name) {
+            return Err(CopyError::Single(
+                "a name must have 1 to 80 letters, digits, '_', and inner '-' or '.'".to_owned(),
+            ));
+        }
+
+        let info = self.source.info(name).await?;
+        if info.soft_deleted {
+            let reason = "it is soft-deleted at the source; an earlier copy stays usable here";
+            return Ok((SKIPPED, reason.to_owned()));
+        }
+        self.check_settings(&info)?;
         print_differences(name, &info);
 
         let losses = match SigningKeyType::parse(&info.kind) {
@@ -184,15 +195,8 @@ impl Copier<'_> {
         }
     }
 
-    /// Returns the settings of the key at the source. Fails if they or the name rule out a copy.
-    async fn check_settings(&self, name: &str) -> Result<TransitKeyInfo, CopyError> {
-        if !is_valid_key_name(name) {
-            return Err(CopyError::Single(
-                "a name must have 1 to 80 letters, digits, '_', and inner '-' or '.'".to_owned(),
-            ));
-        }
-
-        let info = self.source.info(name).await?;
+    /// Fails if the settings of a key at the source rule out a copy.
+    fn check_settings(&self, info: &TransitKeyInfo) -> Result<(), CopyError> {
         if let Some(key_type) = SigningKeyType::parse(&info.kind) {
             check_signing_key(
                 key_type,
@@ -204,12 +208,10 @@ impl Copier<'_> {
             .iter()
             .any(|cipher| cipher.as_str() == info.kind)
         {
-            return Err(BackupError::Type(info.kind).into());
+            return Err(BackupError::Type(info.kind.clone()).into());
         }
 
-        if info.soft_deleted {
-            Err(BackupError::Unsupported("that is soft-deleted").into())
-        } else if info.latest_version > IMPORTED_VERSIONS_MAX {
+        if info.latest_version > IMPORTED_VERSIONS_MAX {
             Err(BackupError::TooManyVersions.into())
         } else if info.convergent_encryption && !self.args.allow_convergent {
             Err(BackupError::Convergent.into())
@@ -219,7 +221,7 @@ impl Copier<'_> {
                 "the source still rotates the key every {hours}h; set its auto_rotate_period to 0"
             )))
         } else {
-            Ok(info)
+            Ok(())
         }
     }
 

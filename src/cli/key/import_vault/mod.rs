@@ -7,7 +7,9 @@ pub(super) mod args;
 mod copy;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
+use futures_util::{StreamExt as _, stream};
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_providers::vault::TransitSource;
@@ -18,9 +20,12 @@ use crate::connect;
 use crate::failure::Failure;
 use crate::glob::Glob;
 use crate::terminal::output::print_note;
-use crate::vault_source::copy_all;
+use crate::vault_source::{CONCURRENT_COPIES, copy_all, note_only_in_cluster};
 
 const COMMAND: &str = "kes key import-vault";
+
+/// Maximum number of the cluster's other keys that are described, to find those from Vault.
+const DESCRIBED_KEYS_MAX: usize = 5000;
 
 /// Runs `kes key import-vault`.
 pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
@@ -51,11 +56,76 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
                 })),
         );
 
-    let names = select_names(&copiers, args).await?;
+    let patterns = parse_patterns(args)?;
+    let names = select_names(&copiers, &patterns).await?;
+    note_keys_deleted_at_source(cluster, &names, &patterns).await;
+
     let copies = names
         .iter()
         .map(|(name, mount)| (name.clone(), copiers[mount].copy(name)));
     copy_all("Key", args.json, copies).await
+}
+
+/// Parses the name patterns, and returns each with its text.
+fn parse_patterns(args: &ImportVaultArgs) -> Result<Vec<(&str, Glob)>, Failure> {
+    args.rest
+        .iter()
+        .map(|text| match Glob::parse(text) {
+            Ok(pattern) => Ok((text.as_str(), pattern)),
+            Err(error) => Err(Failure::usage(COMMAND, format!("{error} {}", quote(text)))),
+        })
+        .collect()
+}
+
+/// Returns whether one of the `patterns` matches `name`. Without patterns, every name is selected.
+fn is_selected(patterns: &[(&str, Glob)], name: &str) -> bool {
+    patterns.is_empty() || patterns.iter().any(|(_, pattern)| pattern.matches(name))
+}
+
+/// Names the selected keys that the cluster has from Vault, but that are not among the sorted
+/// `source_names`. A signing key doesn't show where it came from, so it is not named.
+async fn note_keys_deleted_at_source(
+    cluster: &Client,
+    source_names: &[(String, &str)],
+    patterns: &[(&str, Glob)],
+) {
+    let not_checked = |reason: &dyn Display| {
+        print_note(&format!(
+            "not checked whether the source has deleted keys that were copied earlier: {reason}"
+        ));
+    };
+
+    let mut others = match cluster.list_keys("").await {
+        Ok(names) => names,
+        Err(error) => return not_checked(&error),
+    };
+    others.retain(|name| {
+        let found = source_names.binary_search_by(|(known, _)| known.cmp(name));
+        found.is_err() && is_selected(patterns, name)
+    });
+    if others.len() > DESCRIBED_KEYS_MAX {
+        return not_checked(&"the cluster has too many other keys; select fewer with a pattern");
+    }
+
+    let described = stream::iter(&others)
+        .map(|name| cluster.describe_key_with_versions(name))
+        .buffered(CONCURRENT_COPIES);
+    let mut described = described.zip(stream::iter(&others));
+
+    let mut imported = Vec::new();
+    while let Some((key, name)) = described.next().await {
+        match key {
+            Ok(key) if key.imported.is_some() && key.state.is_empty() => {
+                imported.push(name.clone())
+            }
+            Err(error) if error.status() != Some(404) => {
+                not_checked(&error);
+                break;
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    note_only_in_cluster("keys from Vault", &imported, "see 'kes key disable'");
 }
 
 /// Warns of mounts that only the command or only the cluster names.
@@ -84,7 +154,7 @@ async fn compare_mounts(cluster: &Client, copied: &BTreeSet<&str>) {
 /// a match, and for a name that several mounts have.
 async fn select_names<'a>(
     copiers: &BTreeMap<&'a str, Copier<'_>>,
-    args: &ImportVaultArgs,
+    patterns: &[(&str, Glob)],
 ) -> Result<Vec<(String, &'a str)>, Failure> {
     let mut names = Vec::new();
     for (mount, copier) in copiers {
@@ -99,22 +169,16 @@ async fn select_names<'a>(
         names.extend(listed.into_iter().map(|name| (name, *mount)));
     }
 
-    let mut patterns = Vec::new();
-    for text in &args.rest {
-        let pattern = Glob::parse(text)
-            .map_err(|error| Failure::usage(COMMAND, format!("{error} {}", quote(text))))?;
+    for (text, pattern) in patterns {
         if !names.iter().any(|(name, _)| pattern.matches(name)) {
             return Err(Failure::Refused(format!(
                 "no key of the source matches {}",
                 quote(text)
             )));
         }
-        patterns.push(pattern);
     }
 
-    names.retain(|(name, _)| {
-        patterns.is_empty() || patterns.iter().any(|pattern| pattern.matches(name))
-    });
+    names.retain(|(name, _)| is_selected(patterns, name));
     names.sort();
 
     let repeated = names.windows(2).filter(|pair| pair[0].0 == pair[1].0);

@@ -10,6 +10,8 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
 use keswick_base::tasks::task;
+use keswick_crypto::key_version::{KeyVersion, encoded_test_key};
+use keswick_keystore::migration::conflict::Conflict;
 use keswick_keystore::testing::contract;
 use keswick_state_machine::{Op, Outcome};
 use proptest::prelude::*;
@@ -466,13 +468,13 @@ async fn perform(store: &dyn KeyStore, key: &str, action: Action) -> ClientRespo
     let done = |()| ClientResponse::Done;
     let answer = match action {
         Action::Create(number) => {
-            let value = value(&number.to_be_bytes());
+            let value = encoded_test_key(&number.to_string());
             store.create(name(key), value).await.map(done)
         }
         Action::Delete => store.delete(name(key)).await.map(done),
         Action::Get => store.get(name(key)).await.map(|found| {
-            let bytes = found.expose().try_into().expect("a number");
-            ClientResponse::Found(u64::from_be_bytes(bytes))
+            let key = KeyVersion::decode(found.expose()).expect("a key");
+            ClientResponse::Found(key.created_by.parse().expect("a number"))
         }),
     };
     match answer {

@@ -31,8 +31,8 @@ pub enum MigrationStartError {
         "the target {to} has keys that {from} does not have, which would be served: {names}. If \
          clients last used the target, remove 'migrate' from the configuration. If the source \
          should have these keys, check its volume and settings. If they are left from an earlier \
-         migration, remove them from the target, or set `allow_missing_keys: true` in the section \
-         `keystore`"
+         migration, or belong to another server, migrate into an empty directory or prefix \
+         instead. To start anyway, set `allow_missing_keys: true` in the section `keystore`"
     )]
     OnlyInNew {
         /// Kind and location of the old keystore.

@@ -7,15 +7,15 @@ use std::time::Duration;
 use keswick_base::limits::{CLAIMS_INTERVAL, COPY_PAUSE_MAX, STORE_CALL_TIMEOUT};
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_crypto::key_version::KeyVersion;
+use keswick_wire::migration::SkipReason;
 use tokio::time::{Instant, sleep};
 
 use super::LiveMigration;
 use super::suspects::Fingerprint;
 use crate::attempts::RetrySchedule;
-use crate::comparison::KeyComparison;
+use crate::comparison::{KeyComparison, read_key};
 use crate::migration::conflict::{Conflict, ReconcileOutcome, ReconcileStep};
-use crate::migration::rounds::{KeyCopier, compare_all, report_listing_lag};
+use crate::migration::rounds::{KeyCopier, compare_all, log_skipped, report_listing_lag};
 use crate::unavailable::cluster_unavailable;
 use crate::{KeyStore, StoreError};
 
@@ -96,10 +96,11 @@ impl LiveMigration {
         if self.was_missed.load(Ordering::Acquire) {
             self.is_complete.store(false, Ordering::Release);
         } else {
+            log_skipped(&state.skipped);
             tracing::info!(
                 keys = state.seen,
                 copied = state.copied,
-                left_out = state.absent,
+                left_out = state.skipped.deleted.count + state.skipped.foreign.count,
                 "all keys copied; to cut over, remove `migrate` from the configuration and run \
                  'kes reload'"
             );
@@ -163,7 +164,7 @@ impl LiveMigration {
     /// Makes the new keystore match the old one for the key `name`. The caller must hold the lock
     /// on `name`.
     async fn reconcile(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
-        let (wanted, found) = tokio::join!(self.from.get_newest(name), self.to.get_newest(name));
+        let (wanted, found) = tokio::join!(read_key(&*self.from, name), read_key(&*self.to, name));
         // A keystore that deletes in the background may report a recreated key as deleted. Keep the
         // copy, and compare the name again later.
         if let Err(StoreError::Deleted {
@@ -172,18 +173,10 @@ impl LiveMigration {
             && let Ok(left) = &found
             && self.suspects.may_have_written(name, left)
         {
-            return wanted.map(|_| ReconcileOutcome::Absent);
+            return wanted.map(|_| ReconcileOutcome::Skipped(SkipReason::Deleted));
         }
 
-        let is_damaged = wanted
-            .as_ref()
-            .is_ok_and(|value| KeyVersion::decode(value.expose()).is_err());
         let compared = KeyComparison::of(wanted, found)?;
-        // A damaged key must not replace whatever the new keystore has.
-        if is_damaged && compared.is_difference() {
-            return Err(Conflict::Damaged.error());
-        }
-
         match ReconcileStep::of(compared, |found| {
             self.suspects.may_have_written(name, found)
         })? {

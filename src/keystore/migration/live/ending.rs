@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_util::TryStreamExt as _;
 use keswick_base::limits::LIVE_COPY_TIMEOUT;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_wire::migration::{SkipReason, SkippedEntries};
 use tokio::time::timeout;
 
 use super::LiveMigration;
 use super::fallback::FallbackKeyStore;
-use crate::comparison::{KeyComparison, all_names, find_keys};
+use crate::comparison::{KeyComparison, all_names, compare_keys, find_keys, whole_listing};
 use crate::limits::LIVE_CUT_OVER_TIMEOUT;
 use crate::migration::markers::{self, SuccessorStatus};
 use crate::quota::QuotaWaiter;
@@ -141,21 +143,53 @@ impl LiveMigration {
     }
 
     /// Returns the names of keys that seem to differ between the old keystore and `next`. Changes
-    /// in progress can cause that.
+    /// in progress can cause that. Also records the entries that the migration leaves out.
     async fn find_doubtful_keys(&self, next: &dyn KeyStore) -> Result<Vec<String>, StoreError> {
-        let differing = |names| {
-            let is_wanted = KeyComparison::is_difference;
-            find_keys(&*self.from, next, names, is_wanted, RECHECKED_KEYS_MAX)
-        };
-        let mut found = differing(Vec::from_iter(all_names(&*self.from).await?)).await?;
+        let listing = whole_listing(&*self.from).await?;
+        let mut skipped = SkippedEntries::default();
+        for name in &listing.expired {
+            skipped.add(name, SkipReason::Deleted);
+        }
+        let mut doubtful = self
+            .find_differing(next, listing.names, &mut skipped)
+            .await?;
 
         // List again, to notice keys that another program has created or deleted during the
         // comparison.
         let (old, new) = tokio::try_join!(all_names(&*self.from), all_names(next))?;
-        let in_only_one = Vec::from_iter(old.symmetric_difference(&new).cloned());
-        found.extend(differing(in_only_one).await?);
+        let in_only_one = old.symmetric_difference(&new).cloned().collect();
+        doubtful.extend(self.find_differing(next, in_only_one, &mut skipped).await?);
 
-        Ok(Vec::from_iter(found.into_iter().map(|(name, _)| name)))
+        self.progress.state().skipped = skipped;
+        Ok(doubtful)
+    }
+
+    /// Returns the first `RECHECKED_KEYS_MAX` of `names` whose keys differ between the old keystore
+    /// and `next`. Adds the entries without a key to `skipped`.
+    async fn find_differing(
+        &self,
+        next: &dyn KeyStore,
+        names: Vec<String>,
+        skipped: &mut SkippedEntries,
+    ) -> Result<Vec<String>, StoreError> {
+        let mut compared = compare_keys(&*self.from, next, names, self.progress.waiter());
+        let mut differing = Vec::new();
+        while differing.len() < RECHECKED_KEYS_MAX
+            && let Some((name, key)) = compared.try_next().await?
+        {
+            match key {
+                KeyComparison::Same => {}
+                KeyComparison::Absent => skipped.add(&name, SkipReason::Deleted),
+                KeyComparison::Skipped(reason) => skipped.add(&name, reason),
+                _ => differing.push(name),
+            }
+        }
+        Ok(differing)
+    }
+
+    /// Returns the entries that the last comparison of all keys has left out.
+    pub fn skipped(&self) -> SkippedEntries {
+        self.progress.state().skipped.clone()
     }
 
     /// Blocks key changes, compares the `doubtful` keys again, and makes `next` authoritative if

@@ -46,10 +46,10 @@ async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
 async fn a_key_whose_first_version_was_pruned_can_be_repaired() {
     let bao = Bao::start();
     let store = bao.open("v2").await;
-    let created = store.create(name("key"), value("value")).await;
+    let created = store.create(name("key"), value("CiQKIA==")).await;
     created.expect("created");
     for _ in 0..10 {
-        bao.put("kv2/data/key", &json!({ "data": { "key": "value" } }));
+        bao.put("kv2/data/key", &json!({ "data": { "key": "CiQKIA==" } }));
     }
     for text in [
         failure(get(&store, "key").await),
@@ -62,7 +62,7 @@ async fn a_key_whose_first_version_was_pruned_can_be_repaired() {
     let latest = bao.root_request("GET", "kv2/data/key", &json!(null));
     bao.root_request("DELETE", "kv2/metadata/key", &json!(null));
     bao.put("kv2/data/key", &json!({ "data": latest["data"]["data"] }));
-    assert_eq!(get(&store, "key").await.expect("a value"), "value");
+    assert_eq!(get(&store, "key").await.expect("a value"), "CiQKIA==");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

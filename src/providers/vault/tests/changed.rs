@@ -51,7 +51,7 @@ async fn a_create_fails_if_the_response_has_no_version() {
 async fn a_key_with_a_pruned_first_version_is_reported_and_not_deleted() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
-    create(&store, "key", "value").await.expect("created");
+    create(&store, "key", "CiQKIA==").await.expect("created");
     vault
         .state()
         .later
@@ -70,8 +70,24 @@ async fn a_key_with_a_pruned_first_version_is_reported_and_not_deleted() {
     assert!(vault.state().entries.contains_key("kv2/key"));
     // Later versions are harmless as long as version 1 exists.
     vault.state().later.insert("kv2/key".to_owned(), (3, true));
-    assert_eq!(get(&store, "key").await.expect("a value"), "value");
+    assert_eq!(get(&store, "key").await.expect("a value"), "CiQKIA==");
     store.delete(super::name("key")).await.expect("deleted");
+}
+
+#[tokio::test]
+async fn a_password_with_a_pruned_first_version_is_an_entry_of_another_program() {
+    let vault = FakeVault::start();
+    let store = vault.open("v2").await;
+    create(&store, "password", "hunter2")
+        .await
+        .expect("created");
+    vault
+        .state()
+        .later
+        .insert("kv2/password".to_owned(), (11, false));
+
+    let read = get(&store, "password").await;
+    assert!(read.is_err_and(|error| error.is_foreign_entry()));
 }
 
 #[tokio::test]

@@ -1,6 +1,8 @@
 //! Tests of migrations between a simulated cluster and its simulated external keystore. Some tests
 //! add clients, crashes, lost responses and delayed writes.
 
+mod last_copies;
+
 use keswick_base::tasks::task;
 use keswick_keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition, RestoreMode};
 use keswick_keystore::testing::memory::Rotate as _;
@@ -14,6 +16,11 @@ use super::*;
 use crate::migration::{CutOverError, MigratableKeyStore, MigrationProgress};
 
 type Migratable = MigratableKeyStore<Node>;
+
+/// Returns a valid key that is unique to `text`. A migration copies nothing else.
+fn value(text: &[u8]) -> SecretBytes {
+    encoded_test_key(&String::from_utf8_lossy(text))
+}
 
 fn open_migratable(node: &Node, seals: &Arc<RecordSealer>, store: &Store) -> Arc<Migratable> {
     open_with_progress(node, seals, store, &Arc::default())
@@ -105,7 +112,7 @@ impl MigrationFixture {
         };
         self.progress.request_cut_over(migration.id, force);
         tokio::select! {
-            reason = self.progress.wait_for_rejection(migration.id) => Err(reason),
+            reason = self.progress.cut_over.wait_for_rejection(migration.id) => Err(reason),
             () = until(|| step(&self.nodes[1]).is_none()) => Ok(()),
         }
     }
@@ -156,8 +163,7 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
     let raised = propose(&both.nodes[0], Op::RaiseLevel { level }).await;
     raised.expect("raised");
     let (store, name) = (&both.stores[0], KeyName::parse("k").expect("a name"));
-    let value = SecretBytes::new(b"value".to_vec());
-    store.create(name, value).await.expect("created");
+    store.create(name, value(b"value")).await.expect("created");
     begin(&both.nodes[0], false).await;
     let refused = store
         .change(&KeyCommand::new(name, Change::DeleteRestorably))
@@ -277,9 +283,9 @@ async fn keys_migrate_into_the_cluster_and_back() {
     assert!(matches!(gone, Err(StoreError::NotFound)));
     for key in names.iter().skip(1).map(String::as_str).chain(["new"]) {
         let found = leader.get(name(key)).await.expect("a key");
-        assert_eq!(found.expose(), key.as_bytes());
+        assert!(found == value(key.as_bytes()));
         let stored = both.store.get(name(key)).await.expect("a key");
-        assert_eq!(stored.expose(), key.as_bytes());
+        assert!(stored == value(key.as_bytes()));
     }
 }
 
@@ -303,7 +309,7 @@ async fn keys_created_during_a_migration_survive_a_rollback() {
         until(|| both.nodes.iter().all(|node| step(node).is_none())).await;
         for store in &both.stores {
             let found = store.get(name("new")).await.expect("a key");
-            assert_eq!(found.expose(), b"new");
+            assert!(found == value(b"new"));
             let gone = store.get(name("old")).await;
             assert!(matches!(gone, Err(StoreError::NotFound)));
         }
@@ -329,7 +335,7 @@ async fn a_key_that_is_listed_late_is_migrated() {
     end(&both.nodes[0], true).await;
     until(|| place(&both.nodes[1]) == KeyLocation::InCluster).await;
     let found = follower.get(name("fresh")).await.expect("a key");
-    assert_eq!(found.expose(), b"fresh");
+    assert!(found == value(b"fresh"));
 }
 
 /// GCP may list a key only hours after it was created.
@@ -349,7 +355,7 @@ async fn an_unlisted_key_is_migrated_when_it_is_read() {
     end(&both.nodes[0], true).await;
     until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
     let found = leader.get(name("hidden")).await.expect("a key");
-    assert_eq!(found.expose(), b"hidden");
+    assert!(found == value(b"hidden"));
 }
 
 /// The cluster is case-sensitive, and clients keep using their own spelling of a name.
@@ -373,7 +379,7 @@ async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() 
     until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
     for key in ["kept", "KEPT"] {
         let found = leader.get(name(key)).await.expect("a key");
-        assert_eq!(found.expose(), b"kept");
+        assert!(found == value(b"kept"));
     }
     for key in ["gone", "GONE", "Gone"] {
         let found = leader.get(name(key)).await;
@@ -403,7 +409,7 @@ async fn a_conflicting_key_in_the_target_is_not_replaced() {
     let deadline = Instant::now() + Duration::from_secs(300);
     while Instant::now() < deadline {
         let found = follower.get(name("k")).await.expect("a key");
-        assert_eq!(found.expose(), b"right");
+        assert!(found == value(b"right"));
         let only = follower.get(name("only")).await;
         assert!(matches!(only, Err(StoreError::NotFound)));
         tokio::time::sleep(Duration::from_secs(10)).await;
@@ -414,13 +420,13 @@ async fn a_conflicting_key_in_the_target_is_not_replaced() {
     assert!(follower.get(name("only")).await.is_err(), "nothing is left");
     for key in ["k", "only"] {
         let stored = both.store.get(name(key)).await.expect("a key");
-        assert_eq!(stored.expose(), b"wrong");
+        assert!(stored == value(b"wrong"));
         // An operator removes the conflicting key from the external keystore.
         both.store.delete(name(key)).await.expect("deleted");
     }
     both.until_complete().await;
     let stored = both.store.get(name("k")).await.expect("a key");
-    assert_eq!(stored.expose(), b"right");
+    assert!(stored == value(b"right"));
 }
 
 /// After the last key was copied, the keystore is restored from an older backup or changed by an
@@ -466,7 +472,7 @@ async fn all_keys_are_compared_before_a_cut_over() {
         for key in ["kept", "lost", "replaced"].into_iter().chain(added) {
             for store in [leader, follower] {
                 let found = store.get(name(key)).await.expect("a key");
-                assert_eq!(found.expose(), key.as_bytes());
+                assert!(found == value(key.as_bytes()));
             }
         }
     }
@@ -487,7 +493,7 @@ async fn a_cut_over_from_an_unreachable_keystore_requires_force() {
     let refused = both.cut_over(false).await.expect_err("refused");
     assert!(refused.to_string().contains("--force"), "{refused}");
     both.cut_over(true).await.expect("cut over");
-    assert_eq!(follower.get(k).await.expect("a key").expose(), b"v");
+    assert!(follower.get(k).await.expect("a key") == value(b"v"));
 }
 
 /// A node may be killed between the deletions from the two keystores. That must not leave a
@@ -544,7 +550,7 @@ async fn copied_keys_are_served_while_the_source_keystore_is_down() {
     both.until_complete().await;
     both.store.set_down(true);
     let found = follower.get(name("k")).await.expect("a key");
-    assert_eq!(found.expose(), b"v");
+    assert!(found == value(b"v"));
     // Without the source, the node can't be sure that a key doesn't exist.
     let absent = follower.get(name("absent")).await;
     assert!(matches!(absent, Err(StoreError::Unreachable { .. })));

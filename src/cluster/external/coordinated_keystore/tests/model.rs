@@ -466,10 +466,7 @@ fn unreachable() -> StoreError {
 
 impl KeyStore for Store {
     fn describe(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "Model",
-            location: String::new(),
-        }
+        StoreDescription::new("Model", String::new())
     }
 
     fn properties(&self) -> KeystoreGuarantees {

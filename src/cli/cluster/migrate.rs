@@ -1,0 +1,27 @@
+//! `kes cluster migrate`, which starts or ends a migration of the cluster's keys.
+
+use keswick_client::Client;
+use serde_json::json;
+
+use super::with_progress;
+use crate::failure::{Failure, OrFailure as _};
+use crate::terminal::output::{print_labeled_error, report_change};
+
+/// Sends the action `step`, and reports the keys and entries that the response names.
+pub(super) async fn run(client: &Client, step: &str, json: bool) -> Result<(), Failure> {
+    let report = with_progress("Migrating", client, client.migrate(step))
+        .await
+        .or_failure("")?;
+    if !report.is_empty() {
+        print_labeled_error("WARNING:", &report.to_string());
+    }
+
+    let state = match step {
+        "into-cluster" | "to-keystore" => "started",
+        "roll-back" | "force-roll-back" => "rolled back",
+        _ => "completed",
+    };
+    let mut result = json!(report);
+    result["migration"] = state.into();
+    report_change(json, &format!("The migration was {state}"), &result)
+}

@@ -1,0 +1,134 @@
+//! Tests that the end of a migration destroys no last copy of a key, and names what it leaves out.
+
+use keswick_wire::migration::MigrationReport;
+
+use super::*;
+use crate::migration::RollBackError;
+
+const KEYS: [&str; 3] = ["a", "b", "c"];
+
+impl MigrationFixture {
+    /// Returns a cluster that has copied [`KEYS`] from its keystore. Unless `is_complete`, a
+    /// damaged key keeps the migration from completing.
+    async fn with_copied_keys(is_complete: bool) -> Self {
+        let both = Self::new(true, SLOW);
+        both.store.allow_recreated_values();
+        for key in KEYS {
+            both.put(key, value(key.as_bytes())).await;
+        }
+        if !is_complete {
+            both.put("damaged", SecretBytes::new(b"CiQKIAAA".to_vec()))
+                .await;
+        }
+
+        begin(&both.nodes[0], true).await;
+        until(|| both.nodes[1].with_state(|state| state.counts().keys) == KEYS.len()).await;
+        tokio::time::sleep(Duration::from_secs(300)).await;
+        assert_eq!(
+            step(&both.nodes[1]) == Some(MigrationStep::Complete),
+            is_complete
+        );
+        both
+    }
+
+    /// Writes to the keystore as another program would.
+    async fn put(&self, key: &str, value: SecretBytes) {
+        self.store.create(name(key), value).await.expect("created");
+    }
+
+    async fn lose(&self, key: &str) {
+        self.store.delete(name(key)).await.expect("deleted");
+    }
+
+    /// Requests a roll-back on the follower, and waits until it has ended or is refused.
+    async fn roll_back(&self, force: bool) -> Result<MigrationReport, RollBackError> {
+        let KeyLocation::Migrating(migration) = place(&self.nodes[1]) else {
+            panic!("no migration");
+        };
+        let report = self.progress.roll_back(migration.id, force).await?;
+        until(|| self.nodes.iter().all(|node| step(node).is_none())).await;
+        Ok(report)
+    }
+
+    async fn assert_serves(&self, key: &str, expected: &str) {
+        let found = self.stores[0].get(name(key)).await.expect("a key");
+        assert!(found == value(expected.as_bytes()), "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_roll_back_writes_back_the_keys_that_only_the_cluster_has() {
+    for is_complete in [true, false] {
+        let both = MigrationFixture::with_copied_keys(is_complete).await;
+        both.lose("a").await;
+        both.lose("c").await;
+
+        let report = both.roll_back(false).await.expect("rolled back");
+
+        assert_eq!(report.written_back.names, ["a", "c"]);
+        assert!(report.may_be_lost.is_empty());
+        for key in KEYS {
+            both.assert_serves(key, key).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_with_two_values_prevents_a_roll_back_and_every_write() {
+    let both = MigrationFixture::with_copied_keys(true).await;
+    both.lose("a").await;
+    both.lose("b").await;
+    both.put("b", value(b"other")).await;
+
+    let refused = both.roll_back(false).await.expect_err("refused");
+    assert!(matches!(&refused, RollBackError::Differs(names) if *names == ["b"]));
+    assert!(matches!(
+        both.store.get(name("a")).await,
+        Err(StoreError::NotFound)
+    ));
+    assert_eq!(step(&both.nodes[0]), Some(MigrationStep::Complete));
+    let status = both
+        .progress
+        .status(place(&both.nodes[1]))
+        .expect("a status");
+    assert_eq!(status.problem, refused.to_string());
+
+    let report = both.roll_back(true).await.expect("rolled back");
+    assert_eq!(report.written_back.names, ["a"]);
+    assert_eq!(report.may_be_lost.names, ["b"]);
+    both.assert_serves("a", "a").await;
+    both.assert_serves("b", "other").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_roll_back_without_the_keystore_requires_force_and_names_all_keys() {
+    let both = MigrationFixture::with_copied_keys(true).await;
+    both.store.set_down(true);
+
+    let refused = both.roll_back(false).await.expect_err("refused");
+    assert!(
+        matches!(refused, RollBackError::NotVerified(_)),
+        "{refused}"
+    );
+    both.assert_serves("a", "a").await;
+
+    let report = both.roll_back(true).await.expect("rolled back");
+    assert_eq!(report.may_be_lost.names, KEYS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entry_of_another_program_is_named_and_left_alone() {
+    let password = || SecretBytes::new(b"hunter2".to_vec());
+    for into_cluster in [true, false] {
+        let both = MigrationFixture::new(into_cluster, SLOW);
+        both.put("password", password()).await;
+
+        begin(&both.nodes[0], into_cluster).await;
+        until(|| step(&both.nodes[1]) == Some(MigrationStep::Complete)).await;
+        both.cut_over(false).await.expect("cut over");
+
+        assert_eq!(both.progress.cut_over.skipped().foreign.names, ["password"]);
+        assert_eq!(both.nodes[1].with_state(|state| state.counts().keys), 0);
+        assert!(both.store.get(name("password")).await.expect("an entry") == password());
+    }
+}

@@ -1,0 +1,70 @@
+//! This node's part in a migration. Requests of the operator and the background tasks share it.
+
+use keswick_keystore::migration::{CopyProgress, CopyState};
+use keswick_state_machine::{KeyLocation, RequestId};
+use keswick_wire::migration::MigrationReport;
+
+use super::cut_over::CutOverRequests;
+use super::roll_back::{RollBackError, RollBackRequests};
+
+/// This node's progress in copying keys for a migration, and in ending it.
+#[derive(Default)]
+pub struct MigrationProgress {
+    /// Progress of copying or comparing keys.
+    pub copying: CopyProgress,
+    pub(crate) cut_over: CutOverRequests,
+    pub(super) roll_back: RollBackRequests,
+}
+
+impl MigrationProgress {
+    /// Asks this node to compare all keys and then switch to the new keystore. Replaces a request
+    /// to roll back.
+    pub(crate) fn request_cut_over(&self, migration: RequestId, force: bool) {
+        self.roll_back.cancel();
+        self.cut_over.request(migration, force);
+    }
+
+    /// Asks this node to roll back a migration into the cluster, and waits until it has proposed or
+    /// refused that. Replaces a request to cut over. The roll-back continues if the future is
+    /// dropped.
+    pub(crate) async fn roll_back(
+        &self,
+        migration: RequestId,
+        force: bool,
+    ) -> Result<MigrationReport, RollBackError> {
+        self.cut_over.cancel();
+        self.roll_back.request(migration, force);
+        self.roll_back.wait_for_result(migration).await
+    }
+
+    /// Returns the progress for the cluster's status, or `None` if this node has nothing to report.
+    pub(crate) fn status(&self, location: KeyLocation) -> Option<CopyState> {
+        let copying = self.copying.get();
+        let KeyLocation::Migrating(migration) = location else {
+            return copying;
+        };
+
+        let problem = match self.roll_back.result(migration.id) {
+            Some(Err(reason)) => reason.to_string(),
+            None if self.roll_back.is_forced(migration.id).is_some() => {
+                "all keys are being compared before the roll-back".to_owned()
+            }
+            Some(Ok(_)) | None => return copying,
+        };
+        let mut state = copying.unwrap_or_default();
+        state.problem = problem;
+        Some(state)
+    }
+
+    /// Clears the progress report, except for skipped entries and for the reason why a cut-over was
+    /// rejected.
+    pub(super) fn end_copying(&self, location: KeyLocation) {
+        let current = match location {
+            KeyLocation::Migrating(migration) => Some(migration.id),
+            KeyLocation::InCluster | KeyLocation::Elsewhere => None,
+        };
+        if !current.is_some_and(|id| self.cut_over.is_rejected(id)) {
+            self.copying.end(current);
+        }
+    }
+}

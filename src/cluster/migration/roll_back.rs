@@ -1,0 +1,361 @@
+//! Rolls back a migration into the cluster.
+//!
+//! The end of that migration deletes the cluster's copies of the keys. The external keystore may
+//! have lost a key since it was copied, for example in a restore. So every key of the cluster is
+//! first looked up there, and the missing ones are written back.
+//!
+//! This can outlast the request timeout, so it runs in the background on the node that received the
+//! request. The request waits for the result as long as it can.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+use futures_util::{StreamExt as _, stream};
+use keswick_base::limits::{CLAIMS_INTERVAL, KEY_COPY_CONCURRENCY, STORE_CALL_TIMEOUT};
+use keswick_base::name::KeyName;
+use keswick_keystore::StoreError;
+use keswick_keystore::comparison::whole_listing;
+use keswick_keystore::migration::conflict::Conflict;
+use keswick_keystore::migration::rounds::may_be_key_specific;
+use keswick_keystore::quota::QuotaWaiter;
+use keswick_raft::request_id;
+use keswick_state_machine::{KeyLocation, Op, RequestId, State};
+use keswick_wire::cluster::TruncatedKeyList;
+use keswick_wire::migration::MigrationReport;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::cut_over::join_truncated;
+use super::pair::{MigrationPair, WriteBack};
+use super::progress::MigrationProgress;
+use crate::error::{cluster_unavailable, propose_error};
+use crate::external::coordinated_keystore::CoordinatedKeyStore;
+use crate::replica::Replica;
+
+/// Maximum number of key names in one log line.
+const NAMES_PER_LINE_MAX: usize = 100;
+
+/// Reason why a roll-back was refused. The migration continues, and the cluster has all its keys.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum RollBackError {
+    /// The cluster and the keystore have different keys with these names.
+    #[error(
+        "the roll-back would destroy the cluster's keys with these names, because the keystore has \
+         other keys with them: {}; to keep both, copy the keystore's keys to another place with \
+         'kes migrate', remove them with the keystore's own tools, and roll back again. To give up \
+         the cluster's keys, use --force",
+        join_truncated(.0)
+    )]
+    Differs(Vec<String>),
+    /// The keystore has deleted these keys, but still reserves their names.
+    #[error(
+        "the roll-back would destroy the last usable copy of these keys, which are deleted in the \
+         keystore: {}; undelete them there, or free their names so that the cluster can write them \
+         back, and roll back again. To give up these keys, use --force",
+        join_truncated(.0)
+    )]
+    Deleted(Vec<String>),
+    /// The keystore or the cluster has failed.
+    #[error(
+        "failed to verify that the keystore has all keys of the cluster: {0}; roll back again when \
+         the keystore works. If it is lost, the cluster has the last copies: keep them with 'kes \
+         cluster migrate cut-over --force', or see operate/migration.md. 'roll-back --force' would \
+         delete them"
+    )]
+    NotVerified(String),
+}
+
+/// State of the roll-back that an operator has requested on this node.
+#[derive(Default)]
+pub(super) struct RollBackRequests(watch::Sender<RollBackState>);
+
+#[derive(Default)]
+enum RollBackState {
+    #[default]
+    None,
+    Requested {
+        migration: RequestId,
+        /// Whether to give up the keys that can't be written back.
+        force: bool,
+    },
+    /// Holds the migration ID and the result.
+    Finished(RequestId, Result<MigrationReport, RollBackError>),
+}
+
+impl RollBackRequests {
+    /// Asks this node to roll back. A roll-back that is already running continues.
+    pub(super) fn request(&self, migration: RequestId, force: bool) {
+        self.0
+            .send_replace(RollBackState::Requested { migration, force });
+    }
+
+    /// Drops the result of an earlier roll-back, and stops one that has not ended the migration.
+    pub(super) fn cancel(&self) {
+        self.0.send_replace(RollBackState::None);
+    }
+
+    /// Returns whether the roll-back of `current` is forced, or `None` if none is requested.
+    pub(super) fn is_forced(&self, current: RequestId) -> Option<bool> {
+        match *self.0.borrow() {
+            RollBackState::Requested { migration, force } if migration == current => Some(force),
+            _ => None,
+        }
+    }
+
+    /// Returns the result of the roll-back of `migration`, or `None` if it has not finished.
+    pub(super) fn result(
+        &self,
+        migration: RequestId,
+    ) -> Option<Result<MigrationReport, RollBackError>> {
+        match &*self.0.borrow() {
+            RollBackState::Finished(id, result) if *id == migration => Some(result.clone()),
+            _ => None,
+        }
+    }
+
+    /// Waits until the roll-back of `migration` is proposed or refused.
+    pub(super) async fn wait_for_result(
+        &self,
+        migration: RequestId,
+    ) -> Result<MigrationReport, RollBackError> {
+        let mut changes = self.0.subscribe();
+        loop {
+            if let Some(result) = self.result(migration) {
+                return result;
+            }
+            // Ignore the error: it occurs only after the sender is dropped, which `self` holds.
+            let _ = changes.changed().await;
+        }
+    }
+}
+
+/// Handles roll-back requests until `store` is closed or dropped.
+pub(crate) async fn roll_back_on_request<R: Replica>(
+    store: Weak<CoordinatedKeyStore<R>>,
+    progress: Arc<MigrationProgress>,
+) {
+    loop {
+        tokio::time::sleep(CLAIMS_INTERVAL).await;
+        let Some(store) = store.upgrade().filter(|store| !store.is_closed()) else {
+            return;
+        };
+
+        let location = store.claims().replica().with_state(State::key_location);
+        let KeyLocation::Migrating(migration) = location else {
+            continue;
+        };
+        if progress.roll_back.is_forced(migration.id).is_none() {
+            continue;
+        }
+
+        let roll_back = RollBack {
+            store: &store,
+            progress: &progress,
+            migration: migration.id,
+            unverified: BTreeSet::new(),
+            written: BTreeSet::new(),
+        };
+        let result = Box::pin(roll_back.run()).await;
+
+        if let Err(reason) = &result {
+            // After a reload, the new keystore object takes over the request.
+            if store.is_closed() || progress.roll_back.is_forced(migration.id).is_none() {
+                continue;
+            }
+            tracing::warn!(%reason, "the key migration was not rolled back");
+        }
+        let finished = RollBackState::Finished(migration.id, result);
+        progress.roll_back.0.send_replace(finished);
+    }
+}
+
+/// A roll-back in progress.
+struct RollBack<'a, R: Replica> {
+    store: &'a CoordinatedKeyStore<R>,
+    progress: &'a MigrationProgress,
+    migration: RequestId,
+    /// Keys of the cluster that the keystore is not known to have.
+    unverified: BTreeSet<String>,
+    /// Keys that were written back.
+    written: BTreeSet<String>,
+}
+
+/// Keys that can't be written back, by the reason.
+#[derive(Default)]
+struct Obstacles {
+    differing: Vec<String>,
+    deleted: Vec<String>,
+    /// The first of the other errors that concern a single key.
+    failure: Option<RollBackError>,
+}
+
+impl<'a, R: Replica> RollBack<'a, R> {
+    /// Writes the missing keys back, and then proposes the end of the migration.
+    async fn run(mut self) -> Result<MigrationReport, RollBackError> {
+        // Without the names of the cluster's keys, not even a forced roll-back can report them.
+        self.unverified = self.cluster_names().await.map_err(not_verified)?;
+
+        if let Err(reason) = self.secure_all_keys().await {
+            if !self.is_forced() {
+                return Err(reason);
+            }
+            tracing::warn!(%reason, "rolling back in spite of a problem, as requested");
+        }
+
+        let names = self.unverified.iter().map(String::as_str);
+        for line in names.collect::<Vec<_>>().chunks(NAMES_PER_LINE_MAX) {
+            tracing::warn!(keys = line.join(", "), "the forced roll-back may lose keys");
+        }
+        self.end().await.map_err(not_verified)?;
+
+        Ok(MigrationReport {
+            written_back: TruncatedKeyList::of(&self.written),
+            may_be_lost: TruncatedKeyList::of(&self.unverified),
+            ..MigrationReport::default()
+        })
+    }
+
+    /// Makes sure that the keystore has every key of the cluster.
+    async fn secure_all_keys(&mut self) -> Result<(), RollBackError> {
+        if self.unverified.is_empty() {
+            return Ok(());
+        }
+
+        let keystore = self.pair().map_err(not_verified)?.from.store();
+        let status = timeout(STORE_CALL_TIMEOUT, keystore.status()).await;
+        status.map_err(not_verified)?.map_err(not_verified)?;
+        self.secure_unverified_keys().await?;
+
+        // The keystore may have been restored during a long comparison.
+        let names = self.cluster_names().await.map_err(not_verified)?;
+        let listed = whole_listing(keystore).await.map_err(not_verified)?.names;
+        let is_unlisted = |name: &String| listed.binary_search(name).is_err();
+        self.unverified
+            .extend(names.into_iter().filter(is_unlisted));
+        self.secure_unverified_keys().await
+    }
+
+    /// Compares the unverified keys, and writes back the missing ones. Unless the roll-back is
+    /// forced, it writes nothing if the comparison finds an obstacle.
+    async fn secure_unverified_keys(&mut self) -> Result<(), RollBackError> {
+        for mode in [WriteBack::DryRun, WriteBack::Write] {
+            let obstacles = self.write_back_unverified(mode).await?;
+            if !self.is_forced() {
+                obstacles.into_result()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks up or writes back each unverified key, several at a time. Stops if a keystore fails as
+    /// a whole.
+    async fn write_back_unverified(&mut self, mode: WriteBack) -> Result<Obstacles, RollBackError> {
+        let (store, waiter) = (self.store, self.progress.copying.waiter());
+        let results = stream::iter(self.unverified.clone()).map(|name| async move {
+            let result = write_back(store, waiter, &name, mode).await;
+            (name, result)
+        });
+        let mut results = results.buffered(KEY_COPY_CONCURRENCY);
+
+        let mut obstacles = Obstacles::default();
+        while let Some((name, result)) = results.next().await {
+            match result {
+                Ok(false) => {
+                    self.unverified.remove(&name);
+                }
+                Ok(true) if mode == WriteBack::DryRun => {}
+                Ok(true) => {
+                    tracing::warn!(key = %name, "wrote a key back that only the cluster had");
+                    self.unverified.remove(&name);
+                    self.written.insert(name);
+                }
+                Err(StoreError::Deleted { .. }) => obstacles.deleted.push(name),
+                Err(error) if Conflict::of(&error).is_some() => obstacles.differing.push(name),
+                Err(error) if may_be_key_specific(&error) => {
+                    let failure = || not_verified(format!("key '{name}': {error}"));
+                    obstacles.failure.get_or_insert_with(failure);
+                }
+                Err(error) => return Err(not_verified(error)),
+            }
+        }
+        Ok(obstacles)
+    }
+
+    /// Proposes the end of the migration, unless the request was withdrawn or a reload has replaced
+    /// the keystore that was compared.
+    async fn end(&self) -> Result<(), StoreError> {
+        let is_allowed = (self.progress.roll_back.is_forced(self.migration))
+            .is_some_and(|force| force || self.unverified.is_empty());
+        if !is_allowed || self.store.is_closed() {
+            return Err(cluster_unavailable("the roll-back was interrupted"));
+        }
+
+        let op = Op::EndMigration {
+            id: self.migration,
+            cut_over: false,
+        };
+        let id = request_id().map_err(propose_error)?;
+        let ended = self.store.claims().replica().propose(id, op).await;
+        ended.map(drop).map_err(propose_error)
+    }
+
+    /// Returns whether the roll-back is forced. The operator may repeat the request with `--force`
+    /// while it runs.
+    fn is_forced(&self) -> bool {
+        self.progress.roll_back.is_forced(self.migration) == Some(true)
+    }
+
+    async fn cluster_names(&self) -> Result<BTreeSet<String>, StoreError> {
+        // A migration that is still starting has no pair of keystores, and has copied no key.
+        let Some(pair) = self.store.migration_pair()? else {
+            return Ok(BTreeSet::new());
+        };
+        Ok(whole_listing(pair.to.store())
+            .await?
+            .names
+            .into_iter()
+            .collect())
+    }
+
+    fn pair(&self) -> Result<MigrationPair<'a, R>, StoreError> {
+        let pair = self.store.migration_pair()?;
+        pair.ok_or_else(|| cluster_unavailable("the migration has ended"))
+    }
+}
+
+impl Obstacles {
+    fn into_result(self) -> Result<(), RollBackError> {
+        if !self.differing.is_empty() {
+            Err(RollBackError::Differs(self.differing))
+        } else if !self.deleted.is_empty() {
+            Err(RollBackError::Deleted(self.deleted))
+        } else {
+            self.failure.map_or(Ok(()), Err)
+        }
+    }
+}
+
+/// Returns whether only the cluster had the key `name`, and writes it back if `mode` says so.
+async fn write_back<R: Replica>(
+    store: &CoordinatedKeyStore<R>,
+    waiter: &QuotaWaiter,
+    name: &str,
+    mode: WriteBack,
+) -> Result<bool, StoreError> {
+    let Some(name) = KeyName::parse(name) else {
+        return Ok(false);
+    };
+
+    // Compare without a lock first, because nearly all keys are the same.
+    let attempt = || async move {
+        match store.migration_pair()? {
+            Some(pair) if pair.has_same_key(name).await? => Ok(false),
+            _ => store.write_back(name, mode).await,
+        }
+    };
+    waiter.run(attempt).await
+}
+
+fn not_verified(cause: impl ToString) -> RollBackError {
+    RollBackError::NotVerified(cause.to_string())
+}

@@ -1,0 +1,166 @@
+//! What a key migration has left out, and what its roll-back has done.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::TruncatedKeyList;
+
+/// Maximum number of names in each list of [`SkippedEntries`].
+const SKIPPED_NAMES_MAX: usize = 1000;
+
+/// Response body of `/v1/cluster/migrate/`. The body is empty if there is nothing to report.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct MigrationReport {
+    /// Entries that the comparison before a cut-over has left out.
+    #[serde(skip_serializing_if = "SkippedEntries::is_empty")]
+    pub skipped: SkippedEntries,
+    /// Keys that only the cluster had, and that a roll-back has written to the external keystore.
+    #[serde(skip_serializing_if = "TruncatedKeyList::is_empty")]
+    pub written_back: TruncatedKeyList,
+    /// Keys that a forced roll-back has deleted in the cluster without finding them in the external
+    /// keystore.
+    #[serde(skip_serializing_if = "TruncatedKeyList::is_empty")]
+    pub may_be_lost: TruncatedKeyList,
+}
+
+/// Entries of a keystore that a migration has not copied, because they hold no usable key. Each
+/// list has at most 1000 names.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct SkippedEntries {
+    /// Entries that are deleted or expired. The keystore may be able to recover them.
+    pub deleted: TruncatedKeyList,
+    /// Entries that KES did not write.
+    pub foreign: TruncatedKeyList,
+}
+
+/// Why a migration skips an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SkipReason {
+    /// The entry is deleted or expired.
+    Deleted,
+    /// KES did not write the entry.
+    Foreign,
+}
+
+impl SkippedEntries {
+    /// Returns whether no entry was skipped.
+    pub fn is_empty(&self) -> bool {
+        self.deleted.is_empty() && self.foreign.is_empty()
+    }
+
+    /// Records the entry `name`, unless it is already named.
+    pub fn add(&mut self, name: &str, reason: SkipReason) {
+        let list = match reason {
+            SkipReason::Deleted => &mut self.deleted,
+            SkipReason::Foreign => &mut self.foreign,
+        };
+        let Err(index) = list
+            .names
+            .binary_search_by(|known| known.as_str().cmp(name))
+        else {
+            return;
+        };
+
+        list.count += 1;
+        if list.names.len() < SKIPPED_NAMES_MAX {
+            list.names.insert(index, name.to_owned());
+        }
+    }
+}
+
+/// Names the entries. A precision, as in `{:.20}`, limits the number of names in each list.
+impl fmt::Display for SkippedEntries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_lists(
+            f,
+            [
+                ("not copied, because deleted or expired", &self.deleted),
+                ("not copied, because not written by KES", &self.foreign),
+            ],
+        )
+    }
+}
+
+impl MigrationReport {
+    /// Returns whether there is nothing to report.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Parses a response body, which may be empty.
+    ///
+    /// # Errors
+    ///
+    /// [`serde_json::Error`] if the body is not a report.
+    pub fn parse(body: &[u8]) -> Result<Self, serde_json::Error> {
+        if body.is_empty() {
+            return Ok(Self::default());
+        }
+        serde_json::from_slice(body)
+    }
+}
+
+/// Names the keys and entries. A precision limits the number of names in each list.
+impl fmt::Display for MigrationReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A cut-over only skips entries, and a roll-back skips none.
+        self.skipped.fmt(f)?;
+        write_lists(
+            f,
+            [
+                (
+                    "written back to the keystore, because only the cluster had them",
+                    &self.written_back,
+                ),
+                (
+                    "may be lost, because the keystore was not seen to have them",
+                    &self.may_be_lost,
+                ),
+            ],
+        )
+    }
+}
+
+/// Writes the names of each list that is not empty, after its label.
+fn write_lists(f: &mut fmt::Formatter<'_>, lists: [(&str, &TruncatedKeyList); 2]) -> fmt::Result {
+    let mut separator = "";
+    for (label, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
+        let shown = f.precision().and_then(|limit| list.names.get(..limit));
+        let shown = shown.unwrap_or(&list.names);
+        write!(f, "{separator}{label}: {}", shown.join(", "))?;
+
+        if let more @ 1.. = list.count.saturating_sub(shown.len() as u64) {
+            write!(f, " and {more} more")?;
+        }
+        separator = "; ";
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipped_entries_are_named_once_and_the_rest_is_counted() {
+        let mut skipped = SkippedEntries::default();
+        for name in ["b", "a", "b"] {
+            skipped.add(name, SkipReason::Deleted);
+        }
+        for number in 0..=SKIPPED_NAMES_MAX {
+            skipped.add(&format!("{number:04}"), SkipReason::Foreign);
+        }
+
+        assert_eq!(skipped.foreign.names.len(), SKIPPED_NAMES_MAX);
+        assert_eq!(
+            format!("{skipped:.2}"),
+            "not copied, because deleted or expired: a, b; \
+             not copied, because not written by KES: 0000, 0001 and 999 more"
+        );
+    }
+}
