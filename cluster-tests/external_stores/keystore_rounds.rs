@@ -1,9 +1,11 @@
-//! Random rounds of a cluster in front of OpenBao, which has a standby. In each round a new cluster gets several mishaps and
-//! migrations while clients create, use and delete keys. No name may ever have two values, and no key may be lost.
+//! Random rounds of a cluster in front of OpenBao, which has a standby and limits listings. In each round a new cluster gets
+//! several mishaps and migrations while clients create, use and delete keys. No name may ever have two values, and no key may
+//! be lost.
 //!
 //! `KES_FAULT_SEED=n KES_MISHAP_ROUNDS=k` plays the rounds with the seeds `n` to `n + k - 1`.
 
 mod clients;
+mod last_copies;
 mod site;
 
 use std::time::Duration;
@@ -93,7 +95,7 @@ async fn play_mishap(site: &mut Site<'_>, mishap: Mishap) {
             let other = site.keystore.new_prefix();
             if matches!(mishap, Mishap::KeystoreMoved(_)) {
                 let _no_changes = site.clients.pause_changes().await;
-                site.copy_keys_to(&other);
+                site.copy_keys_to(&other, "*");
             }
             site.restart_with_prefix(node, &other);
             site.clients.until_more_changes(4).await;
@@ -170,6 +172,7 @@ async fn no_name_has_two_values_and_no_key_is_lost() {
             }
             site.clients.until_more_changes(2).await;
         }
+        last_copies::play(&mut site, &mut rng).await;
         eprintln!("round with seed {seed}: {}", site.finish().await);
     }
 }

@@ -13,6 +13,7 @@ mod openbao;
 mod openbao_certificates;
 mod openbao_leaders;
 mod openbao_migration;
+mod openbao_shared;
 mod openbao_standbys;
 mod openbao_start;
 mod unseal_services;

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use keswick_base::clock::Timestamp;
+use keswick_crypto::cipher::Cipher;
+use keswick_crypto::key_version::KeyVersion;
 use keswick_test_services::bao::Bao;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -32,6 +35,18 @@ pub(super) fn documented_store(bao: &Bao, (id, secret): &(String, String)) -> St
         .replace("https://vault.example.org:8200", &bao.url())
         .replace("${VAULT_ROLE_ID}", id)
         .replace("${VAULT_SECRET_ID}", secret)
+}
+
+/// Returns `policy` with a limit of two names for each page of a listing.
+pub(super) fn with_pagination_limit(policy: &str) -> String {
+    policy.replace("] }", "]\n pagination_limit = 2 }")
+}
+
+/// Returns a new key in the form in which a server stores it.
+pub(super) fn new_stored_key() -> String {
+    let key = KeyVersion::generate(Cipher::Aes256, Timestamp::now(), "another server");
+    let stored = key.expect("a key").encode().expect("encoded");
+    String::from_utf8_lossy(stored.expose()).into_owned()
 }
 
 /// Returns the standard test configuration with `store` as its keystore.

@@ -486,3 +486,21 @@ async fn a_key_without_a_private_key_is_not_made_exportable() {
         assert_eq!(key["data"]["exportable"], false);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn a_key_is_not_made_exportable_for_a_cluster_that_is_full() {
+    let mut cluster = cluster_with_transit().await;
+    let node = &mut cluster.nodes[0];
+    node.stop();
+    node.run.set_variable("KES_TEST_MEMORY_LIMIT", "1000000");
+    node.start();
+    node.until_ready().await;
+    let bao = start_source(node);
+    bao.put("transit/keys/app", &json!({}));
+
+    assert_import(node, &bao, "--make-exportable", 1, &["the cluster is full"]);
+
+    let key = bao.root_request("GET", "transit/keys/app", &Value::Null);
+    assert_eq!(key["data"]["exportable"], false);
+}

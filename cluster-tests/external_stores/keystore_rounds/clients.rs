@@ -268,6 +268,24 @@ impl Clients {
         name.text
     }
 
+    /// Creates the key `name`, which no client owns. Returns its HMAC.
+    pub(super) async fn create_key(&self, name: &str) -> String {
+        self.shared.send_with_failover(0, "create", name).await;
+        self.hmac(name).await
+    }
+
+    /// Returns the HMAC of a key that must exist.
+    pub(super) async fn hmac(&self, name: &str) -> String {
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(CLIENT_PAUSE);
+        loop {
+            if let Some((status, hmac)) = self.shared.send(0, "hmac", name).await {
+                assert_eq!(status, 200, "violated: {name} is lost");
+                return hmac;
+            }
+            wait.retry(format!("node 0 does not serve {name}")).await;
+        }
+    }
+
     /// Tries to create a key that the keystore has lost, and asserts that the nodes end up with at most one value for it.
     pub(super) async fn assert_no_second_key(&self, name: &str) {
         self.shared.send_with_failover(0, "create", name).await;

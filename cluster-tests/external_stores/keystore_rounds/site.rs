@@ -8,7 +8,9 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::clients::Clients;
-use crate::external_stores::openbao::{config, documented_block, documented_store, usual_role};
+use crate::external_stores::openbao::{
+    config, documented_block, documented_store, usual_role, with_pagination_limit,
+};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::machine::proxy::Network;
 use crate::harness::random::rng::Rng;
@@ -16,7 +18,7 @@ use crate::harness::server::{TestDirectory, free_port, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, poll, wait_for};
 
 /// Pause before an operator repeats a command or looks at the status again.
-const OPERATOR_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const OPERATOR_PAUSE: Duration = Duration::from_millis(200);
 
 /// Two OpenBao servers behind proxies. All rounds share them, each with its own prefixes.
 pub(super) struct Keystore {
@@ -35,7 +37,10 @@ impl Keystore {
         let standby = first.add_standby("second");
         first.wait_for_voters(2);
         first.mount("kv", "2");
-        let role = first.app_role(documented_block("hcl"), &usual_role());
+        let role = first.app_role(
+            &with_pagination_limit(documented_block("hcl")),
+            &usual_role(),
+        );
         standby.wait_for_role(&role);
         let servers = [first, standby];
         let network = Network::start(&servers.each_ref().map(Bao::port), rng);
@@ -67,6 +72,23 @@ impl Keystore {
         wait_for("an active server", WAIT_TIMEOUT, || {
             self.servers.iter().find(|server| server.is_active())
         })
+    }
+
+    /// Writes an entry as another server would.
+    pub(super) fn put(&self, prefix: &str, name: &str, value: &str) {
+        let path = format!("kv/data/{prefix}/{name}");
+        self.active()
+            .put(&path, &json!({ "data": { name: value } }));
+    }
+
+    pub(super) fn get(&self, prefix: &str, name: &str) -> Value {
+        let path = format!("kv/data/{prefix}/{name}");
+        self.active().root_request("GET", &path, &Value::Null)["data"]["data"][name].take()
+    }
+
+    pub(super) fn remove(&self, prefix: &str, name: &str) {
+        let path = format!("kv/metadata/{prefix}/{name}");
+        self.active().root_request("DELETE", &path, &Value::Null);
     }
 
     pub(super) fn signal(&self, signal: Signal) {
@@ -203,8 +225,8 @@ impl<'a> Site<'a> {
         node.start();
     }
 
-    /// Copies all keys to another prefix with `kes migrate`.
-    pub(super) fn copy_keys_to(&self, prefix: &str) {
+    /// Copies the keys that match `pattern` to another prefix with `kes migrate`.
+    pub(super) fn copy_keys_to(&self, prefix: &str, pattern: &str) {
         let run = &self.keystore.run;
         for (file, prefix) in [
             ("from.yml", self.prefix.as_deref().expect("a keystore")),
@@ -216,8 +238,9 @@ impl<'a> Site<'a> {
             );
         }
         wait_for("the copy", WAIT_TIMEOUT, || {
-            let mut command =
-                run.command(&["migrate", "--from", "from.yml", "--to", "to.yml", "--merge"]);
+            let mut command = run.command(&[
+                "migrate", "--from", "from.yml", "--to", "to.yml", "--merge", pattern,
+            ]);
             output_within(&mut command, WAIT_TIMEOUT)
                 .status
                 .success()
@@ -281,7 +304,25 @@ impl<'a> Site<'a> {
             .await;
     }
 
-    async fn until_status(&self, is_wanted: impl Fn(&Value) -> bool) {
+    /// Returns the problems that the nodes report for the migration.
+    pub(super) async fn problems(&self) -> String {
+        let mut problems = String::new();
+        for node in &self.cluster.nodes {
+            let status = node.status().await.unwrap_or_default();
+            problems += status["migration"]["problem"].as_str().unwrap_or_default();
+        }
+        problems
+    }
+
+    /// Waits until a pass over all keys has ended with a conflict for the key `name`.
+    pub(super) async fn until_conflict(&self, name: &str) {
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(OPERATOR_PAUSE);
+        while !self.problems().await.contains(&format!("keystore: {name}")) {
+            wait.retry(format!("no conflict for {name}")).await;
+        }
+    }
+
+    pub(super) async fn until_status(&self, is_wanted: impl Fn(&Value) -> bool) {
         let wait = Wait::up_to(WAIT_TIMEOUT).every(OPERATOR_PAUSE);
         for node in &self.cluster.nodes {
             loop {
