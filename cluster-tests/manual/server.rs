@@ -80,6 +80,14 @@ fn migrate_into_cluster(reader: &mut Reader<'_>) {
     reader.run_block("operate/migration.md", "kes cluster migrate into-cluster");
     reader.until_cluster_status(": complete");
     reader.run_block("operate/migration.md", "kes cluster migrate cut-over");
+    reader.run_block("operate/migration.md", "(set -C; kes key ls");
+    assert!(
+        reader
+            .run
+            .read("here/moved-keys.txt")
+            .lines()
+            .any(|name| name == "my-key")
+    );
     // Only keys in a cluster can be rotated.
     reader.assert_works("kes key rotate my-key");
 }

@@ -47,4 +47,11 @@ pub(super) fn follow(manual: &Manual) {
     reader.start_server("config.yml");
     reader.until_servers_run();
     reader.assert_works(r#"kes key decrypt my-key "$(jq -r .ciphertext dek.json)""#);
+
+    // Retire the keystore, which also has an entry of another team.
+    reader.assert_works("kes key ls -q >moved-keys.txt; bao kv put -mount=kv kes/theirs a=b");
+    reader.stop_servers();
+    let left = reader.run_block("operate/migration.md", "address=");
+    assert!(left.ends_with("----\ntheirs\n"), "{left}");
+    reader.assert_works("test -s old-keystore.snap");
 }
