@@ -148,6 +148,43 @@ async fn a_node_that_waits_to_be_added_logs_the_command() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_purge_of_a_version_warns_of_recent_requests_for_it() {
+    let mut cluster = Cluster::start(1).await;
+    let admin = cluster.nodes[0].dial();
+    let server = &*cluster.nodes[0].server();
+    let plaintext = json!({"plaintext": "aGk="});
+    for key in ["my-app", "other"] {
+        assert_eq!(printed(server, &format!("key create {key}")), "");
+    }
+    let old = send_ok(&admin, "PUT", "/v1/key/encrypt/my-app", &plaintext).await;
+    for key in ["my-app", "my-app", "other"] {
+        rotate(&admin, key).await;
+    }
+
+    let versions = ["my-app 2", "other 1", "my-app 1"];
+    for version in versions {
+        for verb in ["disable", "rm"] {
+            assert_eq!(
+                printed(server, &format!("key version {verb} {version}")),
+                ""
+            );
+        }
+    }
+    assert_eq!(put(server, "app", "decrypt/my-app", &old).await, 400);
+    until_finding(server, "disabled_key", "kes key version restore my-app 1");
+
+    // Without a terminal, the command only warns, and still purges.
+    for version in versions {
+        let output = kes(server, "admin", &format!("key version purge {version}"));
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{errors}");
+        assert!(output.stdout.is_empty());
+        let warns = errors.contains("in the last hour") && errors.contains(&identity("app"));
+        assert_eq!(warns, version == "my-app 1", "{version}: {errors}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unusable_key_is_named_with_its_client_and_the_command_that_helps() {
     let mut cluster = Cluster::start(1).await;
     let admin = cluster.nodes[0].dial();

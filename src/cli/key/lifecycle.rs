@@ -1,5 +1,7 @@
 //! The `kes key` subcommands that rotate, disable and remove keys, and that change their versions.
 
+use std::collections::BTreeSet;
+
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
@@ -7,6 +9,7 @@ use keswick_client::{Client, ClientError};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, RestoreOrPurgeRequest};
+use keswick_wire::routes;
 use serde_json::json;
 
 use super::removed_keys::{
@@ -18,6 +21,7 @@ use crate::access::default_keys::DefaultKeys;
 use crate::args::positional::Arguments;
 use crate::args::{KeyRemoveArgs, KeyRotateArgs, KeyVersionCommand, NamesArgs};
 use crate::connect;
+use crate::connect::rights::Rights;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{
     Output, is_interactive_session, print_labeled_error, print_note, print_stderr, report_change,
@@ -174,6 +178,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         }
         KeyVersionCommand::Restore(_) => client.restore_key(name, &version).await,
         KeyVersionCommand::Purge(args) => {
+            warn_of_recent_requests(&client, name, number).await;
             if !args.question.yes && !confirm_purge(&what).await? {
                 return Ok(());
             }
@@ -217,6 +222,36 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
             )
         }
     }
+}
+
+/// Prints a warning if a node has rejected requests for version `number` of the key `name` in the
+/// last hour. Prints nothing if the user may not run a diagnosis, or if the nodes don't respond.
+async fn warn_of_recent_requests(client: &Client, name: &str, number: u32) {
+    if !Rights::of(client).await.allow(routes::DIAGNOSE, "") {
+        return;
+    }
+
+    let surveys = client.survey_all(false).await;
+    let reports = surveys.iter().flatten().flat_map(|survey| {
+        let members = survey.members.iter().flat_map(|member| &member.report);
+        members.chain([&survey.server])
+    });
+    let clients = reports
+        .flat_map(|report| &report.clients)
+        .filter(|problem| problem.version == Some(number) && problem.keys.contains(name))
+        .map(|problem| escape_for_display(&problem.client))
+        .collect::<BTreeSet<_>>();
+    if clients.is_empty() {
+        return;
+    }
+
+    let warning = format!(
+        "these clients have requested version {number} of key {} in the last hour, so their data \
+         may still need it: {}. See 'kes diagnose'",
+        quote(name),
+        clients.into_iter().collect::<Vec<_>>().join(", ")
+    );
+    print_labeled_error("WARNING:", &warning);
 }
 
 /// Returns the state of the version `what` after `command`, and the line that confirms the change.
