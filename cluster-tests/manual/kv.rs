@@ -29,18 +29,34 @@ pub(super) fn follow(manual: &Manual) {
     reader.assert_works(". kes-cluster/admin.env; cat kv.yml >>kes-cluster/node1/config.yml; kes cluster status --wait; kes reload");
 
     // The new engine rejects requests for a moment.
-    reader.assert_works("bao secrets enable -path=mariadb kv-v2; timeout 60 sh -c 'until bao kv put mariadb/2 data=x; do :; done'");
-    reader.run_block(PAGE, "kes kv import-vault");
+    reader.assert_works("bao secrets enable -path=secret kv-v2; timeout 60 sh -c 'until bao kv put secret/ceph/key1 key=old; do :; done'");
+    reader.assert_works("bao kv put secret/hr/payroll password=x");
+    reader.run_block(PAGE, "kes kv import-vault --dry-run");
+    assert!(!reader.assert_works("kes kv ls").contains("ceph/key1"));
+    reader.run_block(PAGE, "kes kv import-vault --from");
+
+    // The shell still has the address and the token of the source, whose newer version must survive.
+    reader.assert_works("bao kv put secret/ceph/key1 key=new");
+    reader.run_block(PAGE, "BAO_TOKEN=");
+    assert!(!reader.assert_works("kes kv ls").contains("ceph/key1"));
+    assert_eq!(
+        reader.assert_works("bao kv get -field=key secret/ceph/key1"),
+        "new"
+    );
+    reader.run_block(PAGE, "kes kv import-vault --from");
+
+    let secrets = reader.run_block(PAGE, "kes access grant mariadb");
     assert!(
-        reader
-            .run_block(PAGE, "kes access grant mariadb")
-            .contains("mariadb/2")
+        secrets.contains("secret/ceph/key1") && !secrets.contains("payroll"),
+        "{secrets}"
     );
     reader.run_block(PAGE, "kes access grant rustfs");
 
-    reader.run_block(PAGE, "export BAO_ADDR");
+    reader.run_block(PAGE, "export BAO_CACERT");
     reader.run_block(PAGE, "printf %s");
-    reader.assert_works("bao kv metadata delete mariadb/1");
+    reader.assert_works(&format!(
+        "export BAO_ADDR=https://127.0.0.1:{port}; bao kv metadata delete mariadb/1"
+    ));
     reader.run_block(PAGE, "kes kv ls --deleted");
     assert_eq!(
         reader

@@ -98,12 +98,12 @@ start_haproxy() {
     wait_for is_listening "${balancer##*:}"
 }
 
-# Runs shell blocks of the manual after the block that points `bao` at the cluster.
+# Runs shell blocks of the manual after the block that gives `bao` its credentials.
 follow_page() ( # SHELL COMMANDS
     unset "${!BAO_@}" "${!VAULT_@}"
     # shellcheck disable=SC2031 # steps.sh changes PATH only for one command.
     HOME=$work PATH=$work/bin:$PATH paste_into "$1" \
-        "$(commands "$page" MariaDB sh 1 | sed "s|https://kms.example.org:7373|$balancer|")"$'\n'"$2"
+        "$(commands "$page" MariaDB sh 1)"$'\n'"${2//https:\/\/kms.example.org:7373/$balancer}"
 )
 copy_key_file() { # SHELL FILE
     follow_page "$1" "$(commands "$page" "MariaDB with a key file" | sed "s|sudo ||; s|/etc/mysql/keyfile|$2|")"
