@@ -138,6 +138,12 @@ for resource in secrets configmaps serviceaccounts; do prints '^0$' not_encrypte
 prints '^1 keswick keswick-2$' found_in_etcd bash
 prints '^k8s:enc:kms:v2:keswick-2:' stored serviceaccounts plain
 
+step "the check also finds the version of a key with another name"
+client etcdctl get --print-value-only /registry/secrets/default/early | LC_ALL=C sed -E 's|kubernetes(/[^/]+)/1|other-name\1/7|' |
+    client etcdctl put /registry/other
+prints '^1 7 keswick keswick-2$' found_in_etcd bash
+client etcdctl del /registry/other
+
 step "the unchanged manifests delete nothing"
 kubectl apply -f manifests
 reads_old_data 1

@@ -50,6 +50,14 @@ may_evict() {
     jq -n --arg name "$1" '{apiVersion: "policy/v1", kind: "Eviction", metadata: {$name}}' |
         kubectl create --raw "/api/v1/namespaces/kms/pods/$1/eviction?dryRun=All" -f - >/dev/null
 }
+# Deletes a claim as the manual does, and checks that its volume stays although its class would delete it.
+delete_claim() { # CLAIM
+    local volume
+    volume=$(k get pvc "$1" -o jsonpath='{.spec.volumeName}')
+    kubectl patch pv "$volume" -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}' >/dev/null
+    claim=$1 follow 'Delete a claim, and keep its volume' 1 >/dev/null
+    [ "$(kubectl get pv "$volume" -o jsonpath='{.spec.persistentVolumeReclaimPolicy}')" = Retain ]
+}
 volume_of() { echo "/data/volumes/$(k get pvc "$1" -o jsonpath='{.spec.volumeName}')"; }
 
 # Waits until the cluster is healthy with that many nodes, and still has the first key.
@@ -286,6 +294,7 @@ scenario_recovery() {
 
     step "a volume is lost"
     members=$(voters)
+    delete_claim data-keswick-1
     lost=keswick-1 follow 'Replace a lost volume' 1 >/dev/null
     retry 180 sh -c 'kubectl -n kms logs keswick-1 | grep "already belongs to a cluster"'
     fails_with 'condition not met' is_ready keswick-1
@@ -305,11 +314,12 @@ scenario_recovery() {
     step "most volumes are lost"
     local title='When most volumes are lost'
     follow "$title" 1 >/dev/null
-    k delete pvc data-keswick-{0,1} >/dev/null
     commands "$manual" "$title" yaml >recover.yaml
     follow "$title" 2 | tee /logs/recover.log | grep '"last_entry"' >/dev/null
     sed -i '/args:/s/]$/, --alone]/' recover.yaml
     follow "$title" 2 | tee -a /logs/recover.log | grep 'do not start keswick-0, keswick-1' >/dev/null
+    delete_claim data-keswick-0
+    delete_claim data-keswick-1
     replicas=3 recovered=keswick-2 follow "$title" 3 >/dev/null
     recovered=keswick-2 follow "$title" 4 >/dev/null
     check_cluster 3
