@@ -322,7 +322,7 @@ async fn a_takeover_with_an_external_keystore_needs_no_merge() {
     let report = rejoin(&mut cluster, 0);
     for text in [
         "has all policies and identities",
-        "You can delete",
+        "Move this old data off the host",
         "named admins: none",
     ] {
         assert!(report.contains(text), "{report}");

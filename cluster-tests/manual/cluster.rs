@@ -261,7 +261,9 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
         after, secrets,
         "clients of the AWS KMS API have other secrets"
     );
-    operator.follow("connect/aws-kms.md", "kes key rm aws-kms-clients");
+    operator
+        .reader
+        .assert_works("kes key rm aws-kms-clients && kes key create aws-kms-clients");
     let replaced = aws_secrets(operator);
     assert_ne!(replaced, secrets, "the secrets come from the former key");
     let identity = operator

@@ -196,8 +196,8 @@ fn key_limit(observed: &Observations<'_>) -> Option<Finding> {
     let keys = observed.members().map(|(_, facts)| facts.keys).max()?;
     let severity = Severity::critical_if(keys >= CLUSTER_KEYS_MAX as u64);
     let message = format!("the cluster has {keys} of at most {CLUSTER_KEYS_MAX} keys");
-    let action =
-        "delete and purge keys that are no longer needed; see 'KesManyKeys' in repair/alerts.md";
+    let action = "keep a snapshot, and remove keys that are no longer needed; see 'KesManyKeys' in \
+                  repair/alerts.md";
     (keys >= MANY_CLUSTER_KEYS as u64).then(|| Finding::new(severity, "key_limit", message, action))
 }
 
@@ -234,8 +234,9 @@ fn memory_limit(observed: &Observations<'_>) -> Option<Finding> {
         needed.div_ceil(1 << 20),
         limit >> 20
     );
-    let action = "give the nodes more memory, or purge removed keys and secrets: a removal alone \
-                  frees nothing; see 'KesMemoryLow' in repair/alerts.md";
+    let action = "give the nodes more memory, or keep a snapshot, and purge removed keys and \
+                  secrets: a removal alone frees nothing; see 'KesMemoryLow' in \
+                  repair/alerts.md";
 
     let severity = Severity::critical_if(needed > limit);
     let smallest = limits

@@ -197,7 +197,7 @@ fn repeated_root_key(report: &NodeReport) -> Option<Finding> {
 
 fn plain_root_key(report: &NodeReport) -> Option<Finding> {
     let message = report.config.secrets.as_ref()?.plain_copy.as_ref()?;
-    let action = "check that the node restarts, and then delete that file from its host";
+    let action = "check that the node restarts, and then move that file offline, to a safe place";
     Some(Finding::new(
         Warning,
         "root_key_in_plain_text",

@@ -165,14 +165,16 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
         false if lists.is_everywhere(other) => (
             Note,
             "unused",
-            "if that key is the newer one, put it first on all nodes, and reload; otherwise remove \
-             it; see step 3 of 'Rotate the root key' in operate/root-key.md",
+            "if that key is the newer one, put it first on all nodes, and reload; otherwise keep \
+             a copy of its line for older snapshots, and remove it; see step 3 of \
+             'Rotate the root key' in operate/root-key.md",
         ),
         false => (
             Note,
             "unused",
             "if that key is the newer one, add it on the other nodes too, and reload; otherwise \
-             remove it; see step 2 of 'Rotate the root key' in operate/root-key.md",
+             keep a copy of its line for older snapshots, and remove it; see step 2 of \
+             'Rotate the root key' in operate/root-key.md",
         ),
         true if !is_complete || members.iter().any(|member| member.facts.has_old_records) => (
             Note,

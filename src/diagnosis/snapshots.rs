@@ -151,8 +151,8 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
                  the cluster has lost",
                 scheduled.directory
             );
-            let action = "run 'kes cluster snapshot merge FILE', then remove the file unless the \
-                          merge reports conflicts; see 'Scheduled snapshots' in operate/backup.md";
+            let action = "run 'kes cluster snapshot merge FILE', then move the file elsewhere, \
+                          and keep it; see 'Archive old data' in operate/backup.md";
             findings
                 .push(Finding::new(Critical, "snapshot_has_lost_keys", message, action).on([name]));
         }
@@ -165,8 +165,8 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option<Finding> {
     let directory = &scheduled.directory;
     let count = scheduled.files.len() + scheduled.more_files;
-    let action = "check with 'kes cluster snapshot merge --dry-run FILE' which files you need, and \
-                  move or remove them; see 'Scheduled snapshots' in operate/backup.md";
+    let action = "check with 'kes cluster snapshot merge --dry-run FILE' which files to merge, and \
+                  then move them elsewhere; see 'Scheduled snapshots' in operate/backup.md";
 
     if directory.starts_with("s3://") && count >= MANY_SNAPSHOTS_IN_BUCKET {
         let message = format!(
@@ -179,7 +179,7 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
         folder.kind == FolderFacts::SNAPSHOTS && folder.free_bytes < folder.low_bytes
     });
     let message = format!(
-        "snapshots in '{directory}' that are marked as unverified, and stay until you remove them: \
+        "snapshots in '{directory}' that are marked as unverified, and stay until you move them: \
          {}, with {} KiB",
         scheduled.unverified_files,
         scheduled.unverified_bytes.div_ceil(1024)

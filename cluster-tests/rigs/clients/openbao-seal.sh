@@ -73,7 +73,7 @@ initialize() { # SERVER FILE
 migrate() { # SERVER
     local key
     for key in $(keys_of init.json); do
-        paste_as_client bash "export BAO_ADDR=$(address "$1"); $(block sh 1) $key" >/dev/null
+        paste_as_client bash "$(block sh 1 | sed "s|https://bao1.example.org:8200|$(address "$1")|") $key" >/dev/null
     done
 }
 # Returns whether every server is a voter, and has applied all that the active one has written.

@@ -408,7 +408,7 @@ pub(crate) struct LeaveArgs {
                   ('cluster.path'). Another\n\
                   server of the cluster must confirm that it was removed. The data is kept beside \
                   the directory,\n\
-                  with '.removed' in its name: delete it when no key is missing.\n\n\
+                  with '.removed' in its name. Archive it: it may have the only copy of a key.\n\n\
                   Examples:\n    $ kes cluster reset --server node1.example.org:7373 \
                   /var/lib/kes/data"
 )]

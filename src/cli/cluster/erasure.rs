@@ -108,7 +108,7 @@ pub(super) fn status_rows(status: &ClusterStatus) -> Vec<(&'static str, String)>
     if !status.root_key.rotating && !status.root_key.old_records.is_empty() {
         let progress = match can_voters_rewrite(&status.members) {
             true if status.members.iter().any(waits_for_operator) => {
-                "delete the copies in the data directories once you no longer need them"
+                "move the copies out of the data directories; delete them only to erase a key"
             }
             true => "each running node erases them from its database",
             false => "no voter erases them until more voters run",

@@ -100,7 +100,7 @@ fn print_warnings(saved: &SavedSnapshot) {
     if let Some(kept) = &saved.kept {
         let path = kept.path.display();
         let reason = &kept.reason;
-        let warning = format!("the old snapshot is kept as {path} until you remove it: {reason}");
+        let warning = format!("the old snapshot is kept as {path}: {reason}");
         print_labeled_error("WARNING:", &warning);
     }
 

@@ -20,7 +20,8 @@ pub(crate) fn memory_shortage(replica: &impl Replica) -> Option<String> {
     (needed > limit.bytes).then(|| {
         format!(
             "the cluster is full: a node needs {} MiB of memory for a start or a snapshot, and \
-             '{}' may use {} MiB; give the nodes more memory, or purge removed keys and secrets",
+             '{}' may use {} MiB; give the nodes more memory, or keep a snapshot, and purge \
+             removed keys and secrets",
             needed.div_ceil(1 << 20),
             limit.member,
             limit.bytes >> 20

@@ -90,7 +90,7 @@ impl<R: Replica> RaftKeyStore<R> {
         let no_space = || {
             not_restorable(&format!(
                 "the name has {KEY_REMOVED_MAX} removed keys, or the cluster has no space for \
-                 more; purge some, or shorten `cluster.keep_deleted`"
+                 more; keep a snapshot, and purge some, or shorten `cluster.keep_deleted`"
             ))
         };
 

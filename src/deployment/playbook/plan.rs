@@ -156,9 +156,11 @@ fn decide(
              policies and certificate until its next deployment"
         )
     }));
-    notes.extend(replaced.keys().map(|file| {
-        format!("the replaced {file} goes to '{REPLACED_FOLDER}'; delete it when all is well")
-    }));
+    notes.extend(
+        replaced
+            .keys()
+            .map(|file| format!("the replaced {file} is kept in '{REPLACED_FOLDER}'")),
+    );
     if !request.is_check && request.job != Job::Upgrade {
         write_directory(directory, &mut hosts, &replaced)?;
     }

@@ -141,7 +141,7 @@ pub(super) fn notes(directory: &Path, hosts: &[Host<'_>]) -> Vec<String> {
     });
     let notes = archive.iter().map(|(path, _)| {
         format!(
-            "'{}' has the root key in plain text; move it offline, or delete it",
+            "'{}' has the root key in plain text; move it offline, to a safe place",
             path.display()
         )
     });
@@ -314,7 +314,8 @@ pub fn unfinished_erasure(status: &ClusterStatus) -> Option<String> {
     let step = match copies.is_empty() {
         true => "repeat the playbook later".to_owned(),
         false => format!(
-            "if the last repair has succeeded, delete {}, and repeat the playbook",
+            "move {} off the host, and repeat the playbook; see 'Archive old data' in \
+             operate/backup.md",
             copies.join(", ")
         ),
     };

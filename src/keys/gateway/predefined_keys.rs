@@ -88,7 +88,6 @@ pub async fn clients_key_warning(
         (creator, None) => (creator, REPLACEMENT),
         (creator, Some(_)) => (creator, REPLACEMENT_AT_CENTRAL_SERVER),
     };
-    let hint = hint.replace("NAME", name.as_str());
     Some(format!(
         "the key '{name}' gives the secrets of AWS KMS clients, but was created by {creator}, not \
          by the admin or a server: its creator may know the secrets of all clients. They can go \
@@ -96,17 +95,18 @@ pub async fn clients_key_warning(
     ))
 }
 
-const REPLACEMENT: &str = "To replace the key, run 'kes key rm NAME && kes key create NAME' as the \
-                           admin, and then 'kes identity aws' for each client";
+const REPLACEMENT: &str = "Keep the key, which may encrypt data. Set a new name in \
+                           'aws_kms.clients_key' on all servers, reload them, and run 'kes \
+                           identity aws' for each client";
 
 /// Advice on replacing the key used to derive AWS KMS client secrets, when the keystore is a
 /// central KES server. That server records this server as the creator of every key, even of keys
 /// that clients requested.
-const REPLACEMENT_AT_CENTRAL_SERVER: &str = "To replace the key, make the identity of this server \
-                                             the admin of the central server, set \
-                                             'aws_kms.clients_key: NAME' there, and run 'kes key \
-                                             rm NAME && kes key create NAME' at the central \
-                                             server; then run 'kes identity aws' for each client";
+const REPLACEMENT_AT_CENTRAL_SERVER: &str = "Keep the key, which may encrypt data. Make the \
+                                             identity of this server the admin of the central \
+                                             server, set the same new name in \
+                                             'aws_kms.clients_key' there and here, reload both, \
+                                             and run 'kes identity aws' for each client";
 
 /// Returns the creator of the named key's HMAC key, or `None` if the key can't be read.
 async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String> {
@@ -286,8 +286,7 @@ mod tests {
             store.create(name, value).await.expect("created");
             let warning = clients_key_warning(&store, &creator("admin")).await;
             assert_eq!(warning.is_none(), is_trusted, "{created_by}: {warning:?}");
-            let command = "kes key rm clients && kes key create clients";
-            assert!(warning.is_none_or(|warning| warning.contains(command)));
+            assert!(warning.is_none_or(|warning| warning.contains("Keep the key")));
             let unused = KeyCreationSettings {
                 has_aws_clients: false,
                 ..creator("admin")

@@ -11,8 +11,8 @@ pub(crate) fn warn_if_present(data_directory: &Path) {
         tracing::warn!(
             "the former data directory '{0}' may have keys that the cluster lacks. Save them with \
              `kes cluster recover --config FILE --data {0} --save SNAPSHOT`, add them with \
-             `kes cluster snapshot merge SNAPSHOT`, then remove or rename the directory. Keep the \
-             snapshot if the merge reports conflicts",
+             `kes cluster snapshot merge SNAPSHOT`, then move both off the host, and keep them; \
+             see 'Archive old data' in operate/backup.md",
             former.display()
         );
     }

@@ -48,7 +48,7 @@ const LEADER_DEFERRALS_MAX: u32 = 30;
 #[derive(Debug, thiserror::Error)]
 enum CleanupError {
     /// Old records remain in these files, which are kept because an operator may need them.
-    #[error("they are in {}: remove that as soon as nobody needs it any more", list(.0))]
+    #[error("they are in {}: move that off the host; delete it only to erase a key", list(.0))]
     Left(Vec<PathBuf>),
     /// The database couldn't be rewritten.
     #[error(transparent)]

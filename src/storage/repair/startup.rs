@@ -200,8 +200,8 @@ fn rebuild(
     let damage = format!("the database is corrupted ({reason}); {effect}");
     tracing::error!(
         corrupted = %replaced.display(),
-        "{damage}. This node has rebuilt the database; check the disk, and then delete the \
-         corrupted database"
+        "{damage}. This node has rebuilt the database; check the disk, and then move the \
+         corrupted database off the host"
     );
     Ok(damage)
 }

@@ -286,7 +286,8 @@ async fn compare(
                     false => "keys, policies and identities",
                 };
                 print_line(&format!(
-                    "The cluster has all {compared} of '{}'. You can delete this old data.",
+                    "The cluster has all {compared} of '{}'. Move this old data off the host; see \
+                     'Archive old data' in operate/backup.md.",
                     file.display()
                 ))?;
             }
@@ -316,8 +317,9 @@ async fn compare(
 /// cluster.
 fn next_steps(compared: &MergeSummary, file: &Path, can_restore: bool) -> Vec<String> {
     let restore = format!(
-        "The deleted keys were in use in the old data, and a merge leaves them deleted. Check \
-         them, and run 'kes key restore' for those that you need{}. For KV secrets, see 'After a \
+        "The deleted keys or versions were in the old data, and a merge leaves them deleted. Keep \
+         the snapshot, which may have their only copy. Check them, and run 'kes key restore' or \
+         'kes key version restore' for those that you need{}. For KV secrets, see 'After a \
          takeover' in connect/kv.md.",
         if can_restore {
             ""
@@ -357,6 +359,7 @@ mod tests {
             |compared: &MergeSummary| next_steps(compared, Path::new("file"), false).concat();
         assert!(steps(&compared).is_empty());
         compared.deleted.count = 1;
+        assert!(steps(&compared).contains("Keep the snapshot, which may have their only copy"));
         assert!(steps(&compared).contains("you need, right after"));
         compared.conflicts.count = 1;
         assert!(

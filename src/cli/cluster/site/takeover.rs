@@ -256,8 +256,8 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
             .filter(|scheduled| scheduled.files_with_lost_keys > 0)
         {
             found.push(format!(
-                "{name} has snapshots marked as lost-keys in {}; merge each, and then remove it \
-                 unless the merge reports conflicts",
+                "{name} has snapshots marked as lost-keys in {}; merge each, and then move it \
+                 elsewhere; see 'Archive old data' in operate/backup.md",
                 shell_word(&scheduled.directory)
             ));
         }

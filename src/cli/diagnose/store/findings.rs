@@ -326,8 +326,8 @@ impl StoreReport {
             let finding = match state {
                 ObjectState::Plain => {
                     let message = format!("plain text in {share}");
-                    let action = "copy them onto themselves, and delete plain old versions; see \
-                                  'Encrypt old objects' in deploy/minio.md";
+                    let action = "copy them onto themselves, and delete plain old versions once \
+                                  you no longer need them; see 'Encrypt old objects' in deploy/minio.md";
                     Finding::new(Critical, "plain_objects", message, action)
                 }
                 ObjectState::Unreadable { key, cause } => {

@@ -354,7 +354,7 @@ impl ClusterSnapshots {
         };
 
         let path = self.storage.path_of(&self.storage.keep(name, kept)?);
-        tracing::warn!(file = %path, "this snapshot is kept until you remove it: {reason}");
+        tracing::warn!(file = %path, "this snapshot is kept until you move it: {reason}");
         Ok(())
     }
 

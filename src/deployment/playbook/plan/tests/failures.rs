@@ -113,7 +113,7 @@ fn a_rotation_names_the_copy_that_it_waits_for() {
     assert!(
         unfinished_erasure(&status)
             .unwrap()
-            .contains("delete /data/before-recovery on node1")
+            .contains("move /data/before-recovery on node1 off the host")
     );
 }
 
