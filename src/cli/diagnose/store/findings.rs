@@ -327,7 +327,8 @@ impl StoreReport {
                 ObjectState::Plain => {
                     let message = format!("plain text in {share}");
                     let action = "copy them onto themselves, and delete plain old versions once \
-                                  you no longer need them; see 'Encrypt old objects' in deploy/minio.md";
+                                  you no longer need them; see 'Encrypt old objects' in \
+                                  deploy/minio.md";
                     Finding::new(Critical, "plain_objects", message, action)
                 }
                 ObjectState::Unreadable { key, cause } => {
