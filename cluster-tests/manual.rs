@@ -15,6 +15,7 @@ use self::reader::Manual;
 const MOVE: &str = "needs hosts and MinIO: cluster-tests/rigs/object-store/three_hosts.py";
 const PLAYBOOK: &str = "needs systemd: cluster-tests/rigs/ansible/check.sh";
 const DISTRIBUTED: &str = "needs MinIO: cluster-tests/rigs/object-store/distributed.py";
+const MARIADB: &str = "needs MariaDB: cluster-tests/rigs/clients/mariadb.sh";
 const SUCCESSOR: &str = "needs hosts and MinIO: cluster-tests/rigs/object-store/renewals.py";
 
 /// Command blocks that are not run here: page, start of the block, and reason.
@@ -137,11 +138,9 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "bao operator unseal",
         "needs an OpenBao with data: cluster-tests/rigs/clients/openbao-seal.sh",
     ),
-    (
-        "connect/kv.md",
-        "copy_keys",
-        "needs MariaDB: cluster-tests/rigs/clients/mariadb.sh",
-    ),
+    ("connect/kv.md", "copy_keys", MARIADB),
+    ("connect/kv.md", "export VAULT_TOKEN", MARIADB),
+    ("connect/kv.md", "mariadb-backup", MARIADB),
     (
         "deploy/from-minio-kes.md",
         "grep -F -q Keswick",

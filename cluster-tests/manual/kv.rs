@@ -35,7 +35,7 @@ pub(super) fn follow(manual: &Manual) {
     assert!(!reader.assert_works("kes kv ls").contains("ceph/key1"));
     reader.run_block(PAGE, "kes kv import-vault --from");
 
-    // The shell still has the address and the token of the source, whose newer version must survive.
+    // The shell still points `bao` at the source, whose newer version must survive.
     reader.assert_works("bao kv put secret/ceph/key1 key=new");
     reader.run_block(PAGE, "BAO_TOKEN=");
     assert!(!reader.assert_works("kes kv ls").contains("ceph/key1"));
@@ -52,6 +52,15 @@ pub(super) fn follow(manual: &Manual) {
     );
     reader.run_block(PAGE, "kes access grant rustfs");
 
+    // This test has no load balancer, so `bao` must trust the node.
+    reader.places.extend([
+        ("kms.example.org".to_owned(), "localhost".to_owned()),
+        (
+            "=kms.crt".to_owned(),
+            "=mariadb-access/servers.crt".to_owned(),
+        ),
+    ]);
+    reader.run_block(PAGE, "kes identity new");
     reader.run_block(PAGE, "export BAO_CACERT");
     reader.run_block(PAGE, "printf %s");
     reader.assert_works(&format!(

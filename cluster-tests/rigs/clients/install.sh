@@ -34,9 +34,9 @@ build_apiserver_library() { # VERSION
 
 # Installs the MariaDB of this machine's distribution. Keeps a complete installation. Delete ROOT to get newer packages.
 install_mariadb() { # ROOT
-    [ ! -e "$1/installed" ] || return 0
-    unpack_packages "$1" '' mariadb-plugin-hashicorp-key-management
-    write_wrappers "$1" sbin/mariadbd bin/mariadb
+    [ ! -e "$1/installed" ] || [ ! -e "$1/wrappers/mariadb-backup" ] || return 0
+    unpack_packages "$1" '' mariadb-plugin-hashicorp-key-management mariadb-backup
+    write_wrappers "$1" sbin/mariadbd bin/mariadb bin/mariadb-backup
     "$1/wrappers/mariadbd" --no-defaults --version
     touch "$1/installed"
 }

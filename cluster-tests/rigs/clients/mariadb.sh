@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Moves the keys of MariaDB's encrypted tables from a real OpenBao to three nodes behind HAProxy. The tables must stay
-# readable when the leader is frozen or killed, when the quorum is lost, and after a restore.
+# readable when the leader is frozen or killed, when the quorum is lost, after a restore, and from a backup of MariaDB.
 # With `key-file`, moves a MariaDB from the plugin file_key_management instead, and searches its files for plain text.
 # Usage: cluster-tests/rigs/clients/mariadb.sh KES CLIENTS BAO [key-file]
 # Needs HAProxy, and only the part `mariadb` of install.sh.
@@ -13,15 +13,15 @@ program=$(realpath "$3")
 . "$here/../common/manual-blocks.sh"
 : "${KES_ISOLATED:?}"
 
-mariadb=$clients/mariadb source=http://127.0.0.1:8200 balancer=https://127.0.0.1:7373 year_ms=31536000000
+mariadb=$clients/mariadb source=http://127.0.0.1:8200 balancer=https://localhost:7373 year_ms=31536000000
 page=$checkout/src/docs/connect/kv.md
 # The key server of MariaDB and of `bao`.
 address=$source token=root
-bao() { client env VAULT_ADDR="$address" VAULT_TOKEN="$token" "$program" "$@"; }
+bao() { client env VAULT_ADDR="$address" VAULT_TOKEN="$token" VAULT_CACERT="$work/kms.crt" "$program" "$@"; }
 sql() { client "$mariadb/wrappers/mariadb" --no-defaults --socket="$work/mariadb.sock" --batch --skip-column-names --execute "$1"; }
 
 page_settings() {
-    commands "$page" MariaDB ini 1 | sed "s|https://kms.example.org:7373|$address|; s|API-KEY|$token|; s|/etc/mysql/servers.crt|$SSL_CERT_FILE|"
+    commands "$page" MariaDB ini 1 | sed "s|https://kms.example.org:7373|$address|; s|API-KEY|$token|; s|/etc/mysql/|$work/|"
 }
 
 stop_mariadb() {
@@ -89,7 +89,6 @@ read_tables() {
 # Starts the manual's HAProxy, which repeats failed reads at another node. Passing TLS through is not enough: after one failed read
 # of a key version, MariaDB reports the table as corrupted until it restarts.
 start_haproxy() {
-    cat nodes/server.{crt,key} >kms.pem
     commands "$page" MariaDB haproxy | sed "
         s/node1.example.org:7373/127.0.0.1:$first/; s/node2.example.org:7373/127.0.0.1:$((first + 10))/
         s/node3.example.org:7373/127.0.0.1:$((first + 20))/; s/kms.example.org/localhost/
@@ -103,7 +102,7 @@ follow_page() ( # SHELL COMMANDS
     unset "${!BAO_@}" "${!VAULT_@}"
     # shellcheck disable=SC2031 # steps.sh changes PATH only for one command.
     HOME=$work PATH=$work/bin:$PATH paste_into "$1" \
-        "$(commands "$page" MariaDB sh 1)"$'\n'"${2//https:\/\/kms.example.org:7373/$balancer}"
+        "$(commands "$page" MariaDB sh 2)"$'\n'"${2//https:\/\/kms.example.org:7373/$balancer}"
 )
 copy_key_file() { # SHELL FILE
     follow_page "$1" "$(commands "$page" "MariaDB with a key file" | sed "s|sudo ||; s|/etc/mysql/keyfile|$2|")"
@@ -144,8 +143,6 @@ key_file_steps() {
     local shell file table marker=marker-$SRANDOM
     # With small caches, temporary tables reach the disk.
     other_settings=$'log-bin = binlog\nbinlog-format = ROW\ninnodb-buffer-pool-size = 8M\naria-pagecache-buffer-size = 1M'
-    mkdir bin
-    ln -s "$program" bin/bao
     printf '#!/bin/sh\nexec "%s" --no-defaults --socket="%s" "$@"\n' "$mariadb/wrappers/mariadb" "$work/mariadb.sock" >bin/mariadb
     chmod +x bin/mariadb
     enable_kv mariadb
@@ -173,7 +170,7 @@ key_file_steps() {
     for shell in bash zsh; do
         for file in missing-keyfile encrypted-keyfile; do prints ^STOP copy_key_file $shell $file; done
     done
-    follow_page bash "$(commands "$page" MariaDB sh 2)" >/dev/null
+    follow_page bash "$(commands "$page" MariaDB sh 3)" >/dev/null
     for shell in bash zsh; do prints ^STOP copy_key_file $shell keyfile 2>/dev/null; done
     bao kv metadata delete mariadb/1
 
@@ -226,7 +223,11 @@ key_file_steps() {
     echo "$(sql 'SELECT VERSION()') has moved from its key file"
 }
 
-mkdir tables temporary
+mkdir tables temporary bin
+ln -s "$program" bin/bao
+ln -s "$kes" bin/kes
+# shellcheck disable=SC2031 # steps.sh changes PATH only for one command.
+PATH=$work/bin:$PATH paste_into bash "$(commands "$page" MariaDB sh 1 | sed s/kms.example.org/localhost/)"
 if [ $# = 4 ]; then
     key_file_steps
     exit
@@ -290,6 +291,25 @@ rejects 'permission denied' bao read mariadb/data/1
 restart_mariadb
 rotate
 add_table
+read_tables
+
+step "mariadb-backup needs the token, and its backup brings a dropped table back"
+# The server has no grant tables, so the backup job cannot check its privileges.
+mkdir job
+printf '%s\n' '[mariadb-backup]' "socket = $work/mariadb.sock" "datadir = $work/tables" 'check-privileges = OFF' >job/my.cnf
+printf '#!/bin/sh\nMARIADB_HOME="%s" exec "%s" "$@"\n' "$work/job" "$mariadb/wrappers/mariadb-backup" >bin/mariadb-backup
+chmod +x bin/mariadb-backup
+follow_backup() { # BLOCK
+    follow_page bash "$(commands "$page" "Back up MariaDB" sh "$1" | sed "s|/mnt/backup|$work|")" 2>backup.log || fail "$(tail backup.log)"
+}
+rejects 'hashicorp: .*token' client env -u VAULT_TOKEN bin/mariadb-backup --backup --target-dir="$work/without-token"
+follow_backup 1
+! grep -rlF "$secret" mariadb-1 || fail "the backup contains plain text"
+sql 'DROP TABLE shop.t1'
+stop_mariadb
+mv tables former-tables
+follow_backup 2
+restart_mariadb
 read_tables
 
 step "only the fifth table needs the fifth key version"
