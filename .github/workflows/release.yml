@@ -58,8 +58,7 @@ jobs:
           fetch-depth: 0
       - run: |
           tag=$(git describe --tags --abbrev=0 --match 'v*' HEAD^) || exit 0
-          commit=$(git rev-parse "$tag^{commit}")
-          if [ ! -d "cluster-tests/rigs/compatibility/releases/${commit:0:7}" ]; then
+          if [ ! -d "cluster-tests/rigs/compatibility/releases/${tag#v}" ]; then
             echo "::error::Add the last release, $tag, to cluster-tests/rigs/compatibility/releases: see the README there."
             exit 1
           fi

@@ -11,8 +11,9 @@ root=$(realpath "$(dirname "$0")/../../..") directory=$(realpath -m "$1") publis
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-for release in "$root"/cluster-tests/rigs/compatibility/releases/*/; do
-    commit=$(basename "$release")
+. "$root/cluster-tests/rigs/compatibility/releases.sh"
+for version in $(released_versions); do
+    commit=$(commit_of_release "$version")
     program=$directory/$commit/kes.xz
     mkdir -p "$directory/$commit"
     if [ -n "$published" ] && [ -f "$published/$commit/kes.xz" ]; then
@@ -21,8 +22,8 @@ for release in "$root"/cluster-tests/rigs/compatibility/releases/*/; do
         continue
     else
         git -C "$root" cat-file -e "$commit^{commit}" ||
-            { echo "this clone lacks the released commit $commit: run 'git fetch --unshallow'" >&2 && exit 1; }
-        echo "building $commit"
+            { echo "this clone lacks $commit, the commit of release $version: run 'git fetch --unshallow'" >&2 && exit 1; }
+        echo "building $version"
         mkdir "$work/$commit"
         # The releases share their compiled dependencies. New file times make cargo compile each release's own code.
         git -C "$root" archive "$commit" | tar -x --touch -C "$work/$commit"

@@ -66,8 +66,8 @@ def report(pairs: dict[Run, Run], results: Results, routes: list[str]) -> bool:
 
 
 def check(new: Program, archives: list[Path], directory: Path, verbose: bool) -> bool:
-    releases = [unpack(archive, directory) for archive in archives]
-    credentials = Credentials(min(releases, key=lambda program: program.release), directory / "credentials")
+    releases = sorted((unpack(archive, directory) for archive in archives), key=lambda program: program.release)
+    credentials = Credentials(releases[0], directory / "credentials")
     pairs = {
         (scenario, old, old): (scenario, old if scenario.upgrades else new, new)
         for scenario in SCENARIOS
@@ -90,7 +90,7 @@ def check(new: Program, archives: list[Path], directory: Path, verbose: bool) ->
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("kes", type=Path, help="the new program")
-    parser.add_argument("released", type=Path, help="directory with a file NAME/kes.xz for each release")
+    parser.add_argument("released", type=Path, help="directory with a file COMMIT/kes.xz for each release")
     parser.add_argument("--verbose", action="store_true", help="print the outcome of every case")
     arguments = parser.parse_args()
     archives = sorted(arguments.released.glob("*/kes.xz"))

@@ -28,12 +28,13 @@ def isolate(*options: str) -> None:
 
 
 class Program:
-    """A released or new `kes` program."""
+    """A released or new `kes` program. Without a `name`, reports call it by its version."""
 
-    def __init__(self, name: str, path: Path) -> None:
-        self.name, self.path = name, path
-        version = re.findall(r"(\d+)\.(\d+)\.\d+", self.output(path.parent, "--version"))[0]
-        self.release = tuple(map(int, version))
+    def __init__(self, name: str | None, path: Path) -> None:
+        self.path = path
+        version: str = re.findall(r"\d+\.\d+\.\d+", self.output(path.parent, "--version"))[0]
+        self.name = name or version
+        self.release = tuple(map(int, version.split(".")[:2]))
 
     def output(self, directory: Path, command: str) -> str:
         """Runs a command that needs no server and must succeed."""
@@ -42,11 +43,11 @@ class Program:
 
 
 def unpack(archive: Path, directory: Path) -> Program:
-    """Decompresses the program NAME/kes.xz into `directory`."""
+    """Decompresses the program COMMIT/kes.xz into `directory`."""
     path = directory / archive.parent.name
     path.write_bytes(lzma.decompress(archive.read_bytes()))
     path.chmod(0o700)
-    return Program(path.name, path)
+    return Program(None, path)
 
 
 class Credentials:

@@ -27,7 +27,8 @@ cp "$minio" "$mc" "$RUN/data/bin"
 [ "$(head -c 2 "$bao")" != '#!' ] || bao=$(find "${bao%/bin/*}/lib" -type f -name 'bao*' -size +20M)
 install "$bao" "$RUN/data/bin/bao"
 
-release=a27c665
+. cluster-tests/rigs/compatibility/releases.sh
+release=$(commit_of_release 0.7.0)
 install <(xz --decompress --stdout "$releases/$release/kes.xz") "$RUN/data/bin/kes-released"
 git archive --prefix released-chart/ "$release:scripts/helm/keswick" | tar -x -C "$RUN/data"
 run_in_sandbox cluster-tests/rigs/containers/kubernetes-checks.sh "$@"

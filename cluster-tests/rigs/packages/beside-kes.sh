@@ -8,6 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/common/manual-blocks.sh
+. cluster-tests/rigs/compatibility/releases.sh
 . cluster-tests/rigs/ansible/hosts.sh
 : "${KES_ISOLATED:?}"
 docs=$root/src/docs
@@ -18,7 +19,7 @@ ln -s "$1" bin/kes
 xz --decompress --stdout "$2" >released-kes
 chmod +x released-kes
 mkdir released packages
-git -C "$root" archive fa1222b scripts | tar -x -C released
+git -C "$root" archive "$(commit_of_release 0.8.0)" scripts | tar -x -C released
 for format in deb rpm; do
     pack "$work/released-kes" "packages/released.$format" 0.8.0 "$work/released"
     pack "$1" "packages/first.$format" 100.0.0
