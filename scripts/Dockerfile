@@ -2,8 +2,9 @@
 #
 # Contains the program, the shared libraries that it needs and the usual certificate authorities; no
 # shell and no package manager. It runs as user 65532 or any other, needs a configuration in
-# /etc/kes/config.yml, and writes only to /var/lib/kes, /var/log/kes and /var/backups/kes. Needs BuildKit,
-# which is the default since Docker 23.
+# /etc/kes/config.yml, and writes only to /var/lib/kes, /var/log/kes and /var/backups/kes.
+#
+# This file uses no feature of BuildKit, such as cache mounts: without the plugin buildx, Docker uses its legacy builder.
 #
 # scripts/release.sh makes the image of a release without Docker, with the settings of the last stage.
 
@@ -17,15 +18,12 @@ COPY scripts/packages/image-root.sh /usr/bin/
 ARG KES_COMMIT
 # The cargo profile: `release` is for production, and `trial` compiles quickly.
 ARG KES_PROFILE=release
-# Caches of the machine that builds: the crates that were fetched, and what was compiled of them. What
-# was compiled of another checkout must not be taken for this one, and cargo looks at times only.
-RUN --mount=type=cache,target=/usr/local/cargo/registry \
-    --mount=type=cache,target=/build/target \
-    find src proto -exec touch {} + \
-    && cargo build --profile "$KES_PROFILE" --locked --bin kes \
+# Remove the crates and the intermediate files in the same step, or each build would leave them in a cached layer.
+RUN cargo build --profile "$KES_PROFILE" --locked --bin kes \
     && mkdir -p /image/etc/ssl/certs \
     && image-root.sh /image \
-    && strip -o /image/usr/bin/kes "target/$KES_PROFILE/kes"
+    && strip -o /image/usr/bin/kes "target/$KES_PROFILE/kes" \
+    && rm -rf target /usr/local/cargo/registry
 # The libraries and the loader, at the paths where the program looks for them.
 RUN ldd /image/usr/bin/kes | grep -o '/[^ ]*' | xargs cp --dereference --parents -t /image \
     && cp /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/
