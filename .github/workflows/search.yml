@@ -10,13 +10,20 @@ permissions:
 
 jobs:
   search:
+    name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { name: search, command: .ci/search 180 }
+          - { name: clients, command: .ci/run clients }
     # ci.yml explains these settings.
     env:
       KES_TEST_OWN_DOCKER: "1"
-      # Its sandbox needs cgroup v1, which these runners lack.
-      KES_TEST_MAY_LEAVE_OUT: kubernetes
+      # Their sandbox needs cgroup v1, which these runners lack.
+      KES_TEST_MAY_LEAVE_OUT: kubernetes,one-machine
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
       - uses: actions/checkout@v5
@@ -41,7 +48,7 @@ jobs:
             ~/.cache/keswick-ci/programs
             ~/.cache/keswick-ci/release
             ~/.cache/keswick-ci/released
-          key: search-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', '.ci/setup', 'docker-compose.yml') }}
-          restore-keys: search-${{ env.RUSTUP_TOOLCHAIN }}-
+          key: nightly-${{ matrix.name }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', '.ci/setup', 'docker-compose.yml') }}
+          restore-keys: nightly-${{ matrix.name }}-${{ env.RUSTUP_TOOLCHAIN }}-
       # As root, because the script installs packages and some tests mount file systems.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/search 180
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ${{ matrix.command }}
