@@ -54,7 +54,7 @@ pub fn parent_of(path: &Path) -> &Path {
 ///
 /// Fails if the directory can't be opened or synced.
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
-    system::sync_file(&system::open_directory(directory)?)
+    system::sync_directory(directory)
 }
 
 #[cfg(test)]

@@ -59,9 +59,9 @@ pub fn is_private_directory(path: &Path) -> io::Result<bool> {
     Ok(found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o077 == 0)
 }
 
-/// Opens a directory so that it can be synced.
-pub fn open_directory(path: &Path) -> io::Result<File> {
-    File::open(path)
+/// Makes the entries of a directory durable.
+pub fn sync_directory(path: &Path) -> io::Result<()> {
+    crate::os::system::sync_file(&File::open(path)?)
 }
 
 /// Renames a file in one step, and fails if `to` exists. Returns `false` and changes nothing if the

@@ -8,6 +8,7 @@ use std::num::NonZeroU64;
 use std::os::windows::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use windows_sys::Win32::Foundation::{ERROR_INVALID_FUNCTION, ERROR_NOT_SUPPORTED};
 use windows_sys::Win32::Storage::FileSystem::FILE_FLAG_BACKUP_SEMANTICS;
 
 use super::calls;
@@ -67,11 +68,21 @@ pub fn is_private_directory(path: &Path) -> io::Result<bool> {
     Ok(is_in_profile && fs::symlink_metadata(path)?.is_dir())
 }
 
-/// Windows syncs only what is open for writing.
-pub fn open_directory(path: &Path) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
-    options.open(path)
+pub fn sync_directory(path: &Path) -> io::Result<()> {
+    // Windows syncs only what is open for writing.
+    let directory = OpenOptions::new()
+        .write(true)
+        .custom_flags(FILE_FLAG_BACKUP_SEMANTICS)
+        .open(path)?;
+
+    let Err(error) = directory.sync_all() else {
+        return Ok(());
+    };
+    match error.raw_os_error().map(i32::cast_unsigned) {
+        // Ignore these errors: an SMB share can sync files, but no directories.
+        Some(ERROR_INVALID_FUNCTION | ERROR_NOT_SUPPORTED) => Ok(()),
+        _ => Err(error),
+    }
 }
 
 pub fn sync_file(file: &File) -> io::Result<()> {
