@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::{REQUESTS, assert_kes, start};
+use crate::harness::clients::certs::encode_base64;
 use crate::harness::clients::kv::KvClient;
 use crate::harness::cluster::setups::found_again;
 use crate::harness::command::diagnose::until_finding;
@@ -54,14 +55,68 @@ async fn versions_are_written_deleted_and_destroyed_as_in_vault() {
 
     kv.remove("a").await;
     assert_eq!(write(json!(0)).await, Ok(1));
-    for line in [
-        "GET config",
-        "POST config",
-        "POST metadata/a",
-        "PATCH data/a",
-    ] {
+    for line in ["POST config", "POST metadata/a", "PATCH data/a"] {
         assert_eq!(kv.status(line).await, 405, "{line}");
     }
+}
+
+/// Replays the rotations of the master key. MongoDB refuses a write that would exceed `max_versions`, and takes 0 for 10.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn perconas_mongodb_writes_more_than_ten_master_keys() {
+    let cluster = start(1, |_| {}).await;
+    let node = &cluster.nodes[0];
+    node.kes_ok("access grant mongo --kv secret/mongo/*");
+    let kv = KvClient::with_token(node, &node.run.read("mongo-access/apikey"));
+
+    for current in 0..12 {
+        let (status, config) = kv.send("GET config", Value::Null).await;
+        assert_eq!((status, &config["max_versions"]), (200, &json!(5000)));
+
+        let (status, metadata) = kv.send("GET metadata/mongo/one", Value::Null).await;
+        if current == 0 {
+            assert_eq!(status, 404);
+        } else {
+            let numbers = ["max_versions", "oldest_version", "current_version"];
+            assert_eq!(
+                numbers.map(|name| metadata[name].as_u64()),
+                [5000, 0, current].map(Some)
+            );
+        }
+
+        let body = json!({"options": {"cas": current}, "data": {"value": format!("key{current}")}});
+        let (status, written) = kv.send("POST data/mongo/one", body).await;
+        assert_eq!((status, &written["version"]), (200, &json!(current + 1)));
+    }
+
+    let (status, first) = kv.send("GET data/mongo/one?version=1", Value::Null).await;
+    assert_eq!((status, &first["data"]["value"]), (200, &json!("key0")));
+    assert_eq!(first["metadata"]["version"], 1);
+}
+
+/// Replays a keyring with `secret_mount_point = team/kv/mysql`. MySQL takes the first prefix with a `config` for the mount.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn perconas_mysql_finds_its_mount_and_keeps_a_key() {
+    let cluster = start(1, |_| {}).await;
+    let node = &cluster.nodes[0];
+    node.kes_ok("access grant mysql --kv team/kv/mysql/*");
+    let KvClient(client) = KvClient::with_token(node, &node.run.read("mysql-access/apikey"));
+    let get = async |path: &str| client.send("GET", path, &Value::Null).await;
+
+    assert_eq!(get("team/config").await.status, 404);
+    assert_eq!(
+        client.send_ok("GET", "team/kv/config", &Value::Null).await,
+        json!({"max_versions": 5000, "cas_required": false, "delete_version_after": "0s"})
+    );
+    let listing = "team/kv/metadata/mysql?list=true";
+    assert_eq!(get(listing).await.status, 404);
+
+    let name = encode_base64(b"48_INNODBKey-00000000-1111-2222-3333-444444444444-10_");
+    let path = format!("team/kv/data/mysql/{name}");
+    let key = json!({"type": "AES", "value": encode_base64(&[7; 32])});
+    client.send_ok("POST", &path, &json!({ "data": key })).await;
+
+    assert_eq!(get(listing).await.json()["data"]["keys"], json!([name]));
+    assert_eq!(get(&path).await.json()["data"]["data"], key);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

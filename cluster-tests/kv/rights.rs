@@ -56,6 +56,21 @@ async fn no_wildcard_gives_or_gains_a_right() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_settings_of_a_mount_need_a_policy_and_are_not_the_secret_named_config() {
+    let cluster = start(1, |_| {}).await;
+    let node = &cluster.nodes[0];
+    KvClient::admin(node).put("config", &["x"]).await;
+
+    let stranger = KvClient::with_token(node, &api_key("unknown"));
+    assert_eq!(stranger.status("GET config").await, 403);
+
+    node.kes_ok("access grant app --keys k");
+    let client = KvClient::with_token(node, &node.run.read("app-access/apikey"));
+    assert_eq!(client.status("GET config").await, 200);
+    assert_eq!(client.get("config").await, "403");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rules_from_before_level_6_grant_nothing_until_an_admin_writes_them_again() {
     let mut cluster = start(1, |cluster| {
         cluster.nodes[0].run.set_variable("KES_TEST_LEVEL", "5");

@@ -23,6 +23,7 @@ def secrets(recording: Recording) -> None:
 def requests(client: Client) -> None:
     for path in ("mounts", "mounts/secret", "mounts/secret/tune", "internal/ui/mounts/secret", "internal/ui/mounts/secret/app/0"):
         client.vault(f"GET /v1/sys/{path}")
+    client.vault("GET /v1/secret/config")
     for number, body in enumerate(variants({"data": VALUE}, options=({}, {"cas": 0}, {"cas": "0"}, {"cas": None}))):
         client.vault(f"PUT /v1/secret/data/app/{number}", body)
     client.vault("POST /v1/secret/data/app/0", {"data": VALUE, "options": {"cas": 1}})

@@ -32,6 +32,7 @@ def all_routes(listing: Outcome) -> list[str]:
     routes += [f"{method} /v1/transit/{path}" for method, path in table("transit/route.rs", "MOUNT_ROUTES", string * 2)]
     routes += [f"{method} /v1/secret/{segment}/.+" for method, segment in table("transit/kv/route.rs", "KV_ROUTES", string * 2)]
     routes += [f"GET /v1/sys/{path}" for path in ("mounts/secret", "mounts/secret/tune", "internal/ui/mounts/secret")]
+    routes.append("GET /v1/secret/config")
     return routes + [name for (name,) in table("aws/call.rs", "OPERATIONS", string)]
 
 

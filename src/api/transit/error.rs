@@ -209,6 +209,7 @@ mod tests {
         calls.extend([
             TransitOperation::LogInByJwt,
             TransitOperation::ReadMount,
+            TransitOperation::ReadKvConfig,
             TransitOperation::Unsupported,
         ]);
 

@@ -214,6 +214,7 @@ impl FrontEndOperation for TransitOperation {
             Self::Leader => Ok(system::leader()),
             Self::ListMounts => system::mounts(api, request).await,
             Self::ReadMount => Box::pin(system::mount(api, request)).await,
+            Self::ReadKvConfig => kv::config(api, request).await,
             Self::Kv(operation) => Box::pin(kv::serve(api, request, operation, body)).await,
             Self::CreateToken => login::create_token(api, request, body).await,
             Self::LogInByRole => login::approle_login(api, request, body).await,

@@ -45,6 +45,7 @@ pub(super) enum TransitOperation {
     Leader,
     ListMounts,
     ReadMount,
+    ReadKvConfig,
     Kv(KvOperation),
     CreateToken,
     LogInByRole,
@@ -171,6 +172,11 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
         let path = format!("/v1/secret/{segment}/NAME");
         (method, path, TransitOperation::Kv(call))
     });
+    let kv_config = (
+        "GET",
+        "/v1/secret/config".to_owned(),
+        TransitOperation::ReadKvConfig,
+    );
     let of_engines = [
         "mounts/secret",
         "mounts/secret/tune",
@@ -190,6 +196,7 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
         .chain(of_keys)
         .chain(of_mount)
         .chain(of_engines)
+        .chain([kv_config])
         .chain(of_secrets);
     all.filter_map(|(method, target, call)| {
         let route = &ROUTES[index_of(call.operation())?];
@@ -237,6 +244,7 @@ impl TransitOperation {
             Self::Kv(call) => return Operation::Secret(call.right()),
             Self::ListMounts
             | Self::ReadMount
+            | Self::ReadKvConfig
             | Self::CreateToken
             | Self::LogInByRole
             | Self::LogInByCertificate
@@ -271,6 +279,7 @@ impl TransitOperation {
             | Self::Unsupported => Some(Access::Public),
             Self::ListMounts
             | Self::ReadMount
+            | Self::ReadKvConfig
             | Self::CreateToken
             | Self::LogInByRole
             | Self::LogInByCertificate
@@ -381,6 +390,7 @@ impl TransitSettings {
         };
         match kv::find(method, mount, below) {
             KvMatch::Route(call, path) => Some(transit_route(TransitOperation::Kv(call), &path)),
+            KvMatch::Config => Some(transit_route(TransitOperation::ReadKvConfig, "")),
             KvMatch::Unsupported => Some(transit_route(TransitOperation::Unsupported, "")),
             KvMatch::Unknown => None,
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use keswick_access::audit::Detail;
-use keswick_base::limits::SMALL_BODY_BYTES_MAX;
+use keswick_base::limits::{KEY_VERSIONS_MAX, SMALL_BODY_BYTES_MAX};
 use keswick_base::secret::SecretString;
 use keswick_base::secret_path::{InvalidSecretPath, is_valid_folder};
 use keswick_cluster::SecretVersionChange;
@@ -18,9 +18,11 @@ use keswick_wire::transit::kv::{
     VersionMetadata, list_response, metadata_response, parse_version, parse_versions, parse_write,
     read_response, write_response,
 };
+use serde_json::json;
 
 use self::route::KvOperation;
-use super::{invalid_request, no_content};
+use super::login::require_known_identity;
+use super::{data_reply, invalid_request, no_content};
 use crate::context::Api;
 use crate::handlers::key::secret_reply;
 use crate::handlers::secrets::{secret_path, secrets};
@@ -63,6 +65,20 @@ pub(super) async fn serve(
         _ => Some(parse_versions(&body.complete()?).map_err(invalid_request)?),
     };
     Box::pin(change_versions(api, request, numbers, change)).await
+}
+
+/// Handles `MOUNT/config`. Percona's MySQL recognizes KV version 2 by this response, and Percona's
+/// MongoDB checks the limit of versions before it writes a key.
+pub(super) async fn config(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    require_known_identity(api, request).await?;
+
+    let config = json!({
+        // No version is ever dropped, but 0 would mean Vault's default of 10.
+        "max_versions": KEY_VERSIONS_MAX,
+        "cas_required": false,
+        "delete_version_after": "0s",
+    });
+    Ok(data_reply(request, &config))
 }
 
 async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {

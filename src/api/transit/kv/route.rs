@@ -48,6 +48,8 @@ impl KvOperation {
 pub(in crate::transit) enum KvMatch {
     /// An operation and its `MOUNT/PATH`, which is not validated yet. A folder ends with a slash.
     Route(KvOperation, String),
+    /// A read of the mount's settings.
+    Config,
     /// Vault has the path, but this API doesn't support the request.
     Unsupported,
     /// No route has the path.
@@ -56,6 +58,10 @@ pub(in crate::transit) enum KvMatch {
 
 /// Finds the route for the decoded path `below` a `mount`.
 pub(in crate::transit) fn find(method: &str, mount: &str, below: &str) -> KvMatch {
+    if (method, below) == ("GET", "config") {
+        return KvMatch::Config;
+    }
+
     let (segment, path) = below.split_once('/').unwrap_or((below, ""));
     let mut routes = KV_ROUTES.into_iter();
     let Some((.., operation)) = routes.find(|route| (route.0, route.1) == (method, segment)) else {
