@@ -19,6 +19,8 @@ fn table(value: &Value) -> &Table {
 fn the_profile_of_installed_programs_only_sets_the_optimization() {
     let mut release = profile("release");
     let packages = release.remove("package").expect("settings of packages");
+    // These settings apply only to macros and build scripts.
+    release.remove("build-override");
 
     let sections = table(&packages).values().map(table).chain([&release]);
     for setting in sections.flat_map(Table::keys) {
