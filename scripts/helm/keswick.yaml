@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/deploy/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 4097743469 40268
+# Chart: 2349293893 40270
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -259,7 +259,7 @@ metadata:
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.10.0"
   annotations:
-    checksum/template: 67a734db1d6693a3ea1971e663d21ad2146a54bffee63db6a953820ffe2697f4
+    checksum/template: 90a4d19d24ff0937399bdd93a28156ebc9232557be6e3d89396960cbd35ceac1
 spec:
   replicas: 3
   serviceName: keswick-nodes
