@@ -113,7 +113,7 @@ pub(super) fn server(
     let workers = threads.workers;
     let mut server = Server::build()
         .workers(workers)
-        .worker_max_blocking_threads(threads.blocking / workers)
+        .worker_max_blocking_threads(threads.blocking_per_worker)
         .max_concurrent_connections(limits.sockets_per_worker)
         .shutdown_timeout(SHUTDOWN_GRACE.as_secs())
         .disable_signals();

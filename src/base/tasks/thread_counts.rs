@@ -72,8 +72,10 @@ struct Resources {
 pub struct ThreadCounts {
     /// Number of HTTP workers, at least 1.
     pub workers: usize,
-    /// Size of the runtime's blocking pool, and of the workers' pools together. At least `workers`.
+    /// Size of the runtime's blocking pool.
     pub blocking: usize,
+    /// Size of each worker's blocking pool, at least 1.
+    pub blocking_per_worker: usize,
 }
 
 impl ThreadCounts {
@@ -84,6 +86,7 @@ impl ThreadCounts {
     pub const SMALLEST: Self = Self {
         workers: 1,
         blocking: 4,
+        blocking_per_worker: 1,
     };
 
     /// Returns the counts for this process. It gets a worker for each processor, up to `wanted`,
@@ -141,8 +144,14 @@ impl ThreadCounts {
             });
         }
 
-        let blocking = by_threads.clamp(Self::SMALLEST.blocking, BLOCKING_THREADS_MAX);
-        Ok(Self { workers, blocking })
+        // Only the runtime's pool may exceed its share. Clients can fill the pools of the workers,
+        // and would take the threads that snapshots and the database start on demand.
+        let share = by_threads.min(BLOCKING_THREADS_MAX);
+        Ok(Self {
+            workers,
+            blocking: share.max(Self::SMALLEST.blocking),
+            blocking_per_worker: share / workers,
+        })
     }
 }
 
@@ -206,6 +215,19 @@ mod tests {
             let counts = ThreadCounts::fit(resources, setting).expect("enough resources");
             assert_eq!(counts.workers, workers);
             assert!(FIXED_THREADS + 2 * counts.workers + 2 * counts.blocking <= resources.threads);
+        }
+    }
+
+    #[test]
+    fn the_workers_and_their_pools_keep_to_their_share_of_a_low_limit() {
+        for threads in FIXED_THREADS + THREADS_PER_WORKER..64 {
+            let resources = Resources { threads, ..LARGE };
+            let counts = ThreadCounts::fit(resources, "").expect("enough resources");
+
+            // The other half is for the runtime's pool and the signing threads.
+            let for_clients = counts.workers * (1 + counts.blocking_per_worker);
+            assert!(counts.blocking_per_worker >= 1);
+            assert!(for_clients <= (threads - FIXED_THREADS) / 2, "{threads}");
         }
     }
 
