@@ -115,8 +115,8 @@ impl SharedBao {
         );
         self.active.put("transit/keys/theirs", &json!({}));
 
-        for mount in ["kv", "secret", "transit"] {
-            let quota = json!({"path": format!("{mount}/"), "rate": 20});
+        for (mount, rate) in [("kv", 20), ("secret", 5), ("transit", 5)] {
+            let quota = json!({"path": format!("{mount}/"), "rate": rate});
             self.active
                 .put(&format!("sys/quotas/rate-limit/{mount}"), &quota);
         }
@@ -223,11 +223,7 @@ fn import(bao: &SharedBao, node: &Node) {
     let keys = run(format!(
         "key import-vault {from} --make-exportable k* deleted"
     ));
-    assert_output(
-        &keys,
-        0,
-        &["deleted: skipped", "5 copied", "limits the rate"],
-    );
+    assert_output(&keys, 0, &["deleted: skipped", "5 copied"]);
     let secrets = run(format!("kv import-vault {from} --mount secret ours/"));
     assert_output(&secrets, 0, &["ours/deleted: skipped", "5 copied"]);
 

@@ -181,7 +181,7 @@ async fn a_cut_over_compares_all_keys_again() {
         refused.contains("replaced") && !refused.contains("kept"),
         "{refused}"
     );
-    assert!(refused.contains("roll back"), "{refused}");
+    assert!(refused.contains("migrate roll-back"), "{refused}");
     std::fs::write(path("replaced"), replaced).expect("restored");
     operate(&cluster, "cut-over").expect("cut over");
     // The keystore loses a key after the migration has ended. The cluster still has a copy.

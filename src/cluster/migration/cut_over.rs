@@ -27,9 +27,10 @@ use crate::replica::Replica;
 const KEY_NAMES_REPORTED_MAX: usize = 20;
 
 /// Advice for keys that keep a migration from ending.
-pub(super) const CONFLICT_ADVICE: &str = "the log has the reasons. If a key is denied or damaged in the old location, repair it. \
-     Otherwise run 'kes cluster migrate roll-back', which keeps every key, and begin again; a \
-     migration to a keystore then needs an empty directory or prefix";
+pub(super) const CONFLICT_ADVICE: &str = "the log has the reasons. If a key is denied or damaged \
+    in the old location, repair it, and cut over again once the migration is complete. Otherwise \
+    run 'kes cluster migrate roll-back', which keeps every key, and begin again; a migration to a \
+    keystore then needs an empty directory or prefix";
 
 /// State of the cut-over that an operator has requested on this node.
 #[derive(Default)]

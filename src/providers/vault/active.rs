@@ -1,4 +1,4 @@
-//! Sends a read to the active Vault node, even if the configured address leads to a standby.
+//! Sends a request to the active Vault node, even if the configured address leads to a standby.
 //!
 //! Only needed for servers that don't report their [replication progress](super::progress). Servers
 //! that do can forward the request themselves.

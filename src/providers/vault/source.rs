@@ -1,6 +1,6 @@
 //! The connection to an engine of Vault or OpenBao, for the commands that import from it.
 //!
-//! Every read goes to the active node. A standby that is cut off still responds, but without the
+//! Every request goes to the active node. A standby that is cut off still responds, but without the
 //! newest keys.
 
 use std::convert::identity;
@@ -152,19 +152,20 @@ impl SourceEngine {
             client: &self.client,
             setting: "--from",
         };
-        if request.is_read()
-            && self.progress.cluster().is_none()
+        let response = if self.progress.cluster().is_none()
             && let Some(address) = active.find().await?
         {
             let response = self.client.send_once_to(request, &address).await?;
-            return active.confirm(&address).await.map(|()| response);
-        }
+            active.confirm(&address).await?;
+            response
+        } else {
+            // A standby forwards requests that require newer data than it has.
+            let request = self
+                .progress
+                .require_freshness(Freshness::Newest, request.clone())?;
+            self.client.send(&request).await?
+        };
 
-        // A standby forwards writes, and reads that require newer data than it has.
-        let request = self
-            .progress
-            .require_freshness(Freshness::Newest, request.clone())?;
-        let response = self.client.send(&request).await?;
         self.progress.record_index(&response.headers);
         Ok(response)
     }
