@@ -160,7 +160,7 @@ fn assert_has_the_keys(run: &TestDirectory, directory: &str) {
                 .into_string()
                 .expect("a name")
         })
-        .filter(|name| !name.starts_with('.'))
+        .filter(|name| !name.starts_with('.') && name != "predefined-key")
         .collect::<Vec<_>>();
     names.sort();
     assert_eq!(names, KEYS);
