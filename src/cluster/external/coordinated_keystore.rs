@@ -371,7 +371,11 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     /// end with all nodes dropping the key from their caches, which have the only usable copies
     /// during an outage.
     async fn check_reachable(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        match self.store.get(name).await {
+        // Read the source of a migration directly, because other reads fall back to the target.
+        let pair = self.migration_pair()?;
+        let store = pair.map_or(&*self.store, |pair| pair.from.store());
+
+        match store.get(name).await {
             Err(error @ (StoreError::Unreachable { .. } | StoreError::Unavailable { .. })) => {
                 Err(error)
             }

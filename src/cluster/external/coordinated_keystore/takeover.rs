@@ -4,12 +4,13 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::StoreError;
 use keswick_keystore::migration::conflict::{Conflict, is_refusal};
-use keswick_state_machine::{PendingKeyChange, RequestId, State};
+use keswick_state_machine::{KeyLocation, MigrationStep, PendingKeyChange, RequestId, State};
 use tokio::time::Instant;
 
 use super::{CLAIM_KIND, CoordinatedKeyStore, with_deadline};
 use crate::error::failed;
 use crate::external::claims::{HeldClaim, timeout_error};
+use crate::migration::pair::MigrationSide;
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
@@ -49,8 +50,10 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     ) -> Result<(), StoreError> {
         // A node that can't take part in a migration would write to only one of the two keystores.
         self.check_key_location()?;
+        let cluster_alone = self.cluster_if_cutting_over_alone().await;
         let claim = self.claims.find(name.as_str());
-        if claim.is_some_and(|claim| claim.change == PendingKeyChange::Delete) {
+        let is_deletion = claim.is_some_and(|claim| claim.change == PendingKeyChange::Delete);
+        if is_deletion && cluster_alone.is_none() {
             self.check_reachable(name).await?;
         }
 
@@ -70,8 +73,13 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                     .map_err(failed)
             };
             let value = self.claims.replica().with_state(open)?;
-            self.write_or_abandon(&claim, name, &value).await?;
-        } else if let Some(pair) = self.active_keystores_for_holder(&claim)?.pair() {
+            match cluster_alone {
+                Some(cluster) => cluster.write(&claim, name, &value).await.map(drop)?,
+                None => self.write_or_abandon(&claim, name, &value).await?,
+            }
+        } else if cluster_alone.is_none()
+            && let Some(pair) = self.active_keystores_for_holder(&claim)?.pair()
+        {
             let may_remove = held.change == PendingKeyChange::Delete;
             pair.reconcile(&claim, name, may_remove)
                 .await
@@ -80,6 +88,25 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
 
         self.claims.release(&claim).await.map(drop)
+    }
+
+    /// Returns the cluster's own keystore if the cut-over to it only waits for pending changes, and
+    /// the old keystore does not respond. Returns `None` otherwise.
+    ///
+    /// Those changes are then settled in the cluster alone, or a lost keystore would block the
+    /// cut-over forever. No client has learned their outcome, so a deletion may or may not take
+    /// effect.
+    async fn cluster_if_cutting_over_alone(&self) -> Option<MigrationSide<'_, R>> {
+        let location = self.claims.replica().with_state(State::key_location);
+        let KeyLocation::Migrating(migration) = location else {
+            return None;
+        };
+        if !migration.into_cluster || migration.step != MigrationStep::CuttingOver {
+            return None;
+        }
+
+        let pair = self.migration_pair().ok()??;
+        pair.from.store().status().await.is_err().then_some(pair.to)
     }
 
     /// Finishes an abandoned key creation by writing the value stored with its lock.

@@ -117,6 +117,39 @@ async fn a_roll_back_without_the_keystore_requires_force_and_names_all_keys() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deletion_does_not_begin_without_the_old_keystore() {
+    let both = MigrationFixture::with_copied_keys(true).await;
+    both.store.set_down(true);
+
+    both.stores[0].delete(name("a")).await.expect_err("refused");
+
+    assert_eq!(both.nodes[0].with_state(|state| state.counts().claims), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_that_a_lost_keystore_has_interrupted_do_not_block_a_forced_cut_over() {
+    let both = MigrationFixture::with_copied_keys(true).await;
+    let follower = Arc::clone(&both.stores[1]);
+    let changes = task::spawn(async move {
+        let created = follower.create(name("new"), value(b"new"));
+        let _unknown = tokio::join!(created, follower.delete(name("a")));
+    });
+    // Poll more often than `until`, because the changes are short.
+    while both.nodes[0].with_state(|state| state.counts().claims) < 2 {
+        assert!(!changes.is_finished(), "the changes did not overlap");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    both.store.set_down(true);
+    changes.await.expect("no panic");
+
+    both.cut_over(true).await.expect("cut over");
+
+    for key in ["b", "c", "new"] {
+        both.assert_serves(key, key).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_entry_of_another_program_is_named_and_left_alone() {
     let password = || SecretBytes::new(b"hunter2".to_vec());
     for into_cluster in [true, false] {
