@@ -48,10 +48,11 @@ pub(super) fn follow(manual: &Manual) {
     reader.until_servers_run();
     reader.assert_works(r#"kes key decrypt my-key "$(jq -r .ciphertext dek.json)""#);
 
-    // Retire the keystore, which also has an entry of another team.
-    reader.assert_works("kes key ls -q >moved-keys.txt; bao kv put -mount=kv kes/theirs a=b");
+    // Retire the keystore, which also has an entry of another team, and a key that can be undeleted.
+    reader.assert_works("kes key create deleted; kes key ls -q >moved-keys.txt");
+    reader.assert_works("bao kv put -mount=kv kes/theirs a=b; bao kv delete -mount=kv kes/deleted");
     reader.stop_servers();
     let left = reader.run_block("operate/migration.md", "address=");
-    assert!(left.ends_with("----\ntheirs\n"), "{left}");
+    assert!(left.ends_with("----\ndeleted\ntheirs\n"), "{left}");
     reader.assert_works("test -s old-keystore.snap");
 }

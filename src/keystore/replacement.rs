@@ -411,7 +411,7 @@ mod tests {
     async fn a_listed_entry_that_is_no_key_does_not_hide_another_keystore() {
         let current = FaultStore::new();
         current
-            .create(name("a"), SecretBytes::new(b"1".to_vec()))
+            .create(name("a"), encoded_test_key("1"))
             .await
             .expect("created");
         current.add_to_listings("app.config");
@@ -427,7 +427,7 @@ mod tests {
     async fn a_replacement_with_a_lagging_listing_is_accepted() {
         let current = store(&[("a", "1")]).await;
         let next = FaultStore::new();
-        let value = SecretBytes::new(b"1".to_vec());
+        let value = encoded_test_key("1");
         next.create(name("a"), value).await.expect("created");
         next.hide_from_listings("a", Duration::from_secs(3600));
         let checked = ensure_can_replace(&current, &*next, &[]).await;

@@ -41,7 +41,7 @@ use keswick_keystore::migration::{check_in_use, mark_complete, mark_incomplete};
 use keswick_keystore::quota::QuotaWaiter;
 use keswick_keystore::{KeyStore, StoreError};
 
-use self::report::{MigrationCounts, add_one, progress, summary, summary_json};
+use self::report::{MigrationCounts, add_one, print_doubts, progress, summary, summary_json};
 use super::args::MigrateArgs;
 use super::failure::Failure;
 use super::glob::{BadPattern, Glob};
@@ -165,6 +165,8 @@ pub(crate) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
         true => output.print_json(&summary_json(&migration), true)?,
         false => output.print(&summary(&migration))?,
     }
+    print_doubts(&migration);
+
     match migration.counts.has_unmigrated_keys(plan.on_conflict) {
         true => Err(Failure::LeftOut),
         false => Ok(()),
@@ -248,7 +250,7 @@ impl<'a> Plan<'a> {
 /// State of a running migration.
 pub(crate) struct Migration<'a> {
     pub(crate) from: &'a dyn KeyStore,
-    to: &'a dyn KeyStore,
+    pub(crate) to: &'a dyn KeyStore,
     glob: Glob,
     pub(crate) on_conflict: OnConflict,
     /// Whether to only report what would be copied, without writing.

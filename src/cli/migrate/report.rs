@@ -7,7 +7,7 @@ use std::fmt::Display;
 use keswick_base::text::printable::escape_for_display;
 
 use super::{Migration, OnConflict};
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, print_note};
 
 /// Width of the progress bar on a terminal.
 const BAR_COLUMNS: u64 = 30;
@@ -152,6 +152,19 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
     }
 
     text
+}
+
+/// Prints a note if the migration may have succeeded only because of a wrong configuration. Scripts
+/// rely on its summary and its exit code, so these stay.
+pub(crate) fn print_doubts(migration: &Migration<'_>) {
+    if migration.counts.total.get() == Some(0) {
+        print_note("the source lists no such keys; check its location, and the pattern");
+    } else if migration.from.describe() == migration.to.describe() {
+        print_note(
+            "the source and the target have the same location. If they are one keystore, nothing \
+             was copied or encrypted again, and it still has the only copy of each key",
+        );
+    }
 }
 
 /// Formats the progress: a bar that is redrawn in place on a terminal, otherwise a plain line.

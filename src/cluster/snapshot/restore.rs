@@ -49,8 +49,8 @@ pub enum RestoreError {
     #[error(
         "the cluster is not empty (keys: {}, removed keys: {}, policies: {}, identities: {}); \
          restore the snapshot into a new cluster, without `keys` and `aws_kms` in its \
-         configuration. If this cluster has only removed keys, you can also save a snapshot of it, \
-         and purge them. To add only the keys that it lacks, use 'kes cluster snapshot merge'",
+         configuration. To get back only the keys that this cluster lacks, use 'kes key restore' \
+         for removed keys, and 'kes cluster snapshot merge' for others",
         .0.keys, .0.deleted, .0.policies, .0.identities
     )]
     NotEmpty(RecordCounts),
