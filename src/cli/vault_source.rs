@@ -193,8 +193,8 @@ pub(crate) async fn copy_all(
     }
 }
 
-/// Prints a note with the `names` that only the cluster has, unless there are none. `what` says what
-/// they are, and `advice` how to stop their use.
+/// Prints a note with the `names` that only the cluster has, unless there are none. `what` says
+/// what they are, and `advice` how to stop their use.
 pub(crate) fn note_only_in_cluster(what: &str, names: &[String], advice: &str) {
     if names.is_empty() {
         return;

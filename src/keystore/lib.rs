@@ -247,8 +247,8 @@ pub struct StoreDescription {
     pub kind: &'static str,
     /// Path or endpoint; empty if there is none.
     pub location: String,
-    /// Place of the keys at the endpoint, such as Vault's engine and prefix; empty if there is none.
-    /// Only the messages of migrations show it.
+    /// Place of the keys at the endpoint, such as Vault's engine and prefix; empty if there is
+    /// none. Only the messages of migrations show it.
     pub folder: String,
 }
 

@@ -132,8 +132,9 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
 
     if !counts.damaged.borrow().is_empty() && !migration.dry_run {
         text.push_str(
-            "Repair the corrupted or unreadable keys, and run this again with '--merge'. Until then, no server \
-             starts with a target that was empty, unless it has `allow_missing_keys: true`.\n",
+            "Repair the corrupted or unreadable keys, and run this again with '--merge'. Until \
+             then, no server starts with a target that was empty, unless it has \
+             `allow_missing_keys: true`.\n",
         );
     }
 

@@ -172,8 +172,8 @@ impl ClusterAdmin {
         }
     }
 
-    /// Compares all keys, then switches to the new keystore. Waits until the switch is complete, and
-    /// reports the entries that were left out.
+    /// Compares all keys, then switches to the new keystore. Waits until the switch is complete,
+    /// and reports the entries that were left out.
     ///
     /// In a migration into the cluster, `force` skips the comparison if the old keystore is
     /// unreachable. In the other direction, it allows a cut-over after which the cluster can't keep
