@@ -152,7 +152,7 @@ class Move:
             if cancel_first:
                 self.use_new_key("minio-during-migration")
                 # Keep `cluster.migrate` set, because each reload takes seconds. `return_to_kes` runs the rest of this block.
-                shell(block("kes cluster migrate roll-back").splitlines()[0])
+                shell(block("kes cluster migrate roll-back").partition("&&")[0])
                 self.store.check()
                 shell(start.splitlines()[-1])
 
@@ -166,6 +166,7 @@ class Move:
             until_complete()
             shell(block("kes cluster migrate cut-over"))
             shell(block("kes cluster migrate roll-back").partition("\n")[2])
+            Path("moved-keys.txt").rename("first-moved-keys.txt")
 
         self.old_kes.start()
         self.restart_minio("old.env")
