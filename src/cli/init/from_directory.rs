@@ -29,7 +29,7 @@ use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 use keswick_node::{KeyProtection, RootKeyFile};
 
 use super::args::InitArgs;
-use super::{ROOT_KEY_FILE, admin_environment, directories};
+use super::{ROOT_KEY_FILE, admin_environment, directories, make_certificates_public};
 use crate::failure::{Failure, refused};
 use crate::identity::IdentityError;
 use crate::terminal::output::{print_labeled_error, print_warnings, with_warnings};
@@ -451,6 +451,7 @@ impl NewDirectory<'_> {
             .map(PathBuf::as_path)
             .zip(self.files.values().map(SecretBytes::expose));
         files::create_tree_of_bytes(&directories(root, nodes), &Vec::from_iter(contents))?;
+        make_certificates_public(root);
 
         for (_, file) in root_key_archive::read(self.kept) {
             root_key_archive::add(root, &file)?;

@@ -13,6 +13,8 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::files;
+use keswick_base::os::output_file::PUBLIC;
+use keswick_base::os::system;
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::shell_word;
 use keswick_crypto::api_key::ApiKey;
@@ -102,6 +104,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         &directories(&root, &nodes),
         &generate(&nodes, directory, &root_key, args.audit)?,
     )?;
+    make_certificates_public(&root);
     print_warnings(inventory::update(&root, None));
 
     root_key_report::print(&NodeConfig::read_all(&root)?);
@@ -125,6 +128,13 @@ fn directories(root: &Path, nodes: &[PlannedNode]) -> Vec<PathBuf> {
         );
     }
     directories
+}
+
+/// Lets every user read `servers.crt` in `root`, whatever the umask is. A container that mounts
+/// this file may run as another user.
+fn make_certificates_public(root: &Path) {
+    // Ignore the error: Windows and some file systems have no modes.
+    let _ = system::set_mode(&root.join(SERVER_CERTIFICATES), PUBLIC);
 }
 
 /// Returns the path and content of each file.

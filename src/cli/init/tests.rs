@@ -54,6 +54,32 @@ fn services_share_the_root_key_and_have_their_own_private_keys() {
 }
 
 #[test]
+fn only_the_certificates_for_clients_are_public() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [first, restored] = ["first", "restored"].map(|name| directory.path().join(name));
+    init(&first, &["keswick"]).expect("files");
+    let args = InitArgs {
+        snapshot: None,
+        audit: false,
+        root_key: None,
+        nodes: None,
+        from: Some(first.clone()),
+        hosts: Vec::new(),
+        port: None,
+        rest: vec![restored.display().to_string()],
+    };
+    initialize(&args).expect("files");
+
+    for root in [first, restored] {
+        let modes = ["servers.crt", "authority.key", "admin.apikey", "."].map(|name| {
+            let metadata = fs::metadata(root.join(name)).expect("a file");
+            metadata.permissions().mode() & 0o777
+        });
+        assert_eq!(modes, [0o644, 0o600, 0o600, 0o700], "{}", root.display());
+    }
+}
+
+#[test]
 fn a_second_run_changes_nothing() {
     let directory = tempfile::tempdir().expect("a directory");
     let root_key = || fs::read(directory.path().join("node1/root.key")).expect("a file");
