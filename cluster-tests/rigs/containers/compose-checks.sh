@@ -76,6 +76,8 @@ if [ -n "$has_object_store" ]; then
     follow_readme 'Store an encrypted object'
     printed 'SSE-KMS \(arn:aws:kms:minio-default\)'
     printed '^hello$'
+    follow_readme 'Check the store'
+    printed '^No problems found'
 fi
 
 step "the leader is killed"
