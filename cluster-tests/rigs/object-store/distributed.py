@@ -7,6 +7,7 @@ Run it as root, through `scripts/testing/isolate.sh --loopback`.
 
 import argparse
 import base64
+import hashlib
 import json
 import os
 import re
@@ -20,10 +21,10 @@ from pathlib import Path
 
 import manual_pages
 from contents import BUCKETS, PASSWORD, Client, Facts, Version, assert_same, fill, is_healthy, markers_on_disks, new_marker
-from hosts import Hosts
-from machines import Cluster, attempt, shell, succeeds, workspace
+from hosts import DEFAULTS, Host, Hosts
+from machines import OWN_ADDRESS, Cluster, Service, attempt, shell, succeeds, workspace
 from move import AT_KES, KES_URL, PAGES, OldKes, block, linked_commands, start_vault, until_complete
-from processes import wait_for
+from processes import repeat, wait_for
 from store import assert_readable
 
 SIDECAR_URL = "https://127.0.0.1:7370"
@@ -50,6 +51,7 @@ class Site:
         self.hosts = Hosts()
         self.clients = [Client(host.address) for host in self.hosts.all]
         os.environ["MC_HOST_store"] = f"http://admin:{PASSWORD}@{self.clients[0].address}:9000"
+        self.former_variables = variables
         self.hosts.configure(variables)
         self.hosts.until_serving()
 
@@ -103,7 +105,23 @@ class Site:
     def prepare_hosts(self) -> None:
         """Follows steps 2 and 3 up to the restart, which drops the former settings of a key server."""
         self.hosts.paste_on_each(commands("2. Start the sidecar"))
-        self.hosts.configure(drop_in=commands("3. Start MinIO", language="ini"))
+        self.hosts.configure(*new_settings())
+
+    def paste(self, script: str) -> None:
+        """Runs commands of the manual, with the name of the unit that the hosts use."""
+        unit = self.hosts.all[0].unit
+        self.hosts.paste(script.replace("UNIT", unit))
+        assert all(host.unit == unit for host in self.hosts.all), "the commands have started another unit"
+
+    def go_back(self, endpoint: str) -> None:
+        """Follows a way back to the former settings. A server on which the line in /etc/default/minio was forgotten must exit."""
+        victim = self.hosts.all[-1]
+        victim.configure(f"{self.former_variables}\n{new_settings()[0]}")
+        assert not starts_again(victim), "MinIO runs with settings for two key servers"
+
+        self.hosts.configure(self.former_variables)
+        self.restart(endpoint)
+        self.check()
 
     def endpoints(self) -> list[str]:
         """Runs the check after a restart, and returns the key server that it shows for each server."""
@@ -113,13 +131,26 @@ class Site:
 
     def restart(self, endpoint: str = SIDECAR_URL) -> None:
         former = {host.minio.pid for host in self.hosts.all}
-        self.hosts.paste(commands("Restart MinIO", 1))
+        self.paste(commands("Restart MinIO", 1))
         assert former.isdisjoint(host.minio.pid for host in self.hosts.all), "a server was not restarted"
         assert self.endpoints() == [endpoint] * 4
 
     def protect(self, default_key: str) -> None:
         shell(commands("5. Protect the default key") + commands("6. Check the backup"))
         assert not succeeds(f"kes key rm {default_key}"), "the default key is not protected"
+
+
+def new_settings() -> tuple[str, str]:
+    """Returns the line of step 3 for /etc/default/minio, and its drop-in."""
+    return commands("3. Start MinIO", language="properties"), commands("3. Start MinIO", language="ini")
+
+
+def starts_again(host: Host) -> bool:
+    """Restarts a server once. Returns whether it then serves, or has exited."""
+    host.minio.stop()
+    host.start_minio()
+    wait_for("MinIO to serve or exit", lambda: not host.minio.is_running() or is_healthy(host.address, "cluster"))
+    return host.minio.is_running()
 
 
 def has_access(user: Client) -> bool:
@@ -139,13 +170,17 @@ def set_up() -> Site:
     site.give_own_rules("minio-own")
     site.set_rules("minio-default")
     site.protect("minio-default")
+
+    diagnosis = attempt(commands("7. Check the store")).stdout
+    assert_readable(diagnosis)
+    [announced] = re.findall(r"`critical`, with `(.*?) …`", (PAGES / "deploy/minio.md").read_text())
+    assert re.search(f"^critical .*{announced}", diagnosis, re.MULTILINE), diagnosis
     return site
 
 
 def from_static_key() -> Site:
     static_key = f"MINIO_KMS_SECRET_KEY=my.key:{base64.b64encode(os.urandom(32)).decode()}\n"
-    former = static_key + "MINIO_KMS_AUTO_ENCRYPTION=on"
-    site = Site(former)
+    site = Site(static_key + "MINIO_KMS_AUTO_ENCRYPTION=on")
     site.give_own_rules("my.key")
     site.cluster = Cluster()
 
@@ -156,14 +191,35 @@ def from_static_key() -> Site:
     site.check()
 
     print("   the way back, and the switch again", flush=True)
-    site.hosts.configure(former)
-    site.restart(endpoint="")
-    site.check()
+    site.go_back(endpoint="")
     site.prepare_hosts()
     site.restart()
     site.set_rules("my.key")
     site.protect("my.key")
     return site
+
+
+def move_keys_into_cluster() -> None:
+    shell(block("sed -i '/^cluster:"))
+    until_complete()
+    shell(block("kes cluster migrate cut-over") + block("kes cluster snapshot save"))
+
+
+def return_to_kes(site: Site, old_kes: OldKes) -> None:
+    """Goes back from the cut-over. Vault must keep its copy of a key that the cluster has deleted."""
+    shell("kes key rm minio-default; kes key create minio-later")
+    site.uploads["no-rule/later"] = site.clients[0].put("no-rule/later", {ENCRYPTION: "aws:kms", KEY_ID: "minio-later"})
+
+    [prefix] = re.findall(r"`prefix`, such as `(.*?)`", (PAGES / "deploy/from-kes-and-vault.md").read_text())
+    shell(f"sed -i 's,prefix: kes$,prefix: {prefix},' old.yml kes-cluster/*/config.yml")
+    shell(block("ansible-playbook") + block("kes cluster migrate to-keystore"))
+    until_complete()
+    shell(block("kes cluster migrate cut-over") + block("kes cluster migrate roll-back").partition("\n")[2])
+    Path("moved-keys.txt").rename("first-moved-keys.txt")
+    shell("vault kv get kv/kes/minio-default")
+
+    old_kes.start()
+    site.go_back(KES_URL)
 
 
 def from_kes() -> Site:
@@ -190,14 +246,19 @@ def from_kes() -> Site:
     old_kes.stop()
     site.check()
 
-    print("   the keys move into the cluster", flush=True)
-    shell(block("sed -i '/^cluster:"))
-    until_complete()
-    shell(block("kes cluster migrate cut-over") + block("kes cluster snapshot save"))
+    print("   the keys move into the cluster, and all steps are undone", flush=True)
+    move_keys_into_cluster()
+    return_to_kes(site, old_kes)
+
+    print("   the switch and the move again", flush=True)
+    site.prepare_hosts()
+    site.restart()
+    old_kes.stop()
+    move_keys_into_cluster()
     shell("kes cluster status --wait; sed -i '/^  migrate: true/d; /^keystore:/,$d' kes-cluster/node*/config.yml")
     shell(block("ansible-playbook"))
     vault.kill()
-    shell(linked_commands("6. Retire Vault"))
+    assert_readable(attempt(linked_commands("6. Retire Vault")).stdout)
 
     # Restart all programs, so that no key comes from a cache.
     for machine in site.cluster.machines:
@@ -299,7 +360,7 @@ def dead_sidecar(site: Site) -> None:
 
 
 def no_variables(site: Site) -> None:
-    """Checks that the lines of step 3 make a server exit if `service.env` has none of MinIO's variables."""
+    """Checks that the line in /etc/default/minio makes a server exit if `service.env` has none of MinIO's variables."""
     victim = site.hosts.all[-1]
     victim.minio.stop()
     (victim.directory / "access/service.env").write_text(f"VAULT_ADDR={SIDECAR_URL}\n")
@@ -309,6 +370,88 @@ def no_variables(site: Site) -> None:
 
     shell(f"cp minio-access/service.env {victim.directory}/access")
     site.hosts.until_serving()
+
+
+def lost_files(site: Site) -> None:
+    """Restarts a host without each of our files in turn. Its MinIO must exit, or else read and encrypt as before."""
+    victim = site.hosts.all[-1]
+    access = victim.directory / "access"
+
+    def restart_host(lost: str) -> None:
+        victim.sidecar.stop()
+        victim.start_sidecar()
+        listens = f"{victim.machine.inside} ss -Hltn 'sport = 7370' | grep ."
+        wait_for("the sidecar to listen or exit", lambda: not victim.sidecar.is_running() or succeeds(listens))
+
+        is_serving = starts_again(victim)
+        if is_serving:
+            site.hosts.until_serving()
+            site.check()
+        print(f"   without {lost}: MinIO", "reads and encrypts" if is_serving else "does not start", flush=True)
+
+    for file in (victim.drop_in, access, *sorted(access.iterdir())):
+        file.rename("lost")
+        restart_host(str(file.relative_to(victim.directory)))
+        Path("lost").rename(file)
+
+    victim.configure(drop_in=new_settings()[1])
+    restart_host("the line in /etc/default/minio")
+    victim.configure(*new_settings())
+
+
+def silo(site: Site) -> None:
+    """Replaces the unit `minio` by `silo`, which lacks our drop-in at first."""
+    for host in site.hosts.all:
+        host.minio.stop()
+        host.unit = "silo"
+        host.start_minio()
+    wait_for(
+        "all servers to exit, or one to serve",
+        lambda: not any(host.minio.is_running() for host in site.hosts.all) or is_healthy(site.hosts.all[0].address, "cluster"),
+    )
+    assert not any(host.minio.is_running() for host in site.hosts.all), "MinIO runs without a key server"
+
+    site.prepare_hosts()
+    site.restart()
+
+
+def questions(site: Site) -> None:
+    """Checks the answers of "Before you turn on encryption" for ETags and for replication."""
+    client = site.clients[0]
+    shell("mc mb store/md5; mc mb --with-versioning store/replicated")
+
+    def has_md5_etag(name: str) -> bool:
+        md5 = hashlib.md5(client.put(name)).hexdigest()
+        return client.get(name).headers["etag"].strip('"') == md5
+
+    assert not has_md5_etag("md5/without-rule")
+    shell(commands("Before you turn on encryption", page="connect/object-stores.md").replace("BUCKET", "md5"))
+    site.set_rules("minio-default")
+    assert has_md5_etag("md5/with-rule")
+
+    target = Service("target")
+    os.environ["MC_HOST_target"] = f"http://admin:{PASSWORD}@{OWN_ADDRESS}:9000"
+
+    def start_target(settings: str = "") -> None:
+        target.stop()
+        target.run(f"set -a\n{DEFAULTS}{settings}\nexec minio server --address :9000 target-disk")
+        wait_for("the target", lambda: succeeds("mc mb --ignore-existing --with-versioning target/replicated"))
+
+    def is_replicated(name: str) -> bool:
+        client.put(name)
+        status = repeat(lambda: client.get(name).headers["x-amz-replication-status"], lambda status: status != "PENDING")
+        assert status in ("COMPLETED", "FAILED"), status
+        return status == "COMPLETED"
+
+    start_target()
+    shell("mc replicate add store/replicated --remote-bucket $MC_HOST_target/replicated")
+    assert not is_replicated("replicated/refused")
+
+    shell("kes access grant target --keys 'minio*' --default-key minio-default --preset object-store")
+    start_target(". target-access/service.env")
+    wait_for("a replicated object", lambda: is_replicated(f"replicated/{new_marker()[5:]}"))
+    shell("mc replicate rm --all --force store/replicated")
+    target.stop()
 
 
 def restore(site: Site) -> None:
@@ -326,11 +469,11 @@ def restore(site: Site) -> None:
         return re.sub(r"/mnt/backup/kes-2\S+", "backup", commands("Restore a snapshot", number, "operate/restore.md"))
 
     # The blocks that are left out need Ansible, or don't concern MinIO. `rigs/ansible/check.sh` runs them.
-    site.hosts.paste(block(1))
+    site.paste(block(1))
     shell(block(2))
     site.cluster.boot()
     shell(block(4) + block(7))
-    site.hosts.paste(block(8))
+    site.paste(block(8))
     assert_readable(attempt(block(9)).stdout)
 
     shell(commands("After a repair, restart MinIO", 1))
@@ -347,6 +490,9 @@ SEQUELS: dict[str, Callable[[Site], None]] = {
     "api-key": api_key,
     "dead-sidecar": dead_sidecar,
     "no-variables": no_variables,
+    "questions": questions,
+    "lost-files": lost_files,
+    "silo": silo,
     "restore": restore,
 }
 

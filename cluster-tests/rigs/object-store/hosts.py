@@ -1,6 +1,8 @@
 """Four hosts of a distributed MinIO, each with its own network, files and sidecar. Needs root.
 
 The hosts have no systemd. Their `systemctl` only records its arguments, and `Hosts.paste` then starts and stops the services.
+Each has the units `minio` and `silo`, as their packages define them: both read /etc/default/minio, each has its own drop-in, and
+starting one stops the other. Both run the same MinIO.
 """
 
 import re
@@ -14,6 +16,7 @@ from machines import Machine, Service, shell
 from processes import wait_for
 
 SIDECAR_UNIT = "kes-sidecar@minio"
+UNITS = ("minio", "silo")
 
 # `ssh HOST` shows that host's folder as `host`, because the servers need the same paths in their variables.
 COMMANDS = {
@@ -35,6 +38,8 @@ class Host:
         self.machine = Machine(4 + number)
         self.address = self.machine.address
         self.directory = Path("hosts", self.name)
+        self.defaults = self.directory / "default-minio"
+        self.unit = UNITS[0]
         self.minio = Service(f"minio{number}")
         self.sidecar = Service(f"sidecar{number}")
 
@@ -42,12 +47,22 @@ class Host:
         self.machine.plug_in()
         self.configure()
 
+    @property
+    def drop_in(self) -> Path:
+        return self.directory / f"{self.unit}.override.conf"
+
     def configure(self, variables: str = "", drop_in: str = "") -> None:
-        """Writes MinIO's environment for its next start. As in systemd, files override `Environment`, and the last file wins."""
+        """Writes /etc/default/minio with these additional variables, and the drop-in of the current unit."""
+        self.defaults.write_text(f"{DEFAULTS}{variables}\n")
+        self.drop_in.write_text(drop_in)
+
+    def environment(self) -> str:
+        """Returns commands that set MinIO's variables. As in systemd, files override `Environment`, and must exist. The last file wins."""
+        drop_in = self.drop_in.read_text() if self.drop_in.exists() else ""
         lines = re.findall(r"^Environment=(.*)", drop_in, re.MULTILINE)
-        lines += [DEFAULTS, variables]
+        lines += [self.defaults.read_text()]
         lines += [f". {file}" for file in re.findall(r"^EnvironmentFile=(.*)", drop_in, re.MULTILINE)]
-        (self.directory / "environment").write_text("\n".join(lines) + "\n")
+        return "\n".join(["set -a", *lines, ""])
 
     def command(self, script: str) -> str:
         """Returns a command that runs a shell script on this host."""
@@ -55,7 +70,7 @@ class Host:
 
     def start_minio(self) -> None:
         disks = "http://10.77.0.{5...8}:9000$PWD/disk"
-        self.minio.run("exec " + self.command(f"set -a; . ./environment; exec minio server --address :9000 {disks}"))
+        self.minio.run("exec " + self.command(f"{self.environment()}exec minio server --address :9000 {disks}"))
 
     def start_sidecar(self) -> None:
         self.sidecar.run("exec " + self.command("exec kes sidecar access"))
@@ -83,11 +98,14 @@ class Hosts:
     def paste(self, script: str) -> None:
         """Runs a script as the admin, and does what it has asked of `systemctl` on the hosts."""
         shell(script)
-        stop, restart, enable = f"stop minio {SIDECAR_UNIT}", f"restart {SIDECAR_UNIT} minio", f"enable --now {SIDECAR_UNIT}"
+        enable = f"enable --now {SIDECAR_UNIT}"
+        restarts = {f"restart {SIDECAR_UNIT} {unit}": unit for unit in UNITS}
+        stop = f"stop {self.all[0].unit} {SIDECAR_UNIT}"
         request = ""
         for host in self.all:
             for request in host.take_requests():
-                assert request in (stop, restart, enable), f"unknown command: systemctl {request}"
+                assert request in (stop, enable, *restarts), f"unexpected command: systemctl {request}"
+                host.unit = restarts.get(request, host.unit)
                 if request != enable:
                     host.minio.stop()
                     host.sidecar.stop()

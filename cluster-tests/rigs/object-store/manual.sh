@@ -25,11 +25,16 @@ follow() { # PAGE TITLE
 }
 
 encrypt_a_bucket() {
-    for title in "Start three nodes" "Give the object store access" "Start the object store"; do
-        follow connect/object-stores.md "$title"
-    done
+    for title in "Start three nodes" "Give the object store access"; do follow connect/object-stores.md "$title"; done
+    echo "-- MinIO does not start without its variables"
+    start=$(commands "$root/src/docs/connect/object-stores.md" "Start the object store")
+    (cd kes-cluster && timeout 120 bash -c "${start/mc ready store/wait}") 2>refusal
+    grep 'MINIO_KMS_KES_ENDPOINT: parameter null or not set' refusal
+
+    follow connect/object-stores.md "Start the object store"
     follow connect/object-stores.md "Store an encrypted object" | tee output
     grep -q 'SSE-KMS (arn:aws:kms:minio-default)' output
+    grep -q '^No problems found' output
     # Limit the command of the manual to the children of this shell.
     eval "$(grep -o 'pkill -f [^`]*' "$root/src/docs/connect/object-stores.md") --parent $$"
     wait %1
@@ -60,7 +65,8 @@ production_step() { # NUMBER
         until grep -qs 'up and running' sidecar.log; do sleep 0.1; done
         ;;
     3)
-        commands "$page" "3. Start MinIO" ini | sed -n 's/^Environment=//p' >service.env
+        commands "$page" "3. Start MinIO" properties >service.env
+        commands "$page" "3. Start MinIO" ini | sed -n 's/^Environment=//p' >>service.env
         sed "s,/etc/kes-access/minio,$PWD/minio-access," minio-access/service.env >>service.env
         export MINIO_CONFIG_ENV_FILE=service.env
         ;;

@@ -176,7 +176,7 @@ class Move:
             shell("kes cluster status --wait; sed -i '/^  migrate: true/d; /^keystore:/,$d' kes-cluster/node*/config.yml")
             shell(block("ansible-playbook"))
             self.vault.kill()
-            shell(linked_commands("6. Retire Vault"))
+            assert_readable(attempt(linked_commands("6. Retire Vault")).stdout)
             assert not succeeds("kes key rm minio-key"), "the default key is not protected"
 
         # Restart all programs, so that no key comes from a cache.
