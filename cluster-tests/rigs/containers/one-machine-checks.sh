@@ -264,11 +264,11 @@ host_network() {
     finish
 }
 
-follow 'Build the image'
 [ $# != 0 ] || set -- life-cycle lost-files static-key host-network
 for scenario; do
     # The commands of the page reach MinIO at this address, and use this default key.
     address=minio default_key=minio-default static_key=''
+    [ "$scenario" != "$1" ] || follow 'Build the image'
     "${scenario//-/_}"
     docker ps --all --quiet | xargs docker rm --force >/dev/null
 done

@@ -411,7 +411,7 @@ def silo(site: Site) -> None:
     )
     assert not any(host.minio.is_running() for host in site.hosts.all), "MinIO runs without a key server"
 
-    site.prepare_hosts()
+    site.hosts.configure(*new_settings())
     site.restart()
 
 
