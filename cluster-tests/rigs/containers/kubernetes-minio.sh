@@ -190,7 +190,7 @@ scenario_minio() {
     check_stores tenant
     generation=2
     switch_store tenant
-    kubectl -n tenant delete deployment kes >/dev/null
+    kubectl -n tenant scale deployment/kes --replicas 0 >/dev/null
 
     step "the keys move into the cluster"
     upgrade "$keystore" "$audit" 'config: {cluster: {migrate: true}}'
