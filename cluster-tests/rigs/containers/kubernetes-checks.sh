@@ -470,7 +470,7 @@ scenario_secrets() {
 }
 
 for scenario in "$@"; do
-    declare -F "scenario_$scenario" >/dev/null || { echo "no such scenario: $scenario" >&2 && exit 2; }
+    declare -F "scenario_${scenario//-/_}" >/dev/null || { echo "no such scenario: $scenario" >&2 && exit 2; }
 done
 step "images"
 build_images registry.example.org/keswick
@@ -481,6 +481,6 @@ start_provider
 start_kubernetes
 for scenario in "$@"; do
     step "scenario: $scenario"
-    "scenario_$scenario"
+    "scenario_${scenario//-/_}"
 done
 step "passed with $(kubelet --version) and Helm $(helm version --template '{{.Version}}')"

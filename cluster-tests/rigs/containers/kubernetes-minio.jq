@@ -3,41 +3,56 @@
 def variables: to_entries | map({name: .key, value});
 def credentials: {MINIO_ROOT_USER: "admin", MINIO_ROOT_PASSWORD: "test-password"} | variables;
 
-# A Deployment and a Service for a pod's specification.
-def workload($name; $port):
-    {apiVersion: "apps/v1", kind: "Deployment", metadata: {$name}, spec: {
-        strategy: {type: "Recreate"},
-        selector: {matchLabels: {app: $name}},
-        template: {metadata: {labels: {app: $name}}, spec: (. + {enableServiceLinks: false, securityContext: {runAsUser: 1000}})}}},
-    {apiVersion: "v1", kind: "Service", metadata: {$name}, spec: {selector: {app: $name}, ports: [{$port}]}};
+# What a `restricted` namespace demands. Only the first container gets it, not the pod, so the sidecar needs its own.
+def restricted:
+    {runAsNonRoot: true, allowPrivilegeEscalation: false, capabilities: {drop: ["ALL"]}, seccompProfile: {type: "RuntimeDefault"}};
 
-# Runs MinIO in the first container of a pod's specification.
+# A Deployment or StatefulSet for a pod's specification.
+def workload($kind; $name; $labels):
+    .containers[0].securityContext = restricted
+    | {apiVersion: "apps/v1", $kind, metadata: {$name, $labels}, spec: {
+        selector: {matchLabels: $labels},
+        template: {metadata: {$labels}, spec: (. + {enableServiceLinks: false, securityContext: {runAsUser: 1000, fsGroup: 1000}})}}};
+def deployment($name): workload("Deployment"; $name; {app: $name}) | .spec.strategy.type = "Recreate";
+def service($name; $port): {apiVersion: "v1", kind: "Service", metadata: {$name}, spec: {selector: {app: $name}, ports: [{$port}]}};
+def claim($name):
+    {apiVersion: "v1", kind: "PersistentVolumeClaim", metadata: {$name},
+        spec: {accessModes: ["ReadWriteOnce"], resources: {requests: {storage: "1Gi"}}}};
+
+# Runs MinIO in the first container of a pod's specification. Its claim has the same name for all stores.
 def minio:
     .containers[0] += {name: "minio", image: "minio:sandbox", args: ["server", "/disk", "--certs-dir", "/tmp/certs"]}
     | .containers[0].env += ({CI: "1", HOME: "/tmp", MINIO_UPDATE: "off", MINIO_BROWSER: "off"} | variables)
     | .containers[0].volumeMounts += [{name: "disk", mountPath: "/disk"}]
-    | .volumes += [{name: "disk", hostPath: {path: "/data/minio/\($store)"}}]
-    | workload("minio"; 9000);
+    | service("minio"; 9000),
+    if $kind == "tenant" then
+        workload("StatefulSet"; "minio"; {app: "minio", "v1.min.io/tenant": "store"})
+        | .spec += {podManagementPolicy: "Parallel", volumeClaimTemplates: [claim("disk")]}
+    else
+        claim("disk-minio-0"), (.volumes += [{name: "disk", persistentVolumeClaim: {claimName: "disk-minio-0"}}] | deployment("minio"))
+    end;
 
 def chart: {
     containers: ([{env: (credentials + (.environment | variables)), volumeMounts: .extraVolumeMounts}] + .extraContainers),
     volumes: .extraVolumes};
 
-# The Operator passes on the exported lines of config.env, and adds the variables for `spec.kes`.
+# The Operator passes on the variables for `spec.kes`, those of `spec.env`, and the exported lines of config.env. The last
+# value of a variable counts. Unlike the Operator, this also starts MinIO without config.env, so MinIO itself must refuse.
 def tenant_variables:
-    (.secret.data["config.env"] | @base64d | split("\n")[] | select(startswith("export "))),
     (select(.kes) | "export MINIO_KMS_KES_" + ("ENDPOINT=https://kes.tenant.svc:7373", "KEY_NAME=my-tenant-key",
-        "CAPATH=/tmp/kes/server.crt", "CERT_FILE=/tmp/kes/client.crt", "KEY_FILE=/tmp/kes/client.key"));
+        "CAPATH=/tmp/kes/server.crt", "CERT_FILE=/tmp/kes/client.crt", "KEY_FILE=/tmp/kes/client.key")),
+    (.env[]? | "export \(.name)=\(.value)"),
+    (.secret.data["config.env"] // "" | @base64d | split("\n")[] | select(startswith("export ")));
 
 def tenant:
-    [{name: "kes", mountPath: "/tmp/kes"}] as $kes_mounts
-    | [{name: "kes", secret: {secretName: "kes"}}] as $kes_volumes
+    [select(.kes) | {name: "kes", mountPath: "/tmp/kes"}] as $kes_mounts
+    | [select(.kes) | {name: "kes", secret: {secretName: "kes"}}] as $kes_volumes
     | (.additionalVolumeMounts + $kes_mounts + [{name: "variables", mountPath: "/tmp/minio"}]) as $mounts
     | {apiVersion: "v1", kind: "Secret", metadata: {name: "variables"}, stringData: {"config.env": ([tenant_variables] | join("\n"))}},
     (select(.kes) | {
         containers: [{name: "kes", image: .kes.image, volumeMounts: $kes_mounts,
             args: ["server", "--config=/tmp/kes/server-config.yaml", "--auth=off"]}],
-        volumes: $kes_volumes} | workload("kes"; 7373)),
+        volumes: $kes_volumes} | deployment("kes"), service("kes"; 7373)),
     ({initContainers: [.initContainers[]? | .volumeMounts += $mounts],
         containers: [{env: ({MINIO_CONFIG_ENV_FILE: "/tmp/minio/config.env"} | variables), volumeMounts: $mounts}],
         volumes: (.additionalVolumes + $kes_volumes + [{name: "variables", secret: {secretName: "variables"}}])} | minio);
