@@ -327,9 +327,9 @@ restart_after_loss() { # STORE SECRET FILTER stops|works
         check_stores "$store" >/dev/null
     else
         retry 180 is_decided
-        ! is_serving || fail "$store: MinIO runs after $3 of $2"
+        ! is_serving || fail "$store: MinIO runs although $2 is changed with: $3"
     fi
-    echo "$store: MinIO $4 after $3 of $2"
+    echo "$store: MinIO $4 if $2 is changed with: $3"
 
     scale_store "$store" 0
     kubectl -n "$store" delete secret "$2" --ignore-not-found >/dev/null
