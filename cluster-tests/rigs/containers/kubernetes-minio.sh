@@ -456,6 +456,7 @@ scenario_ways_back() {
         kes cluster migrate to-keystore >/dev/null
         retry 180 mentions complete kes cluster status
         kes cluster migrate cut-over >/dev/null
+        mv moved-keys.txt "moved-keys-$generation.txt"
     }
     return_to_kes() {
         upgrade_node "$keystore"
