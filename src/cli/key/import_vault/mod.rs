@@ -116,7 +116,7 @@ async fn note_keys_deleted_at_source(
     while let Some((key, name)) = described.next().await {
         match key {
             Ok(key) if key.imported.is_some() && key.state.is_empty() => {
-                imported.push(name.clone())
+                imported.push(name.clone());
             }
             Err(error) if error.status() != Some(404) => {
                 not_checked(&error);
