@@ -33,7 +33,7 @@ pub(super) async fn play(site: &mut Site<'_>, rng: &mut Rng) {
         is_incomplete: rng.chance(50),
         is_down: rng.chance(50),
         has_two_values: rng.chance(50),
-        step: *rng.pick(&["cut-over", "roll-back"]),
+        step: ["cut-over", "roll-back"][rng.below(2)],
     };
     eprintln!("  {troubles:?}");
     let prefix = site.prefix.clone().expect("a keystore");
