@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use keswick_base::clock::Timestamp;
-use keswick_crypto::cipher::Cipher;
-use keswick_crypto::key_version::KeyVersion;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use keswick_test_services::bao::Bao;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -44,9 +43,12 @@ pub(super) fn with_pagination_limit(policy: &str) -> String {
 
 /// Returns a new key in the form in which a server stores it.
 pub(super) fn new_stored_key() -> String {
-    let key = KeyVersion::generate(Cipher::Aes256, Timestamp::now(), "another server");
-    let stored = key.expect("a key").encode().expect("encoded");
-    String::from_utf8_lossy(stored.expose()).into_owned()
+    static COUNT: AtomicUsize = AtomicUsize::new(0);
+    let secret = format!("{:032}", COUNT.fetch_add(1, Ordering::Relaxed));
+
+    // The encryption key and the HMAC key are the protobuf fields 1 and 2. Each has a secret and an algorithm.
+    let field = |tag: u8| [&[tag, 0x24, 0x0a, 0x20], secret.as_bytes(), &[0x10, 0x01]].concat();
+    STANDARD.encode([field(0x0a), field(0x12)].concat())
 }
 
 /// Returns the standard test configuration with `store` as its keystore.

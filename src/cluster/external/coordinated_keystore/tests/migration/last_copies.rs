@@ -23,11 +23,12 @@ impl MigrationFixture {
 
         begin(&both.nodes[0], true).await;
         until(|| both.nodes[1].with_state(|state| state.counts().keys) == KEYS.len()).await;
-        tokio::time::sleep(Duration::from_secs(300)).await;
-        assert_eq!(
-            step(&both.nodes[1]) == Some(MigrationStep::Complete),
-            is_complete
-        );
+        let wanted = if is_complete {
+            MigrationStep::Complete
+        } else {
+            MigrationStep::Copying
+        };
+        until(|| step(&both.nodes[1]) == Some(wanted)).await;
         both
     }
 
@@ -134,11 +135,15 @@ async fn changes_that_a_lost_keystore_has_interrupted_do_not_block_a_forced_cut_
         let created = follower.create(name("new"), value(b"new"));
         let _unknown = tokio::join!(created, follower.delete(name("a")));
     });
-    // Poll more often than `until`, because the changes are short.
-    while both.nodes[0].with_state(|state| state.counts().claims) < 2 {
-        assert!(!changes.is_finished(), "the changes did not overlap");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    let node = &both.nodes[0];
+    let both_are_claimed = async {
+        while node.with_state(|state| state.counts().claims) < 2 {
+            node.wait_for_applied(node.applied_index() + 1).await;
+        }
+    };
+    timeout(Duration::from_secs(60), both_are_claimed)
+        .await
+        .expect("overlapping changes");
     both.store.set_down(true);
     changes.await.expect("no panic");
 
