@@ -545,7 +545,7 @@ async fn restart_with_little_memory(stage: &mut MonitoredSetup) {
     let [follower, _] = stage.followers();
     let node = &mut stage.cluster.nodes[follower];
     node.stop();
-    node.run.set_variable("KES_TEST_MEMORY_LIMIT", "31000000");
+    node.run.set_variable("KES_TEST_MEMORY_LIMIT", "55000000");
     node.start();
     stage.until_firing(&["KesMemoryLow"]).await;
 }

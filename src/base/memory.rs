@@ -13,16 +13,16 @@ const MIB: u64 = 1 << 20;
 /// Memory of a server without keys and clients.
 const IDLE_BYTES: u64 = 24 * MIB;
 
-/// Most memory for the caches of the database, for log entries in flight, and for freed memory
-/// that the allocator keeps.
-const CACHE_BYTES_MAX: u64 = 104 * MIB;
+/// Further memory of a node with an empty state, for its database and the other members.
+const NODE_BYTES: u64 = 20 * MIB;
 
-/// Up to their maximum, the caches take this many times the size of the state. They fill early, and
-/// a rewrite of the database opens a second one.
-const CACHE_BYTES_PER_STATE_BYTE: u64 = 5;
+/// Memory for the caches of the database, for log entries in flight, and for freed memory that the
+/// allocator keeps. Each part has a maximum, and takes this many times the size of the state until
+/// then. The first part fills early, and a rewrite of the database opens a second cache.
+const CACHES: [(u64, u64); 2] = [(36 * MIB, 7), (48 * MIB, 1)];
 
 /// Memory that a full cluster leaves for requests, connections and the key cache. A cluster whose
-/// state is smaller than twice this amount leaves half the size of its state.
+/// state is smaller than four times this amount leaves a quarter of the size of its state.
 const SERVING_BYTES: u64 = 64 * MIB;
 
 /// Smallest sum of the budgets. It applies even if the predicted peak exceeds the limit.
@@ -53,13 +53,16 @@ pub fn limit() -> Option<u64> {
 
 /// Returns the memory that a node needs for a start or a snapshot while it serves clients.
 pub fn needed_bytes(state_bytes: u64) -> u64 {
-    predicted_peak(state_bytes) + SERVING_BYTES.min(state_bytes / 2)
+    predicted_peak(state_bytes.max(1)) + SERVING_BYTES.min(state_bytes / 4)
 }
 
 /// Returns the peak of a server that has no clients.
 fn predicted_peak(state_bytes: u64) -> u64 {
-    let cache_bytes = CACHE_BYTES_MAX.min(CACHE_BYTES_PER_STATE_BYTE * state_bytes);
-    IDLE_BYTES + state_bytes + cache_bytes
+    if state_bytes == 0 {
+        return IDLE_BYTES;
+    }
+    let caches = CACHES.map(|(bytes_max, factor)| bytes_max.min(state_bytes * factor));
+    IDLE_BYTES + NODE_BYTES + state_bytes + caches.iter().sum::<u64>()
 }
 
 /// What a server's memory limit leaves for its clients. Each user also has a fixed maximum.
@@ -125,7 +128,27 @@ mod tests {
     fn a_small_state_leaves_each_budget_nearly_the_whole_limit() {
         let budgets = MemoryBudgets::within(Some(256 * MIB), MIB);
         assert!(budgets.large_requests >= 220 << 20 && budgets.connections >= 4000);
-        assert!(needed_bytes(MIB) < 32 * MIB);
+    }
+
+    #[test]
+    fn the_prediction_is_a_little_above_the_measured_peaks() {
+        // The sizes of states in KiB, and their highest peaks in MiB from `memory-prediction`.
+        let secrets = [(2500, 59), (13_200, 101), (39_900, 137), (133_000, 227)];
+        let keys = [
+            (140, 37),
+            (4100, 66),
+            (17_200, 96),
+            (54_800, 136),
+            (137_000, 194),
+            (274_000, 308),
+        ];
+        for (state, peak) in keys.into_iter().chain(secrets) {
+            let predicted = needed_bytes(state << 10) / MIB;
+            assert!(
+                (peak..=peak * 3 / 2 + 32).contains(&predicted),
+                "{state}: {predicted}"
+            );
+        }
     }
 
     #[test]
