@@ -13,9 +13,9 @@ use crate::harness::server::api_settings::AWS_KMS_API;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// A limit that suffices for about a dozen large secrets.
-const SMALL_LIMIT: u32 = 26 << 20;
+const SMALL_LIMIT: u32 = 46 << 20;
 
-const REFUSAL: &str = "the cluster is full: a node needs 27 MiB of memory";
+const REFUSAL: &str = "the cluster is full: a node needs 47 MiB of memory";
 
 fn limit_memory(node: &Node, bytes: u32) {
     node.run
@@ -99,6 +99,21 @@ async fn the_smallest_member_ends_the_growth_until_a_purge_or_a_higher_limit() {
         let create = async || send(&dial, "PUT", "/v1/key/create/later", &Value::Null).await;
         until_status(status, create).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_only_warns_refuses_nothing() {
+    let cluster = start(1, |cluster| {
+        limit_memory(&cluster.nodes[0], 1 << 20);
+        cluster.nodes[0].replace_in_config("cluster:\n", "cluster:\n  low_memory: warn\n");
+    })
+    .await;
+    let node = &cluster.nodes[0];
+
+    node.kes_ok("key create new");
+    let limit = metric(&node.dial(), "kes_cluster_memory_limit_bytes").await;
+    assert!(limit < 2e6, "{limit}");
+    assert_kes(node, "diagnose", 1, &["'cluster.low_memory: warn'"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -169,6 +169,7 @@ impl Node {
             former_directory: None,
             stale_reads_max: Duration::from_millis(setup.stale_reads),
             decrypts_without_quorum: self.decrypts_without_quorum,
+            enforces_memory_limit: true,
             site: self.site.to_owned(),
             keep_deleted_hours: 0,
             rotate_every_hours: 0,

@@ -309,7 +309,7 @@ groups:
           runbook: src/docs/repair/alerts.md#kestlshandshakefailures
       - alert: KesDiskFillingUp
         expr: >-
-          kes_storage_free_bytes{job="kes"} < 3 * (67108864 + kes_storage_database_bytes{job="kes"})
+          kes_storage_free_bytes{job="kes"} < kes_storage_low_bytes{job="kes"}
         for: 5m
         labels:
           severity: warning

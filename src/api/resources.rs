@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use keswick_base::disk_budget::DiskBudget;
 use keswick_base::os::device::device_of;
 use keswick_base::os::system;
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
@@ -28,8 +29,8 @@ pub struct Folder {
     pub path: PathBuf,
     /// Free space that even a small disk should have.
     pub free_bytes_min: u64,
-    /// Replaces `free_bytes_min` if the folder is on the disk of the data directory.
-    pub free_bytes_min_beside_data: u64,
+    /// For scheduled snapshots, the data directory, whose budget applies if it is on the same disk.
+    pub data_directory: Option<PathBuf>,
     /// Free space that is enough even on a large disk.
     pub free_bytes_enough: u64,
 }
@@ -55,9 +56,10 @@ impl Folder {
         let disk = disk.filter(|disk| disk.total_bytes > 0)?;
 
         let tenth = disk.total_bytes / 10;
-        let minimum = match Some(device_of(&self.path)?) == data_device {
-            true => self.free_bytes_min_beside_data,
-            false => self.free_bytes_min,
+        let is_beside_data = Some(device_of(&self.path)?) == data_device;
+        let minimum = match &self.data_directory {
+            Some(data) if is_beside_data => DiskBudget::of(data).snapshot_warning_bytes(),
+            _ => self.free_bytes_min,
         };
         Some(FolderFacts {
             kind: self.kind.to_owned(),

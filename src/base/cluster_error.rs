@@ -64,9 +64,16 @@ pub enum ClusterError {
     /// A snapshot file is being restored, so the state is incomplete.
     #[error("a snapshot is being restored")]
     Restoring,
-    /// The leader's disk has no space for changes.
+    /// The disk of the named node has no space for changes.
     #[error("the disk of node '{0}' is nearly full")]
     DiskFull(String),
+    /// The disks of the named nodes have no space even for a change that takes access away.
+    #[error(
+        "the disk of node '{0}' is nearly full, and has no space for a revocation. To lock out a \
+         client now, give it a policy without rules in the configuration of each node, and run \
+         'kes reload'; see 'A full disk' in repair/recovery.md"
+    )]
+    DiskFullForRevocation(String),
     /// A write to the disk of the named node does not end.
     #[error("node '{0}' {DISK_IS_HUNG}")]
     DiskHung(String),

@@ -139,19 +139,11 @@ pub const SIGNING_KEY_VERSIONS_MAX: u32 = 1000;
 /// Maximum size of the description of a key. The public key of an ML-DSA-87 version takes 3.5 KB.
 pub const KEY_DESCRIPTION_BYTES_MAX: usize = 5 << 20;
 
-/// Minimum free disk space for the data directory, on top of the current database size. Below this,
-/// the node rejects changes.
-pub const DISK_FREE_BYTES_MIN: u64 = 64 << 20;
-
-/// Free disk space that a node keeps for its votes and its next start. Above this, even a nearly
-/// full disk takes the log entries that a new leader needs in order to serve reads.
-pub const DISK_FREE_BYTES_FLOOR: u64 = 16 << 20;
-
 /// Number of log entries between Raft snapshots. A follower that lags by this many entries receives
 /// a snapshot instead. Debug builds use a tenth of the value, so that tests create many snapshots.
 pub const SNAPSHOT_LOG_ENTRIES: u64 = if cfg!(debug_assertions) { 500 } else { 5_000 };
 
-/// Number of log entries that are kept after a Raft snapshot, so that a slightly lagging follower
+/// Most log entries that are kept after a Raft snapshot, so that a slightly lagging follower
 /// doesn't need the snapshot.
 pub const SNAPSHOT_LOG_KEPT: u64 = SNAPSHOT_LOG_ENTRIES / 5;
 

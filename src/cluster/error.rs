@@ -14,7 +14,9 @@ pub(crate) fn unavailable(error: ClusterError) -> StoreError {
         ClusterError::Overloaded => StoreError::Overloaded {
             store: CLUSTER_STORE,
         },
-        error @ (ClusterError::DiskFull(_) | ClusterError::DirectoryLost(_)) => StoreError::Full {
+        error @ (ClusterError::DiskFull(_)
+        | ClusterError::DiskFullForRevocation(_)
+        | ClusterError::DirectoryLost(_)) => StoreError::Full {
             store: CLUSTER_STORE,
             source: error.into(),
         },

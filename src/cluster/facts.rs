@@ -114,7 +114,7 @@ impl ClusterAdmin {
         self.raft().bootstrapper().bootstrap_wait_reason()
     }
 
-    /// Sets the memory limit that this node reports to the other members.
+    /// Sets the memory that this node may use.
     pub fn set_memory_limit(&self, bytes: Option<u64>) {
         self.raft().members().set_memory_limit(bytes);
     }

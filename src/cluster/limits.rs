@@ -2,10 +2,6 @@
 
 use std::time::Duration;
 
-/// Free space that an uploaded or scheduled snapshot file must leave on the disk of the data
-/// directory.
-pub(crate) const DATA_DISK_RESERVE_BYTES: u64 = 256 << 20;
-
 /// Number of records that a root key rotation re-encrypts per batch.
 pub(crate) const RESEAL_BATCH: usize = 64;
 

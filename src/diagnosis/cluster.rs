@@ -25,6 +25,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         key_limit,
         kv_limit,
         memory_limit,
+        unenforced_memory_limit,
         two_leaders,
         no_essential_key,
         unprotected_default_keys,
@@ -244,6 +245,31 @@ fn memory_limit(observed: &Observations<'_>) -> Option<Finding> {
         .filter(|(_, own)| *own == limit)
         .map(|(name, _)| name);
     Some(Finding::new(severity, "memory_limit", message, action).on(smallest))
+}
+
+/// Compares the memory that the state needs with the limits of members that only warn of it.
+fn unenforced_memory_limit(observed: &Observations<'_>) -> Option<Finding> {
+    let short = observed.nodes.iter().filter_map(|(name, report)| {
+        let facts = report.cluster.as_ref()?;
+        let (needed, limit) = high_usage(&Usage {
+            used: facts.needed_memory?,
+            limit: report
+                .memory
+                .limit
+                .filter(|_| !facts.memory_limits.contains_key(*name)),
+        })?;
+        Some((limit, needed, *name))
+    });
+    let (limit, needed, name) = short.min()?;
+
+    let message = format!(
+        "needs {} MiB of memory for a start or a snapshot, and may use {} MiB; with \
+         'cluster.low_memory: warn', nothing is refused, so the node may be killed",
+        needed.div_ceil(1 << 20),
+        limit >> 20
+    );
+    let action = "give the node more memory; see 'KesMemoryLow' in repair/alerts.md";
+    Some(Finding::new(Warning, "memory_limit", message, action).on([name]))
 }
 
 fn releases(observed: &Observations<'_>) -> Option<Finding> {

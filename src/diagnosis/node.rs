@@ -1,6 +1,7 @@
 //! Findings that follow from the report of one server.
 
 use keswick_base::clock::Timestamp;
+use keswick_base::disk_budget::warning_bytes;
 use keswick_base::limits::{PAUSES_REPORTED_FROM, SLOW_FSYNC};
 use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::{MemberFacts, NodeReport, Usage, WRAP_OR_REMOVE_SERVICE};
@@ -340,7 +341,7 @@ pub(crate) fn free_space(facts: &MemberFacts) -> String {
 
 fn disk_space(report: &NodeReport) -> Option<Finding> {
     let facts = report.cluster.as_ref()?;
-    let low = facts.needed_bytes..facts.needed_bytes.saturating_mul(3);
+    let low = facts.needed_bytes..warning_bytes(facts.needed_bytes);
     let action = "free space; see 'KesDiskFillingUp' in repair/alerts.md";
     low.contains(&facts.free_bytes)
         .then(|| Finding::new(Warning, "disk_space", free_space(facts), action))

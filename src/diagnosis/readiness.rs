@@ -160,6 +160,9 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
     let action = match phase {
         _ if must_rejoin(report) => REJOIN,
         Some(Phase::NoQuorum) if waits_for_disk(report) => CHECK_DISK,
+        _ if details.ends_with("waiting for disk space") => {
+            "see 'A full disk' in repair/recovery.md"
+        }
         Some(Phase::Starting | Phase::Stale | Phase::DecryptOnly) if has_hung_disk(report) => {
             REPAIR_DISK
         }

@@ -217,6 +217,13 @@ fn differences_between_members_are_found() {
             facts(node).memory_limits = [("absent".to_owned(), 100)].into();
         });
     }
+    check(&[(Warning, "memory_limit")], |node| {
+        facts(node).needed_memory = Some(11);
+        node.memory = Usage {
+            used: 1,
+            limit: Some(10),
+        };
+    });
     check(&[(Warning, "kv_limit")], |node| {
         facts(node).kv_limit = Some("full".to_owned());
     });

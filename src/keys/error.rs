@@ -47,9 +47,9 @@ pub fn cluster_error_response(error: &ClusterError) -> StatusAndMessage {
             DISK_FULL.0,
             format!("{} (node '{node}')", DISK_FULL.1).into(),
         ),
-        ClusterError::DirectoryLost(_) | ClusterError::DiskHung(_) => {
-            (503, error.to_string().into())
-        }
+        ClusterError::DiskFullForRevocation(_)
+        | ClusterError::DirectoryLost(_)
+        | ClusterError::DiskHung(_) => (503, error.to_string().into()),
         _ => CLUSTER_UNAVAILABLE,
     }
 }

@@ -33,11 +33,11 @@ pub(crate) fn of(config: &Config) -> Resources {
         kind,
         path: path.to_owned(),
         free_bytes_min: mib_min << 20,
-        free_bytes_min_beside_data: mib_min << 20,
+        data_directory: None,
         free_bytes_enough: mib_enough << 20,
     };
 
-    // The audit log stops at 24 MiB.
+    // The audit log reserves 24 MiB at a time.
     let audit = config
         .audit
         .as_ref()
@@ -54,8 +54,7 @@ pub(crate) fn of(config: &Config) -> Resources {
         };
 
         Some(Folder {
-            // On the disk of the data directory, snapshots stop at 256 MiB.
-            free_bytes_min_beside_data: 320 << 20,
+            data_directory: Some(cluster.path.clone()),
             ..folder(FolderFacts::SNAPSHOTS, path, 0, 1024)
         })
     });

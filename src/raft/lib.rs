@@ -13,7 +13,7 @@ mod hung_disk;
 mod levels;
 mod limits;
 mod local_node;
-mod log_purge;
+mod log_compaction;
 mod members;
 mod membership;
 mod peers;

@@ -10,6 +10,10 @@ pub(crate) const KEYSTORE_PROBE_TIMEOUT: Duration = Duration::from_secs(7);
 /// while it waits.
 pub(crate) const DISK_FULL_PAUSE: Duration = Duration::from_millis(20);
 
+/// Maximum number of log entries per message. A follower catches up by at most this many entries
+/// per round trip.
+pub(crate) const APPEND_ENTRIES_MAX: u64 = 512;
+
 /// How long a member may fail to respond to the leader before it is reported as unresponsive.
 pub(crate) const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(3);
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::cluster_error::LocalFailure;
+use keswick_base::disk_budget::{DiskBudget, DiskUse};
 use keswick_state_machine::{PolicyChanges, State, VersionChanges};
 use keswick_storage::{DbError, LogId, StorageHandle, TypeConfig};
 use tokio::sync::watch;
@@ -72,6 +73,16 @@ impl LocalNode {
     /// Returns whether this node's disk is too full to accept changes.
     pub fn is_disk_full(&self) -> bool {
         self.storage.is_nearly_full()
+    }
+
+    /// Returns whether `purpose` may write to this node's disk, by the last measurement.
+    pub fn has_space_for(&self, purpose: DiskUse) -> bool {
+        self.storage.has_space_for(purpose)
+    }
+
+    /// Returns the budget of this node's disk, by the last measurement.
+    pub fn disk_budget(&self) -> DiskBudget {
+        self.storage.disk_budget()
     }
 
     /// Creates a temporary file in the data directory, which is deleted when dropped. Blocks. See

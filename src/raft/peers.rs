@@ -61,6 +61,8 @@ pub(crate) struct NodeDescription {
     pub used_root_keys: Vec<RootKeyId>,
     /// Whether the node's disk is too full to accept changes.
     pub is_disk_full: bool,
+    /// Whether the node has the space for a revocation. False if not reported.
+    pub takes_revocations: bool,
     /// Whether the node can take part in a key migration.
     pub can_migrate: bool,
     /// Index of the last log entry that the node has applied, if reported.

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use keswick_base::disk_budget::DiskUse;
 use keswick_base::phase::Phase;
 use keswick_base::version::VERSION;
 use keswick_crypto::at_rest::RootKeyId;
@@ -39,6 +40,7 @@ impl ControlRpc for RaftHandle {
                 root_keys: self.root_keys().loaded.load().to_vec(),
                 used_root_keys: self.root_keys().used_root_keys(),
                 is_disk_full: self.local().storage.is_nearly_full(),
+                takes_revocations: self.local().storage.has_space_for(DiskUse::Revocation),
                 can_migrate: **self.members().can_migrate.load(),
                 applied: Some(self.local().applied_index()),
                 version: VERSION.to_owned(),
@@ -56,7 +58,7 @@ impl ControlRpc for RaftHandle {
                 process_id: Some(self.members().dialer.process_id),
                 rejects_leader: self.recovery().conflicts_with_leader(),
                 other_copies: self.old_records().other_copies(),
-                memory_limit: **self.members().memory_limit.load(),
+                memory_limit: self.members().reported_memory_limit(),
                 settings: Some(self.local().settings.shared()),
                 backups: **self.members().snapshot_status.load(),
                 site: self.local().settings.site.clone(),

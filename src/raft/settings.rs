@@ -10,12 +10,8 @@ use keswick_storage::Member;
 use openraft::SnapshotPolicy;
 
 use crate::election::campaign::Timing;
-use crate::limits::SNAPSHOT_SEND_TIMEOUT;
+use crate::limits::{APPEND_ENTRIES_MAX, SNAPSHOT_SEND_TIMEOUT};
 use crate::members::settings::MemberSettings;
-
-/// Maximum number of log entries per message. A follower catches up by at most this many entries
-/// per round trip.
-const APPEND_ENTRIES_MAX: u64 = 512;
 
 /// Settings of a node and its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,6 +40,8 @@ pub struct Settings {
     pub stale_reads_max: Duration,
     /// Whether the node still decrypts after `stale_reads_max`, and after a start without a quorum.
     pub decrypts_without_quorum: bool,
+    /// Whether the cluster stops growing at this node's memory limit.
+    pub enforces_memory_limit: bool,
     /// Name of this node's site. Empty if it has none.
     pub site: String,
     /// Value of `cluster.keep_deleted` in hours, which this node reports to the other members.
@@ -149,7 +147,7 @@ impl Settings {
             enable_elect: false,
             max_payload_entries: APPEND_ENTRIES_MAX,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_LOG_ENTRIES),
-            // openraft purges nothing by itself, see `raft::log_purge`.
+            // openraft purges nothing by itself, see `raft::log_compaction`.
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: SNAPSHOT_LOG_ENTRIES,
             install_snapshot_timeout: millis(SNAPSHOT_SEND_TIMEOUT),

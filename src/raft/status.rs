@@ -135,10 +135,7 @@ impl RaftHandle {
             keys: self.local().with_state(|state| state.counts().keys) as u64,
             stores_keys: self.local().with_state(State::key_location) == KeyLocation::InCluster,
             needed_memory_bytes: self.members().needed_memory_bytes(),
-            memory_limit_bytes: self
-                .members()
-                .smallest_memory_limit()
-                .map(|limit| limit.bytes),
+            memory_limit_bytes: self.members().memory_limit_for_warnings(),
             reads_left: self.reads().reads_left(),
             site_lags: Vec::from_iter(site_lags.map(|(site, lag)| (site, lag.seconds))),
             // The caller overrides this value with the actual root key status.

@@ -12,13 +12,13 @@ use tokio::time::Instant;
 use crate::election::campaign::CampaignController;
 use crate::limits::VIEW_INTERVAL;
 use crate::local_node::Raft;
-use crate::log_purge::LogPurger;
+use crate::log_compaction::LogCompactor;
 use crate::requests::query_batcher::QueryBatcher;
 use crate::stats::RaftStats;
 use crate::view::{ClusterView, QuorumContactTracker, Role};
 
 /// Background task that updates the cluster view from openraft's metrics, tracks when this node
-/// last heard from a quorum, and purges the log after snapshots.
+/// last heard from a quorum, and bounds the log.
 pub(crate) async fn follow_metrics(
     raft: Raft,
     elections: CampaignController,
@@ -26,10 +26,10 @@ pub(crate) async fn follow_metrics(
     contact: Arc<QuorumContactTracker>,
     figures: Arc<RaftStats>,
     barriers: QueryBatcher<()>,
+    mut compactor: LogCompactor,
 ) {
     let mut metrics = raft.metrics();
     let mut last_leader = None;
-    let mut purger = LogPurger::default();
     // Remember when the metrics arrived. Their durations are relative to that time, and openraft
     // sends no updates while it waits for the disk.
     let mut logged_at = Instant::now();
@@ -44,7 +44,7 @@ pub(crate) async fn follow_metrics(
                 metrics.snapshot,
             )
         };
-        purger.purge_before(&raft, snapshot).await;
+        compactor.update(&raft, snapshot).await;
 
         if is_current_leader {
             match acknowledged {

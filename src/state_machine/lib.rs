@@ -31,6 +31,7 @@ mod record;
 mod record_map;
 mod sites;
 mod state;
+mod stored_size;
 #[cfg(test)]
 mod test_samples;
 mod unconfirmed;
@@ -62,4 +63,5 @@ pub use record::{
 };
 pub use sites::{SiteChange, Sites};
 pub use state::{Change, RecordCounts, State};
+pub use stored_size::StoredSize;
 pub use unconfirmed::UnconfirmedState;

@@ -6,6 +6,8 @@
 use crate::PendingKeyChange;
 use crate::command::{Op, RequestId};
 use crate::keys::merge::MergedKey;
+use crate::keys::settings::SettingChange;
+use crate::keys::versions::VersionChange;
 #[cfg(debug_assertions)]
 use crate::level::TEST_ONLY_LEVEL;
 use crate::level::{
@@ -38,6 +40,25 @@ impl Op {
         matches!(
             self.key_effect(),
             KeyEffect::Create | KeyEffect::Claim { creates: true, .. }
+        )
+    }
+
+    /// Returns whether this operation only takes access away, and is small. It may use the space
+    /// that a nearly full disk denies to other changes.
+    pub fn is_revocation(&self) -> bool {
+        matches!(
+            self,
+            Self::DeletePolicy { .. }
+                | Self::DeleteIdentity { .. }
+                | Self::RemoveAdmin { .. }
+                | Self::ChangeSetting {
+                    change: SettingChange::Disable,
+                    ..
+                }
+                | Self::ChangeVersion {
+                    change: VersionChange::Disable,
+                    ..
+                }
         )
     }
 

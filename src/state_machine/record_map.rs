@@ -4,8 +4,13 @@ use std::ops::Deref;
 
 use rpds::RedBlackTreeMapSync;
 
+use crate::stored_size::StoredSize;
+
 /// Size of a node of the tree, and of the reference count of its entry.
 const NODE_BYTES: usize = 56;
+
+/// Size of the fixed fields of a usual record when it is encoded.
+const ENCODED_FIELDS_BYTES: usize = 16;
 
 /// A value that can estimate its own allocations.
 pub(crate) trait HeapSize {
@@ -82,6 +87,16 @@ impl<T: HeapSize> Map<T> {
     /// Returns the estimated memory of all records.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.memory_bytes
+    }
+
+    /// Estimates the encoded size of all records from the memory of their names and values.
+    pub(crate) fn stored_size(&self) -> StoredSize {
+        let records = self.records.size();
+        let of_names_and_values = self.memory_bytes - records * entry_bytes::<T>(0);
+        StoredSize {
+            records: records as u64,
+            bytes: (of_names_and_values + records * ENCODED_FIELDS_BYTES) as u64,
+        }
     }
 
     fn memory_bytes_of(&self, name: &str) -> usize {

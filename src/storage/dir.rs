@@ -41,8 +41,8 @@ const LOCK: &str = "LOCK";
 pub(crate) const VERSION: &str = "VERSION";
 pub(crate) const IDENTITY: &str = "node.json";
 pub(crate) const WITNESS: &str = "witness";
-pub(crate) const DATABASE: &str = "db";
-pub(crate) const SNAPSHOTS: &str = "snapshots";
+pub(crate) const DATABASE: &str = keswick_base::disk_budget::DATABASE_DIR;
+pub(crate) const SNAPSHOTS: &str = keswick_base::disk_budget::RAFT_SNAPSHOTS_DIR;
 pub(crate) const QUARANTINE: &str = "quarantine";
 /// Name of a scratch file until it is unlinked. Directory checks ignore files with the `.tmp`
 /// suffix.

@@ -36,6 +36,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::disk_budget::{self, DiskBudget, DiskUse};
 use keswick_base::os::system;
 use keswick_base::tasks::published::Published;
 use keswick_state_machine::{MinimumRelease, State};
@@ -53,7 +54,9 @@ pub use executor::{BlockingJobs, DiskExecutor, DiskOperation, JobKind};
 pub use hooks::{DiskFile, DiskHooks, NoopDiskHooks, Step};
 pub use log::history::{Contradiction, EntryFingerprint, LogHistory};
 pub use log::leaders::LeaderHistory;
+pub use log::sizes::LogSizes;
 pub use log::store::{LogReader, LogStore};
+pub use log::table::next_index;
 pub use log::traced::TracedProposals;
 pub use log::write_delay::WriteDelay;
 pub use raft_snapshot::file::RaftSnapshotFile;
@@ -66,11 +69,13 @@ pub use repair::working_copy::DataDirCopy;
 pub use state::applied::AppliedState;
 use state::store::AppliedWatch;
 pub use state::store::StateStore;
+pub use state::table::largest_copy_bytes;
+use state::table::{may_copy_state, new_database_bytes};
 use state::writer::StateWriter;
 pub use stats::DiskStats;
 pub use types::{
     Entry, LogId, Member, NodeId, Snapshot, SnapshotMeta, StorageError, StoredMembership,
-    TypeConfig, Vote,
+    TypeConfig, Vote, proposals_of,
 };
 
 /// The components through which the storage reaches the disk.
@@ -338,26 +343,51 @@ impl StorageHandle {
         self.disk.failure()
     }
 
-    /// Returns whether the disk is so full that optional writes must be rejected. The threshold is
-    /// [`DISK_FREE_BYTES_MIN`] plus space for a second copy of the database. Uses the last result
-    /// of [`Self::measure_free_space`]. A [lost data directory](Self::is_directory_lost) counts as
-    /// a full disk.
-    ///
-    /// [`DISK_FREE_BYTES_MIN`]: keswick_base::limits::DISK_FREE_BYTES_MIN
+    /// Returns whether the disk is so full that changes must be rejected, except for revocations.
+    /// Uses the last result of [`Self::measure_free_space`]. A [lost data
+    /// directory](Self::is_directory_lost) counts as a full disk.
     pub fn is_nearly_full(&self) -> bool {
         self.disk.space().is_nearly_full()
     }
 
-    /// Returns whether a nearly full disk can still take some log entries: it has its data
-    /// directory, and more than [`DISK_FREE_BYTES_FLOOR`]. Measures the space again, because many
-    /// entries can arrive between two regular measurements.
-    ///
-    /// [`DISK_FREE_BYTES_FLOOR`]: keswick_base::limits::DISK_FREE_BYTES_FLOOR
-    pub async fn has_reserve(&self) -> bool {
+    /// Returns whether `purpose` may write to the disk, by the last result of
+    /// [`Self::measure_free_space`].
+    pub fn has_space_for(&self, purpose: DiskUse) -> bool {
+        self.disk.space().allows(purpose, 0)
+    }
+
+    /// Measures the free space again, and returns whether `purpose` may write `bytes`. Many entries
+    /// can arrive between two regular measurements.
+    pub async fn measure_space_for(&self, purpose: DiskUse, bytes: u64) -> bool {
         let storage = self.clone();
         let measure = move || storage.measure_free_space();
         let measured = self.blocking().run("check free disk space", measure).await;
-        measured.is_ok() && !self.is_directory_lost() && !self.disk.space().reaches_floor(0)
+        measured.is_ok() && self.disk.space().allows(purpose, bytes)
+    }
+
+    /// Returns whether a nearly full disk can store and apply `entries`, which reads depend on or
+    /// which end with a revocation.
+    pub async fn has_reserve_for(&self, entries: &[Entry]) -> bool {
+        let state = self.applied.load().state.clone();
+        let needs_copy = entries.iter().any(|entry| may_copy_state(&state, entry));
+        let bytes = if needs_copy {
+            new_database_bytes(&state)
+        } else {
+            0
+        };
+        self.measure_space_for(DiskUse::Reads, bytes).await
+    }
+
+    /// Returns the budget of the disk, by the last result of [`Self::measure_free_space`].
+    pub fn disk_budget(&self) -> DiskBudget {
+        self.disk.space().last_measurement().budget
+    }
+
+    /// Returns the size of the database by the last measurement, and the estimated size of a new
+    /// one with the same state.
+    pub fn database_sizes(&self) -> (u64, u64) {
+        let current = self.disk_budget().database_bytes;
+        (current, new_database_bytes(&self.applied.load().state))
     }
 
     /// Returns whether the data directory was missing at the last fsync or the last
@@ -403,14 +433,16 @@ impl StorageHandle {
     pub fn metrics(&self) -> StorageStats {
         let seen = self.disk.space().last_measurement();
         let counted = self.disk.figures();
+        let needed_bytes = seen.budget.reserve_for(DiskUse::Change);
         StorageStats {
             fsyncs: counted.sync_times().view(),
             snapshots: counted.snapshot_times().view(),
             snapshot_written: seen.snapshot_written,
             snapshot_bytes: seen.snapshot_bytes,
-            database_bytes: seen.database_bytes,
+            database_bytes: seen.budget.database_bytes,
             free_bytes: seen.free_bytes,
-            needed_bytes: seen.needed_bytes(),
+            needed_bytes,
+            low_bytes: disk_budget::warning_bytes(needed_bytes),
             slow_fsyncs: counted.slow_syncs(),
             pending_write_age: self.pending_write_age(),
             is_nearly_full: self.is_nearly_full(),
@@ -472,7 +504,7 @@ impl StorageHandle {
             let space = system::disk_space(db.dir().path()).map_err(DbError::io(action))?;
 
             Ok(DiskStats {
-                database_bytes: db.bytes().map_err(DbError::io(action))?,
+                budget: DiskBudget::of(db.dir().path()),
                 snapshot_bytes: self.images.bytes(),
                 snapshot_written: self.images.newest_write_time(),
                 free_bytes: self.disk.free_bytes(space.free_bytes),

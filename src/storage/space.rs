@@ -1,13 +1,12 @@
 //! Tracks whether the disk is nearly full, and whether the data directory still exists.
 //!
-//! A write that runs out of space stops the node, so optional writes are rejected early. The
-//! remaining space is for writes that can't be rejected: votes, membership changes, entries that
-//! precede a new leader's first entry, and a Raft snapshot with a second copy of the state.
+//! A write that runs out of space stops the node, so writes are rejected early.
+//! `keswick_base::disk_budget` decides when.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use keswick_base::limits::DISK_FREE_BYTES_FLOOR;
+use keswick_base::disk_budget::DiskUse;
 use keswick_base::tasks::published::Published;
 
 use crate::db::DurableDb;
@@ -39,11 +38,9 @@ impl DiskSpace {
         self.is_nearly_full.load(Ordering::Relaxed) || self.is_directory_lost()
     }
 
-    /// Returns whether writing `bytes` would leave less than [`DISK_FREE_BYTES_FLOOR`] on a nearly
-    /// full disk.
-    pub(crate) fn reaches_floor(&self, bytes: u64) -> bool {
-        let needed = DISK_FREE_BYTES_FLOOR.saturating_add(bytes);
-        self.is_nearly_full.load(Ordering::Relaxed) && self.last_measurement().free_bytes < needed
+    /// Returns whether `purpose` may write `bytes`, by the last measurement.
+    pub(crate) fn allows(&self, purpose: DiskUse, bytes: u64) -> bool {
+        !self.is_directory_lost() && self.last_measurement().allows(purpose, bytes)
     }
 
     pub(crate) fn is_directory_lost(&self) -> bool {
@@ -81,7 +78,7 @@ impl DiskSpace {
         self.seen.publish(figures);
 
         let free_bytes = figures.free_bytes;
-        let needed = figures.needed_bytes();
+        let needed = figures.budget.reserve_for(DiskUse::Change);
         let is_nearly_full = free_bytes < needed;
 
         let was_nearly_full = self.is_nearly_full.swap(is_nearly_full, Ordering::Relaxed);
@@ -102,7 +99,7 @@ impl DiskSpace {
 
 #[cfg(test)]
 mod tests {
-    use keswick_base::limits::DISK_FREE_BYTES_MIN;
+    use keswick_base::disk_budget::DiskBudget;
 
     use super::*;
 
@@ -110,18 +107,23 @@ mod tests {
     fn a_disk_is_nearly_full_until_a_second_copy_of_the_database_fits() {
         let space = DiskSpace::new();
         assert!(!space.is_nearly_full());
+
+        let least = DiskBudget::default().reserve_for(DiskUse::Change);
         for (free, database, is_nearly_full) in [
-            (DISK_FREE_BYTES_MIN, 0, false),
-            (DISK_FREE_BYTES_MIN - 1, 0, true),
-            (DISK_FREE_BYTES_MIN, 1, true),
-            (DISK_FREE_BYTES_MIN + 1, 1, false),
+            (least, 0, false),
+            (least - 1, 0, true),
+            (least, 1, true),
+            (least + 1, 1, false),
             (u64::MAX - 1, u64::MAX, true),
         ] {
             space.record_measurement(
                 Path::new("data"),
                 DiskStats {
                     free_bytes: free,
-                    database_bytes: database,
+                    budget: DiskBudget {
+                        database_bytes: database,
+                        ..DiskBudget::default()
+                    },
                     ..DiskStats::default()
                 },
             );

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use keswick_base::limits::{DISK_FREE_BYTES_MIN, RECENT_PERIOD, SLOW_FSYNC};
+use keswick_base::disk_budget::{DiskBudget, DiskUse};
+use keswick_base::limits::{RECENT_PERIOD, SLOW_FSYNC};
 use keswick_base::tasks::published::Published;
 use keswick_telemetry::metrics::histogram::{Histogram, LATENCY};
 use tokio::time::Instant;
@@ -36,8 +37,8 @@ pub struct DiskStats {
     pub sync_time_last: Duration,
     /// Duration of the slowest fsync.
     pub sync_time_max: Duration,
-    /// Total size of the database files.
-    pub database_bytes: u64,
+    /// Sizes of the files on which the required free space depends.
+    pub budget: DiskBudget,
     /// Total size of the Raft snapshots.
     pub snapshot_bytes: u64,
     /// Unix time at which the newest Raft snapshot was written, or `None` if there is none.
@@ -47,9 +48,9 @@ pub struct DiskStats {
 }
 
 impl DiskStats {
-    /// Returns the free space below which optional writes are rejected.
-    pub(crate) fn needed_bytes(&self) -> u64 {
-        DISK_FREE_BYTES_MIN.saturating_add(self.database_bytes)
+    /// Returns whether `purpose` may write `bytes`.
+    pub(crate) fn allows(&self, purpose: DiskUse, bytes: u64) -> bool {
+        self.budget.allows(purpose, bytes, self.free_bytes)
     }
 }
 

@@ -54,3 +54,11 @@ pub type Snapshot = openraft::Snapshot<TypeConfig>;
 
 /// A storage error, which stops Raft.
 pub type StorageError = openraft::StorageError<NodeId>;
+
+/// Returns the proposals in `entry`. A command of a newer release counts as empty.
+pub fn proposals_of(entry: &Entry) -> &[keswick_state_machine::Proposal] {
+    match &entry.payload {
+        openraft::EntryPayload::Normal(LoggedCommand::Known(command)) => &command.proposals,
+        _ => &[],
+    }
+}

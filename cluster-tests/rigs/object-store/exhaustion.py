@@ -67,16 +67,33 @@ def leave_free(machine: Machine, mebibytes: int) -> None:
     shell(f"truncate --size {size} {filler}; fallocate --length {size} {filler}")
 
 
+def fill_during_changes(leader: Machine, followers: list[Machine], mebibytes: int) -> None:
+    """Leaves `leader` with an entry that waits for space. It appends one only until it has learned that the disks are full."""
+    credentials = "--cert app-access/client.crt --key app-access/client.key"
+
+    def last_change_waits() -> bool:
+        for machine in followers:
+            leave_free(machine, 150)
+        wait_for("a change", lambda: succeeds(f"kes key create --server {leader.url} works-{time.time_ns()}"))
+
+        for machine in followers:
+            leave_free(machine, mebibytes)
+        create = f"curl -sk -m 3 -o response -w '%{{http_code}}' {credentials} -X POST {leader.url}/v1/key/create"
+        while (status := attempt(f"{create}/waits-{time.time_ns()}").stdout) == "200":
+            pass
+        return status == "000"
+
+    wait_for("an entry that waits for space", last_change_waits)
+
+
 def fill_one_after_another(cluster: Cluster, last: Machine, mebibytes: int) -> None:
     """Leaves `last` as the leader, with a log entry that the other nodes have no space for."""
     for machine in cluster.machines:
         leave_free(machine, 150)
     cluster.make_leader(last)
 
-    for machine in cluster.others(last):
-        leave_free(machine, mebibytes)
+    fill_during_changes(last, cluster.others(last), mebibytes)
     wait_for("two full disks", lambda: sum(finding["code"] == "disk_full" for finding in findings()) == 2)
-    assert not succeeds(f"timeout 2 kes key create --server {last.url} waits-{time.time_ns()}")
 
     leave_free(last, mebibytes)
     wait_for("three full disks", lambda: sum(finding["code"] == "disk_full" for finding in findings()) == 3)
@@ -112,6 +129,7 @@ def full_disks() -> None:
         Sidecar()
         store = Store()
         store.check()
+        shell("kes access grant app --preset admin")
         check_full_disks(cluster, store)
     finally:
         attempt("umount --lazy disk-of-*")
@@ -131,7 +149,7 @@ def check_full_disks(cluster: Cluster, store: Store) -> None:
         print(f"MinIO reads after a failure of the {'power' if power else 'network'}; the leader is {status()['leader']}")
 
     # Below the floor, the reads stop, and both commands say why.
-    fill_one_after_another(cluster, leader, 10)
+    fill_one_after_another(cluster, leader, 6)
     interrupt(cluster, follower, power=True)
     wait_for("the reason", lambda: "free disk space on node1, node2, node3" in attempt("kes cluster status").stdout)
     print(shell("kes cluster status"))

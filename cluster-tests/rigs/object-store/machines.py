@@ -56,8 +56,9 @@ class Service(Process):
 
 
 class Machine:
-    def __init__(self, number: int, domain: str = "", memory: MemoryGroup | None = None) -> None:
+    def __init__(self, number: int, domain: str = "", memory: MemoryGroup | None = None, program: str = "kes") -> None:
         self.memory = memory
+        self.program = program
         self.name = f"node{number}"
         self.address = f"10.77.0.{number}"
         self.mac = f"02:00:00:00:00:0{number}"
@@ -86,7 +87,7 @@ class Machine:
             {self.inside} sh -ec 'ip link set lo up; ip address add {self.address}/24 dev eth0; ip link set eth0 up'""")
 
     def start(self, config: str = "config.yml") -> None:
-        command = f"{self.inside} kes server --config kes-cluster/{self.name}/{config}"
+        command = f"{self.inside} {self.program} server --config kes-cluster/{self.name}/{config}"
         self.node.run(self.memory.script(command) if self.memory else f"exec {command}")
 
     def restart(self, config: str = "config.yml") -> None:

@@ -29,7 +29,7 @@ SECRET = json.dumps({"data": {"v": "x" * 15_000}}).encode()
 KEYS_MIN = 600_000
 PEAK_PER_REST_MAX = 1.5
 # More log entries than a leader keeps for a follower.
-MISSED_ENTRIES = 6500
+MISSED_ENTRIES = 1100
 SECONDS_MAX = 1800
 
 
@@ -120,7 +120,7 @@ class LimitedCluster:
         follower.node.stop()
 
         changes = (Call("POST", f"/v1/key/{verb}/edited") for verb in itertools.cycle(["disable", "enable"]))
-        needed = raft_snapshot_index(leader) + 2 * MISSED_ENTRIES
+        needed = int(json.loads(shell(f"kes cluster status --json --server {leader.url}"))["applied"]) + MISSED_ENTRIES
         flood = Flood([leader.address], "app-access/client", changes, connections=8, streams=1)
         wait_for("a shorter log", lambda: raft_snapshot_index(leader) > needed, SECONDS_MAX)
         flood.stop()
@@ -206,6 +206,31 @@ def peaks(nodes: LimitedCluster, calls: Iterator[Call], count: int) -> None:
     rest = min(memory_of(machine)[0] for machine in nodes.machines)
     print(f"at rest: {rest} MiB")
     assert max(measure_events(nodes)) <= PEAK_PER_REST_MAX * rest
+
+
+def prediction(nodes: LimitedCluster, calls: Iterator[Call], counts: list[int], has_keys: bool) -> None:
+    """Lets the state grow to each of `counts`, and compares the predicted memory with the peaks."""
+    wrong = []
+    for before, count in itertools.pairwise([0, *counts]):
+        shell("kes key create purged")
+        nodes.send(itertools.islice(calls, count - before), streams=30)
+        nodes.kill_all()
+        nodes.send(Call("POST", f"/v1/key/generate/{scattered_name(number)}", body=b"{}") for number in range(count * has_keys))
+        # A node that stops records the uses of its keys.
+        for machine in nodes.machines:
+            machine.restart()
+            nodes.until_ready()
+
+        peaks = [measure(nodes, "start", nodes.kill_all), measure(nodes, "rewriting", nodes.rewrite_databases)]
+        follower = nodes.leave_follower_behind()
+        measure(nodes, "Raft snapshot", lambda: nodes.catch_up(follower))  # noqa: B023
+        peak = max(*peaks, memory_of(follower)[1])
+
+        metrics = shell(f"curl -fsSk --cert app-access/client.crt --key app-access/client.key {follower.url}/v1/metrics")
+        predicted = int(float(re.findall(r"^kes_cluster_memory_needed_bytes (\S+)", metrics, re.MULTILINE)[0])) >> 20
+        print(f"{count}: the highest peak is {peak} MiB, and the prediction {predicted} MiB", flush=True)
+        wrong += [count] * (not peak <= predicted <= 1.5 * peak + 32)
+    assert not wrong, wrong
 
 
 def full(nodes: LimitedCluster) -> None:
@@ -307,6 +332,8 @@ def limited_cluster(mebibytes: int) -> Iterator[LimitedCluster]:
 EVENTS: dict[str, tuple[int, Callable[[LimitedCluster], None]]] = {
     "peaks-keys": (4096, lambda nodes: peaks(nodes, nodes.creates(0), 200_000)),
     "peaks-secrets": (4096, lambda nodes: peaks(nodes, nodes.secrets(0), 17_000)),
+    "prediction-keys": (4096, lambda nodes: prediction(nodes, nodes.creates(0), [100, 3000, 12_500, 40_000, 100_000, 200_000], True)),
+    "prediction-secrets": (4096, lambda nodes: prediction(nodes, nodes.secrets(0), [100, 500, 1500, 5000], False)),
     "full": (1024, full),
     "creates": (384, lambda nodes: loop(nodes, "creates")),
     "rotations": (384, lambda nodes: loop(nodes, "rotations")),

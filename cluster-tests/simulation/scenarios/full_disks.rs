@@ -1,6 +1,6 @@
 //! A scenario in which the disks fill up one after another, and the cluster must keep serving reads.
 
-use keswick_base::limits::{DISK_FREE_BYTES_FLOOR, DISK_FREE_BYTES_MIN};
+use keswick_base::disk_budget::{DiskBudget, DiskUse};
 use keswick_keystore::KeyStore as _;
 
 use super::STEP_LIMIT;
@@ -54,8 +54,10 @@ pub(super) fn play(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
 fn fill(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
     trace::event(format_args!("the disk of node{node} fills up"));
     let server = cluster.nodes[node].server();
-    let database = server.map_or(0, |server| server.storage.metrics().database_bytes);
-    let free = DISK_FREE_BYTES_MIN + database + rng.within(0..200_000);
+    let budget = server
+        .map(|server| server.storage.disk_budget())
+        .unwrap_or_default();
+    let free = budget.reserve_for(DiskUse::Change) + rng.within(0..200_000);
     disk::with(node, |disk| disk.faults.free_bytes = Some(free));
 
     // Without a majority that has space, nothing is written any more.
@@ -63,7 +65,8 @@ fn fill(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
         let server = cluster.nodes[node].server();
         server.is_some_and(|server| server.storage.is_nearly_full())
     });
-    let free = rng.within(DISK_FREE_BYTES_FLOOR + (8 << 20)..DISK_FREE_BYTES_MIN);
+    let reserve = |purpose| DiskBudget::default().reserve_for(purpose);
+    let free = rng.within(reserve(DiskUse::Reads) + (8 << 20)..reserve(DiskUse::Change));
     disk::with(node, |disk| disk.faults.free_bytes = Some(free));
     cluster.run_for(SECOND);
 }

@@ -517,7 +517,11 @@ mod tests {
     /// the returned file to end the simulated shortage.
     fn oversized_neighbor() -> (TempDir, File) {
         let directory = tempfile::tempdir().expect("a directory");
-        let huge = File::create(directory.path().join("huge")).expect("created");
+        let database = directory
+            .path()
+            .join(keswick_base::disk_budget::DATABASE_DIR);
+        std::fs::create_dir(&database).expect("created");
+        let huge = File::create(database.join("huge")).expect("created");
         huge.set_len(1 << 43).expect("sparse");
         (directory, huge)
     }

@@ -179,7 +179,7 @@ impl RestoreCoordinator {
             .upload
             .lock()
             .await
-            .replace(Upload::new(id, file))
+            .replace(Upload::new(id, file, self.raft.local().disk_budget()))
             .is_some()
         {
             tracing::info!("snapshot upload superseded by a newer one");

@@ -13,6 +13,7 @@ mod directory;
 mod operations;
 mod predecessor;
 mod retention;
+mod shortage;
 mod storage;
 
 use std::cmp::Reverse;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
+use keswick_base::disk_budget::DiskUse;
 use keswick_base::limits::HUNG_DISK_TIME;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::{ClusterId, RootKeyId};
@@ -106,6 +108,11 @@ pub trait SnapshotNode {
     /// Returns a state with every acknowledged change, or `None` if the node can't get one now.
     fn confirmed_state(&self) -> impl Future<Output = Option<State>>;
 
+    /// Returns whether the disk of the data directory lacks the space that snapshots must leave.
+    fn is_short_of_space(&self) -> bool {
+        false
+    }
+
     /// Sets what the node reports to the other members.
     fn announce(&self, status: Option<SnapshotStatus>);
 
@@ -135,6 +142,10 @@ impl SnapshotNode for RaftHandle {
     async fn confirmed_state(&self) -> Option<State> {
         self.reads().read_barrier().await.ok()?;
         Some(self.local().state()).filter(|state| state.restore_in_progress().is_none())
+    }
+
+    fn is_short_of_space(&self) -> bool {
+        !self.local().has_space_for(DiskUse::ScheduledSnapshot)
     }
 
     fn announce(&self, status: Option<SnapshotStatus>) {
@@ -188,6 +199,8 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     write_duration: Duration,
     /// Result of the last search for a predecessor, or `None` if a search is due.
     predecessor: Option<PredecessorSearch>,
+    /// When the removal of older files has last failed to free enough space.
+    shortage_seen_at: Option<Instant>,
     operations: FileOperations,
 }
 
@@ -223,6 +236,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             clock_correction: 0,
             write_duration: Duration::ZERO,
             predecessor: None,
+            shortage_seen_at: None,
             operations: FileOperations::default(),
         }
     }
@@ -308,6 +322,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         };
         self.operations.set_place(snapshots.storage.to_string());
 
+        self.free_space(&snapshots).await;
         let others = self.refresh(schedule, &snapshots).await;
         if self.update_clock_correction(&others) || self.is_pausing(schedule) {
             return;
@@ -348,6 +363,30 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         self.listing = None;
         self.refresh(schedule, &snapshots).await;
+    }
+
+    /// Removes older files if they take the space that the node needs. Pauses after an attempt that
+    /// was not enough, because each one reads the remaining files.
+    async fn free_space(&mut self, snapshots: &ClusterSnapshots) {
+        if !self.node.is_short_of_space() {
+            self.shortage_seen_at = None;
+            return;
+        }
+        let is_pausing = self
+            .shortage_seen_at
+            .is_some_and(|at| at.elapsed() < RETRY_PAUSE_MAX);
+        if is_pausing || self.is_unreadable {
+            return;
+        }
+
+        let snapshots = snapshots.clone();
+        let seals = Arc::clone(&self.seals);
+        let state = self.node.local_state();
+        let now = self.node.now() + self.clock_correction;
+        let has_space = self.run_file_operation(FILE_OPERATION_TIMEOUT, move || {
+            Ok(snapshots.make_space(0, &mut snapshots.list()?, &state, &seals, now))
+        });
+        self.shortage_seen_at = (has_space.await != Some(true)).then(Instant::now);
     }
 
     /// Adds a file with `state` to the `snapshots`, or records the failure.

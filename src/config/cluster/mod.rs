@@ -52,6 +52,8 @@ pub struct ClusterConfig {
     pub stale_reads: Duration,
     /// Whether the node still decrypts after `stale_reads`, and after a start without a quorum.
     pub decrypts_without_quorum: bool,
+    /// Whether the cluster stops growing at the node's memory limit. Otherwise the node only warns.
+    pub enforces_memory_limit: bool,
     /// Name of the node's site. Empty if it has none.
     pub site: String,
     /// ID of the existing cluster, or `None` if a new cluster may be founded.

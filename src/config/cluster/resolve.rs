@@ -101,6 +101,7 @@ impl RawClusterConfig {
                 self.stale_reads.unwrap_or(STALE_READS_DEFAULT),
             )?,
             decrypts_without_quorum: resolve_without_quorum(&self.without_quorum)?,
+            enforces_memory_limit: resolve_low_memory(&self.low_memory)?,
             site: resolve_site(self.site, &self.id)?,
             id: resolve_id(&self.id)?,
             migrate: self.migrate,
@@ -144,6 +145,19 @@ fn resolve_without_quorum(mode: &str) -> Result<bool, ConfigError> {
             "cluster.without_quorum",
             mode,
             "is neither 'off' nor 'decrypt'",
+        )),
+    }
+}
+
+/// Returns whether the cluster stops growing at a node's memory limit.
+fn resolve_low_memory(mode: &str) -> Result<bool, ConfigError> {
+    match mode {
+        "" | "refuse" => Ok(true),
+        "warn" => Ok(false),
+        _ => Err(invalid_value(
+            "cluster.low_memory",
+            mode,
+            "is neither 'refuse' nor 'warn'",
         )),
     }
 }

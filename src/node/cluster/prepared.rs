@@ -204,6 +204,7 @@ fn settings(cluster: &ClusterConfig) -> Settings {
         former_directory: None,
         stale_reads_max: cluster.stale_reads,
         decrypts_without_quorum: cluster.decrypts_without_quorum,
+        enforces_memory_limit: cluster.enforces_memory_limit,
         site: cluster.site.clone(),
         keep_deleted_hours: cluster.keep_deleted_hours,
         rotate_every_hours: cluster.rotate_every_hours,

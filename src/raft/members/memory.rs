@@ -19,9 +19,20 @@ pub struct MemoryLimit {
 }
 
 impl Members {
-    /// Sets the memory limit that this node reports to the other members.
+    /// Sets the memory that this node may use.
     pub fn set_memory_limit(&self, bytes: Option<u64>) {
         self.memory_limit.publish(bytes);
+    }
+
+    /// Returns the memory limit that this node reports, or `None` if it has none or only warns.
+    pub(crate) fn reported_memory_limit(&self) -> Option<u64> {
+        (**self.memory_limit.load()).filter(|_| self.local.settings.enforces_memory_limit)
+    }
+
+    /// Returns the smallest limit that this node warns of, which includes its own.
+    pub(crate) fn memory_limit_for_warnings(&self) -> Option<u64> {
+        let reported = self.smallest_memory_limit().map(|limit| limit.bytes);
+        reported.into_iter().chain(**self.memory_limit.load()).min()
     }
 
     /// Returns the memory limits that the members have reported, by their names. The last report of
@@ -48,7 +59,7 @@ impl Members {
     ) -> impl Iterator<Item = (u64, &'a String)> {
         view.members.iter().filter_map(|member| {
             let bytes = match member.id == view.node_id {
-                true => **self.memory_limit.load(),
+                true => self.reported_memory_limit(),
                 false => self.last_reports.of(member.id)?.memory_limit,
             };
             Some((bytes?, &member.member.name))

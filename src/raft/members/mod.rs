@@ -1,5 +1,6 @@
 //! What this node knows about the other members, and how it asks them.
 
+mod disk_space;
 pub(crate) mod keystore_probe;
 pub(crate) mod memory;
 pub(crate) mod probes;

@@ -208,25 +208,12 @@ impl MemberRecorder {
         }
     }
 
-    /// Returns whether the last reports show that a majority can store an entry. An entry that
-    /// waits for space would block membership changes.
-    fn has_quorum_with_space(&self) -> bool {
-        let view = self.local.view();
-        let is_full = |id| {
-            self.members
-                .last_reports
-                .of(id)
-                .is_some_and(|report| report.is_disk_full)
-        };
-        2 * view.voters().filter(|voter| is_full(voter.id)).count() < view.voters().count()
-    }
-
     /// Appends `ops` to this leader's log. They are never forwarded or retried, because they may be
     /// outdated by then.
     async fn write(&self, ops: Vec<Op>) {
         if !ops.is_empty()
             && self.local.with_state(State::level) >= MEMBER_RECORDS_LEVEL
-            && self.has_quorum_with_space()
+            && self.members.has_quorum_with_space()
             && let Ok(proposals) = new_proposals(ops)
             && let Err(error) = self
                 .writes

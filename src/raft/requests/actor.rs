@@ -7,6 +7,9 @@
 //! Clients that have just received a response often send their next proposal immediately, so the
 //! next entry waits briefly for them. Otherwise the clients would split into two groups and cause
 //! twice as many entries.
+//!
+//! Revocations have their own queue and their own entries. Nearly full disks store them, so they
+//! must not wait behind an entry that waits for space.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,19 +27,19 @@ use keswick_state_machine::{Command, Outcome, Proposal, Reply};
 use keswick_storage::{Member, NodeId, TypeConfig};
 use keswick_telemetry::traces::context_of;
 use openraft::error::{ClientWriteError, RaftError};
-use tokio::sync::{Mutex, MutexGuard, oneshot};
+use tokio::sync::{RwLock, RwLockWriteGuard, oneshot};
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
 use crate::election::leadership_loss::until_leadership_lost;
 use crate::error::{ClusterError, ProposeError};
 use crate::peers::PeerFuture;
-use crate::requests::messages::{CommittedBatch, Propose, Stop};
+use crate::requests::messages::{CommittedBatch, Propose, Stop, are_revocations};
 use crate::stats::RaftStats;
 
-/// Maximum number of log entries in flight. With one, all proposals that arrive in the meantime
-/// form the next entry.
-const ENTRIES_IN_FLIGHT_MAX: usize = 1;
+/// Maximum size of the stored key versions that the proposals in one entry move or delete. A single
+/// proposal may exceed it. Nodes store an entry that changes many megabytes by copying their state.
+const MOVED_BYTES_MAX: usize = 1 << 20;
 
 /// How long to wait for another proposal before sending a batch. This equals the timer resolution.
 const GATHER_PAUSE: Duration = Duration::from_millis(1);
@@ -45,7 +48,7 @@ const GATHER_PAUSE: Duration = Duration::from_millis(1);
 /// commit.
 const GATHER_AFTER: Duration = Duration::from_millis(3);
 
-/// Maximum number of proposals queued for a log entry.
+/// Maximum number of proposals in one queue.
 const PROPOSALS_WAITING_MAX: usize = 8 << 10;
 
 type Raft = openraft::Raft<TypeConfig>;
@@ -63,27 +66,30 @@ pub(crate) struct Proposer {
     log_turn: LogTurn,
 }
 
-/// Locked while this node writes an entry as the leader, and while such writes are paused.
-type LogTurn = Arc<Mutex<()>>;
+/// Shared while this node writes an entry as the leader, and exclusive while such writes are paused.
+type LogTurn = Arc<RwLock<()>>;
 
 impl Proposer {
-    /// Waits until the entry in flight is committed. Further entries wait until the guard is
+    /// Waits until the entries in flight are committed. Further entries wait until the guard is
     /// dropped.
-    pub(crate) async fn pause(&self) -> MutexGuard<'_, ()> {
-        self.log_turn.lock().await
+    pub(crate) async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        self.log_turn.write().await
     }
 
     /// Queues `proposals`, to be forwarded to `leader` if another node is the leader. Once in
-    /// flight, proposals are written even if the caller stops waiting.
+    /// flight, proposals are written even if the caller stops waiting. `moved_bytes` is the size of
+    /// the stored key versions that they move or delete.
     pub(crate) fn propose(
         &self,
         proposals: Vec<Proposal>,
+        moved_bytes: usize,
         leader: Option<(NodeId, Member)>,
         timeout: Duration,
     ) -> Result<oneshot::Receiver<Result<CommittedBatch, ProposeError>>, ClusterError> {
         let (reply, replied) = oneshot::channel();
         let propose = Propose {
             proposals,
+            moved_bytes,
             leader,
             until: Instant::now() + timeout,
             span: Span::current(),
@@ -117,16 +123,67 @@ struct BatchDelay {
     timer: SpawnHandle,
 }
 
-/// Actor that owns this node's proposal queue.
+/// Selects one of the actor's queues.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum QueueKind {
+    Changes,
+    Revocations,
+}
+
+/// Requests that wait for a log entry. One entry is in flight at a time, so all proposals that
+/// arrive in the meantime form the next one.
+#[derive(Default)]
+struct Queue {
+    waiting: VecDeque<Propose>,
+    /// Total number of proposals in `waiting`.
+    proposals: usize,
+    has_entry_in_flight: bool,
+}
+
+impl Queue {
+    fn is_idle(&self) -> bool {
+        !self.has_entry_in_flight && self.waiting.is_empty()
+    }
+
+    fn pop(&mut self) -> Option<Propose> {
+        let oldest = self.waiting.pop_front()?;
+        self.proposals -= oldest.proposals.len();
+        Some(oldest)
+    }
+
+    /// Returns the oldest request whose caller is still waiting. Drops older, abandoned requests,
+    /// because their callers don't expect them to take effect.
+    fn next_waiting(&mut self) -> Option<&Propose> {
+        while self.waiting.front()?.reply.is_closed() {
+            self.pop();
+        }
+        self.waiting.front()
+    }
+
+    /// Fails all requests for this leader, because another call would take just as long to fail.
+    fn fail_requests_for(&mut self, leader: NodeId, error: &ClusterError) {
+        let waiting = std::mem::take(&mut self.waiting).into_iter();
+        let is_lost =
+            |waiter: &Propose| waiter.leader.as_ref().is_some_and(|(id, _)| *id == leader);
+        let (lost, others): (VecDeque<_>, VecDeque<_>) = waiting.partition(is_lost);
+
+        for waiter in lost {
+            self.proposals -= waiter.proposals.len();
+            // Ignore the error: the caller has stopped waiting.
+            let _ = waiter.reply.send(Err(error.clone().into()));
+        }
+        self.waiting = others;
+    }
+}
+
+/// Actor that owns this node's queues of proposals.
 pub(crate) struct RaftStoreActor {
     raft: Raft,
     forward: ForwardFn,
     log_turn: LogTurn,
-    waiting: VecDeque<Propose>,
-    /// Total number of proposals in `waiting`.
-    proposals_waiting: usize,
-    entries_in_flight: usize,
-    /// Set while the next batch is delayed to collect more proposals.
+    changes: Queue,
+    revocations: Queue,
+    /// Set while the next batch of `changes` is delayed to collect more proposals.
     gathering: Option<BatchDelay>,
     stopping: Option<oneshot::Sender<()>>,
     figures: Arc<RaftStats>,
@@ -147,9 +204,8 @@ impl RaftStoreActor {
             raft,
             forward,
             log_turn: Arc::clone(&log_turn),
-            waiting: VecDeque::new(),
-            proposals_waiting: 0,
-            entries_in_flight: 0,
+            changes: Queue::default(),
+            revocations: Queue::default(),
             gathering: None,
             stopping: None,
             figures,
@@ -162,25 +218,32 @@ impl RaftStoreActor {
         }
     }
 
-    /// Sends queued proposals, up to the limit on in-flight log entries. If a stop was requested,
+    fn queue(&mut self, kind: QueueKind) -> &mut Queue {
+        match kind {
+            QueueKind::Changes => &mut self.changes,
+            QueueKind::Revocations => &mut self.revocations,
+        }
+    }
+
+    /// Sends the next entry of each queue that has none in flight. If a stop was requested,
     /// completes it once all proposals have finished.
     fn pump(&mut self, context: &mut Context<Self>) {
+        self.send(QueueKind::Revocations, context);
+
         if let Some(gathering) = &self.gathering {
-            if self.proposals_waiting < gathering.expected {
+            if self.changes.proposals < gathering.expected {
                 return;
             }
             context.cancel_future(gathering.timer);
             self.gathering = None;
         }
 
-        while self.entries_in_flight < ENTRIES_IN_FLIGHT_MAX && !self.waiting.is_empty() {
-            self.send(context);
-        }
-        let waiting = &self.figures.waiting;
-        waiting.store(self.proposals_waiting, Ordering::Relaxed);
+        self.send(QueueKind::Changes, context);
+        let waiting = self.changes.proposals + self.revocations.proposals;
+        self.figures.waiting.store(waiting, Ordering::Relaxed);
 
-        if self.entries_in_flight == 0
-            && self.waiting.is_empty()
+        if self.changes.is_idle()
+            && self.revocations.is_idle()
             && let Some(reply) = self.stopping.take()
         {
             self.watch.disarm();
@@ -193,11 +256,11 @@ impl RaftStoreActor {
     /// `answered` is the number of such clients. The delay ends when proposals stop arriving, and
     /// lasts no longer than the previous commit (`took`).
     fn delay_next_batch(&mut self, answered: usize, took: Duration, context: &mut Context<Self>) {
-        let expected = (answered + self.proposals_waiting).min(BATCH_PROPOSALS_MAX);
-        if expected > self.proposals_waiting.max(1) && took > GATHER_AFTER {
+        let expected = (answered + self.changes.proposals).min(BATCH_PROPOSALS_MAX);
+        if expected > self.changes.proposals.max(1) && took > GATHER_AFTER {
             self.gathering = Some(BatchDelay {
                 expected,
-                seen: self.proposals_waiting,
+                seen: self.changes.proposals,
                 until: Instant::now() + took,
                 timer: Self::schedule_batch_check(context),
             });
@@ -206,7 +269,7 @@ impl RaftStoreActor {
 
     fn schedule_batch_check(context: &mut Context<Self>) -> SpawnHandle {
         context.run_later(GATHER_PAUSE, |actor, context| {
-            let waiting = actor.proposals_waiting;
+            let waiting = actor.changes.proposals;
             match &mut actor.gathering {
                 Some(gathering) if waiting > gathering.seen && Instant::now() < gathering.until => {
                     gathering.seen = waiting;
@@ -220,37 +283,14 @@ impl RaftStoreActor {
         })
     }
 
-    /// Returns the oldest queued request whose caller is still waiting. Drops older, abandoned
-    /// requests, because their callers don't expect them to take effect.
-    fn next_waiting(&mut self) -> Option<&Propose> {
-        let is_abandoned = |waiter: &Propose| waiter.reply.is_closed();
-        while self.waiting.front().is_some_and(is_abandoned)
-            && let Some(abandoned) = self.waiting.pop_front()
-        {
-            self.proposals_waiting -= abandoned.proposals.len();
+    /// Batches the oldest requests of a queue that are for the same leader into one log entry, and
+    /// sends it. Does nothing while the queue has an entry in flight.
+    fn send(&mut self, kind: QueueKind, context: &mut Context<Self>) {
+        let queue = self.queue(kind);
+        if queue.has_entry_in_flight {
+            return;
         }
-        self.waiting.front()
-    }
-
-    /// Fails all requests queued for this leader, because another call would take just as long to
-    /// fail.
-    fn fail_queued_for(&mut self, leader: NodeId, error: &ClusterError) {
-        let waiting = std::mem::take(&mut self.waiting).into_iter();
-        let is_lost =
-            |waiter: &Propose| waiter.leader.as_ref().is_some_and(|(id, _)| *id == leader);
-        let (lost, others): (VecDeque<_>, VecDeque<_>) = waiting.partition(is_lost);
-
-        for waiter in lost {
-            self.proposals_waiting -= waiter.proposals.len();
-            // Ignore the error: the caller has stopped waiting.
-            let _ = waiter.reply.send(Err(error.clone().into()));
-        }
-        self.waiting = others;
-    }
-
-    /// Batches the oldest queued requests for the same leader into one log entry, and sends it.
-    fn send(&mut self, context: &mut Context<Self>) {
-        let Some(first) = self.next_waiting() else {
+        let Some(first) = queue.next_waiting() else {
             return;
         };
         let leader = first.leader.clone();
@@ -261,21 +301,23 @@ impl RaftStoreActor {
         let mut proposals = Vec::new();
         let mut replies = Vec::new();
         let mut bytes = 0;
+        let mut moved_bytes = 0;
         let has_same_leader =
             |next: &&Propose| next.leader.as_ref().map(|(id, _)| *id) == leader_id;
-        while let Some(next) = self.next_waiting().filter(has_same_leader) {
+        while let Some(next) = queue.next_waiting().filter(has_same_leader) {
             let next_bytes: usize = next.proposals.iter().map(Proposal::size_hint).sum();
             let is_full = proposals.len() + next.proposals.len() > BATCH_PROPOSALS_MAX
-                || bytes + next_bytes > BATCH_BYTES_MAX;
+                || bytes + next_bytes > BATCH_BYTES_MAX
+                || moved_bytes + next.moved_bytes > MOVED_BYTES_MAX;
             if is_full && !replies.is_empty() {
                 break;
             }
 
-            let Some(waiter) = self.waiting.pop_front() else {
+            let Some(waiter) = queue.pop() else {
                 break;
             };
             bytes += next_bytes;
-            self.proposals_waiting -= waiter.proposals.len();
+            moved_bytes += waiter.moved_bytes;
             until = until.max(waiter.until);
             // A call to the leader has one parent span. Use that of the first traced request.
             if context_of(&span).is_none_or(|context| !context.is_sampled) {
@@ -285,7 +327,7 @@ impl RaftStoreActor {
             proposals.extend(waiter.proposals);
         }
 
-        self.entries_in_flight += 1;
+        queue.has_entry_in_flight = true;
         let count = proposals.len();
         let started = Instant::now();
         let raft = self.raft.clone();
@@ -302,7 +344,7 @@ impl RaftStoreActor {
                 self.figures.batches.observe(count as u64);
                 let log_turn = Arc::clone(&self.log_turn);
                 Either::Right(async move {
-                    let _turn = log_turn.lock().await;
+                    let _turn = log_turn.read().await;
                     Ok(write(&raft, command).await?)
                 })
             }
@@ -311,11 +353,13 @@ impl RaftStoreActor {
         let sent = write.into_actor(self);
         context.spawn(sent.map(move |written, actor, context| {
             if let (Some(leader), Err(ProposeError::Cluster(error))) = (leader_id, &written) {
-                actor.fail_queued_for(leader, error);
+                actor.queue(kind).fail_requests_for(leader, error);
             }
             distribute(written, replies);
-            actor.entries_in_flight -= 1;
-            actor.delay_next_batch(count, started.elapsed(), context);
+            actor.queue(kind).has_entry_in_flight = false;
+            if kind == QueueKind::Changes {
+                actor.delay_next_batch(count, started.elapsed(), context);
+            }
             actor.pump(context);
         }));
     }
@@ -410,10 +454,15 @@ impl Handler<Propose> for RaftStoreActor {
     type Result = ();
 
     fn handle(&mut self, message: Propose, context: &mut Self::Context) {
+        let kind = if are_revocations(&message.proposals) {
+            QueueKind::Revocations
+        } else {
+            QueueKind::Changes
+        };
         let count = message.proposals.len();
         let refusal = if self.stopping.is_some() {
             Some(ClusterError::SHUTTING_DOWN)
-        } else if self.proposals_waiting + count > PROPOSALS_WAITING_MAX {
+        } else if self.queue(kind).proposals + count > PROPOSALS_WAITING_MAX {
             Some(ClusterError::Overloaded)
         } else {
             None
@@ -423,8 +472,9 @@ impl Handler<Propose> for RaftStoreActor {
             return;
         }
 
-        self.proposals_waiting += count;
-        self.waiting.push_back(message);
+        let queue = self.queue(kind);
+        queue.proposals += count;
+        queue.waiting.push_back(message);
         self.pump(context);
     }
 }

@@ -15,6 +15,8 @@ use crate::error::ProposeError;
 pub(crate) struct Propose {
     /// The proposals, at most [`keswick_base::limits::BATCH_PROPOSALS_MAX`].
     pub(crate) proposals: Vec<Proposal>,
+    /// Size of the stored key versions that the proposals move or delete.
+    pub(crate) moved_bytes: usize,
     /// The leader, or `None` if this node is the leader.
     pub(crate) leader: Option<(NodeId, Member)>,
     /// Time at which the caller stops waiting.
@@ -23,6 +25,11 @@ pub(crate) struct Propose {
     pub(crate) span: Span,
     /// Receives one outcome per proposal, and the ID of the log entry.
     pub(crate) reply: oneshot::Sender<Result<CommittedBatch, ProposeError>>,
+}
+
+/// Returns whether all of `proposals` only take access away.
+pub(crate) fn are_revocations(proposals: &[Proposal]) -> bool {
+    !proposals.is_empty() && proposals.iter().all(|proposal| proposal.op.is_revocation())
 }
 
 /// Proposals that were committed and applied.

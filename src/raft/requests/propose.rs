@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::cluster_error::LocalFailure;
+use keswick_base::disk_budget::DiskUse;
 use keswick_base::limits::BATCH_PROPOSALS_MAX;
 use keswick_crypto::random;
 use keswick_state_machine::{Op, Outcome, Proposal, RequestId};
@@ -15,16 +16,18 @@ use tracing::Instrument as _;
 use crate::error::{ClusterError, ProposeError};
 use crate::limits::PROPOSE_TIMEOUT;
 use crate::local_node::LocalNode;
+use crate::members::Members;
 use crate::recovery::Recovery;
 use crate::requests::actor::Proposer;
 use crate::requests::barrier::{check_leader_not_behind, until_applied};
-use crate::requests::messages::CommittedBatch;
+use crate::requests::messages::{CommittedBatch, are_revocations};
 use crate::requests::retry::LeaderRetryPolicy;
 use crate::stats::RaftStats;
 
 /// Proposes changes to the cluster.
 pub struct Writes {
     local: Arc<LocalNode>,
+    members: Arc<Members>,
     recovery: Arc<Recovery>,
     pub(crate) proposer: Proposer,
     retry_policy: LeaderRetryPolicy,
@@ -34,6 +37,7 @@ pub struct Writes {
 impl Writes {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
+        members: &Arc<Members>,
         recovery: &Arc<Recovery>,
         proposer: Proposer,
         retry_policy: LeaderRetryPolicy,
@@ -41,6 +45,7 @@ impl Writes {
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
+            members: Arc::clone(members),
             recovery: Arc::clone(recovery),
             proposer,
             retry_policy,
@@ -108,6 +113,7 @@ impl Writes {
         proposals: Vec<Proposal>,
     ) -> Result<Vec<Outcome>, ProposeError> {
         let started = Instant::now();
+        let is_revocation = are_revocations(&proposals);
         let result = self
             .propose_until_applied(proposals)
             .instrument(child_span!("raft.propose"))
@@ -119,7 +125,13 @@ impl Writes {
             Err(_) => &figures.failed,
         };
         times.observe_time(started.elapsed());
-        result
+
+        result.map_err(|error| match error {
+            ProposeError::Cluster(ClusterError::DiskFull(names)) if is_revocation => {
+                ClusterError::DiskFullForRevocation(names).into()
+            }
+            error => error,
+        })
     }
 
     async fn propose_until_applied(
@@ -167,13 +179,17 @@ impl Writes {
         }
     }
 
-    /// Checks that this node may write `proposals`. Fails if its disk hangs or is nearly full, or
+    /// Checks that this node may write `proposals`. Fails if its disk hangs or lacks the space, or
     /// if they are blocked because a second cluster has the same ID.
     fn check_writable(&self, proposals: &[Proposal]) -> Result<(), ProposeError> {
         self.recovery.check_duplicate(proposals)?;
         self.local.check_disk()?;
         self.check_directory()?;
-        if self.local.storage.is_nearly_full() {
+
+        let storage = &self.local.storage;
+        let may_use_reserve =
+            || are_revocations(proposals) && storage.has_space_for(DiskUse::Revocation);
+        if storage.is_nearly_full() && !may_use_reserve() {
             let name = self.local.settings.name.clone();
             return Err(ClusterError::DiskFull(name).into());
         }
@@ -197,6 +213,9 @@ impl Writes {
         timeout: Duration,
     ) -> Result<CommittedBatch, ProposeError> {
         self.check_writable(&proposals)?;
+        self.members
+            .check_space_of_majority(are_revocations(&proposals))
+            .await?;
 
         // Trace only the first proposal, since all of them go into the same entry.
         if let (Some(place), Some(first)) = (current_trace_context(), proposals.first()) {
@@ -220,7 +239,13 @@ impl Writes {
         leader: Option<(NodeId, Member)>,
         timeout: Duration,
     ) -> Result<CommittedBatch, ProposeError> {
-        let replied = self.proposer.propose(proposals, leader, timeout)?;
+        let moved_bytes = self.local.with_state(|state| {
+            let ops = proposals.iter().map(|proposal| &proposal.op);
+            ops.map(|op| state.bytes_moved_by(op)).sum()
+        });
+        let replied = self
+            .proposer
+            .propose(proposals, moved_bytes, leader, timeout)?;
         match tokio::time::timeout(timeout, replied).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_dropped)) => Err(ClusterError::SHUTTING_DOWN.into()),

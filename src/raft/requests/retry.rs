@@ -180,6 +180,7 @@ fn is_leader_unavailable(error: &ClusterError) -> bool {
         | ClusterError::NotMember
         | ClusterError::Restoring
         | ClusterError::DiskFull(_)
+        | ClusterError::DiskFullForRevocation(_)
         | ClusterError::DiskHung(_)
         | ClusterError::DirectoryLost(_)
         | ClusterError::Contradicted(_)

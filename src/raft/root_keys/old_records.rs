@@ -5,17 +5,20 @@
 //! The node deletes old log entries and Raft snapshots, and rewrites its database
 //! (`storage::repair::renewal`). This briefly blocks disk writes, so nodes take turns, and only
 //! while the other voters form a majority. The leader goes last, and transfers leadership first.
+//!
+//! A node also rewrites its database when that makes it much smaller.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use keswick_base::disk_budget::is_worth_shrinking;
 use keswick_base::tasks::backoff::{next_pause, random_up_to};
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::Epoch;
 use keswick_state_machine::State;
-use keswick_storage::{DbError, LogId, OldRecordLocation, RenewalError};
+use keswick_storage::{DbError, OldRecordLocation, RenewalError, StorageHandle, next_index};
 use tokio::time::Instant;
 
 use crate::election::Elections;
@@ -44,6 +47,44 @@ const OLD_RECORDS_TIMEOUT: Duration = Duration::from_secs(60);
 /// means that leadership is transferred only once.
 const LEADER_DEFERRALS_MAX: u32 = 30;
 
+/// Ratio of the pause before the database is rewritten only to shrink it, to the duration of the
+/// last rewrite.
+const SHRINKING_PAUSE_PER_WORK: u32 = 5;
+
+/// Why the database is rewritten.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Erase,
+    Shrink,
+}
+
+/// Decides when the database is rewritten only to make it smaller.
+struct Shrinking {
+    /// Bytes by which the last new database was larger than its estimate. Another rewrite would not
+    /// free them.
+    estimate_error: u64,
+    not_before: Instant,
+}
+
+impl Shrinking {
+    fn is_due(&mut self, storage: &StorageHandle) -> bool {
+        let (current, new) = storage.database_sizes();
+        let excess = current.saturating_sub(new);
+        self.estimate_error = self.estimate_error.min(excess);
+        is_worth_shrinking(current, excess, self.estimate_error)
+            && Instant::now() >= self.not_before
+    }
+
+    /// Returns the state after a rewrite that began at `started`.
+    fn after_rewrite(storage: &StorageHandle, started: Instant) -> Self {
+        let (current, new) = storage.database_sizes();
+        Self {
+            estimate_error: current.saturating_sub(new),
+            not_before: Instant::now() + started.elapsed() * SHRINKING_PAUSE_PER_WORK,
+        }
+    }
+}
+
 /// Reason why the disk couldn't be cleaned after a root key rotation or key purge.
 #[derive(Debug, thiserror::Error)]
 enum CleanupError {
@@ -62,6 +103,16 @@ enum CleanupError {
     /// This node is stopping.
     #[error("consensus has ended")]
     Ended,
+}
+
+impl CleanupError {
+    /// Returns whether the attempt has ended before it wrote a copy of the database.
+    fn is_cheap_to_retry(&self) -> bool {
+        matches!(
+            self,
+            Self::Left(_) | Self::Renewal(RenewalError::InsufficientSpace { .. })
+        )
+    }
 }
 
 fn list(paths: &[PathBuf]) -> String {
@@ -129,35 +180,49 @@ impl OldRecords {
             && view.leader.is_some()
             && !self.recovery.refuses_leader()
             && !self.local.is_outdated()
-            && !self.local.is_disk_full()
+            && !self.local.is_directory_lost()
     }
 }
 
 /// Background task that erases obsolete records from the disk after each root key rotation or key
-/// purge. Exits when the storage is closed.
+/// purge, and shrinks the database. Exits when the storage is closed.
 pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
+    let storage = &old_records.local.storage;
     let mut turns_left = LEADER_DEFERRALS_MAX;
-    // The last cleanup error that was logged.
+    // The last warning that was logged.
     let mut told = String::new();
     let mut has_removed = false;
     let mut pause_after_failure = OLD_RECORDS_PAUSE;
+    let mut shrinking = Shrinking {
+        estimate_error: 0,
+        not_before: Instant::now(),
+    };
 
     loop {
-        let storage = &old_records.local.storage;
-        let outcome = match old_records
+        let location = old_records
             .local
-            .with_state(|state| storage.old_records(state))
-        {
-            OldRecordLocation::Nowhere => {
-                if std::mem::take(&mut has_removed) {
-                    tracing::info!("old records have been removed from the disk of this node");
+            .with_state(|state| storage.old_records(state));
+        if location == OldRecordLocation::Nowhere && std::mem::take(&mut has_removed) {
+            tracing::info!("old records have been removed from the disk of this node");
+        }
+
+        let purpose = if location == OldRecordLocation::InDatabase {
+            Some(Purpose::Erase)
+        } else {
+            shrinking.is_due(storage).then_some(Purpose::Shrink)
+        };
+        let outcome = match (purpose, location) {
+            (Some(purpose), _) if old_records.can_remove_old_records() => {
+                let started = Instant::now();
+                let rewritten = rewrite_in_turn(&old_records, purpose, &mut turns_left).await;
+                if matches!(rewritten, Ok(true)) {
+                    has_removed |= purpose == Purpose::Erase;
+                    shrinking = Shrinking::after_rewrite(storage, started);
                 }
-                turns_left = LEADER_DEFERRALS_MAX;
-                pause_after_failure = OLD_RECORDS_PAUSE;
-                told.clear();
-                Ok(())
+                rewritten.map(drop)
             }
-            OldRecordLocation::Left(left) => {
+            (Some(_), _) => Ok(()),
+            (None, OldRecordLocation::Left(left)) => {
                 has_removed = true;
                 let storage = storage.clone();
                 let look = move || {
@@ -168,11 +233,12 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
                 clean_up(&old_records, look).await;
                 Err(CleanupError::Left(left))
             }
-            OldRecordLocation::InDatabase if old_records.can_remove_old_records() => {
-                let removed = try_remove_old_records(&old_records, &mut turns_left).await;
-                removed.map(|removed| has_removed |= removed)
+            (None, _) => {
+                turns_left = LEADER_DEFERRALS_MAX;
+                pause_after_failure = OLD_RECORDS_PAUSE;
+                told.clear();
+                Ok(())
             }
-            OldRecordLocation::InDatabase => Ok(()),
         };
 
         let pause = match outcome {
@@ -180,23 +246,20 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
             Err(CleanupError::Ended | CleanupError::Renewal(RenewalError::Db(DbError::Closed))) => {
                 return;
             }
-            Err(kept) => {
-                let reason = kept.to_string();
-                if reason != told {
-                    tracing::warn!(
-                        "old records, of a previous root key or of purged keys, are still on the \
-                         disk of this node: {reason}"
-                    );
-                    told = reason;
+            Err(error) => {
+                let warning = describe_failure(purpose, &error);
+                // The free space changes all the time, so leave it out of the comparison.
+                let kind = warning.replace(|letter: char| letter.is_ascii_digit(), "");
+                if kind != told {
+                    tracing::warn!("{warning}");
+                    told = kind;
                 }
 
-                match kept {
-                    CleanupError::Left(_) => OLD_RECORDS_PAUSE,
-                    // Back off, because each attempt writes a copy of the database.
-                    _ => {
-                        let longer = next_pause(pause_after_failure, OLD_RECORDS_PAUSE_MAX);
-                        std::mem::replace(&mut pause_after_failure, longer)
-                    }
+                if error.is_cheap_to_retry() {
+                    OLD_RECORDS_PAUSE
+                } else {
+                    let longer = next_pause(pause_after_failure, OLD_RECORDS_PAUSE_MAX);
+                    std::mem::replace(&mut pause_after_failure, longer)
                 }
             }
         };
@@ -206,10 +269,21 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
     }
 }
 
-/// Erases purged keys and records encrypted with old root keys from the disk. Returns `false` if
-/// this node has to wait for its turn.
-async fn try_remove_old_records(
+fn describe_failure(purpose: Option<Purpose>, error: &CleanupError) -> String {
+    if purpose == Some(Purpose::Shrink) {
+        format!("failed to shrink the database of this node; will retry: {error}")
+    } else {
+        format!(
+            "old records, of a previous root key or of purged keys, are still on the disk of this \
+             node: {error}"
+        )
+    }
+}
+
+/// Rewrites the database. Returns `false` if this node has to wait for its turn.
+async fn rewrite_in_turn(
     old_records: &OldRecords,
+    purpose: Purpose,
     turns_left: &mut u32,
 ) -> Result<bool, CleanupError> {
     // Announce the rewrite before querying the other nodes. If two nodes start at the same time, at
@@ -220,7 +294,11 @@ async fn try_remove_old_records(
         return Ok(false);
     }
 
-    let is_anybody_before = others.iter().any(|other| other.has_old_records);
+    // Members don't report that they will shrink their databases, but all have similar ones.
+    let may_shrink = |other: &PeerRewriteStatus| purpose == Purpose::Shrink && other.is_voter;
+    let is_anybody_before = others
+        .iter()
+        .any(|other| other.has_old_records || may_shrink(other));
     if old_records.local.view().is_leader() && is_anybody_before && *turns_left > 0 {
         *turns_left -= 1;
         return Ok(false);
@@ -269,8 +347,7 @@ impl Drop for RewriteGuard<'_> {
 #[derive(Clone, Copy, Debug)]
 struct PeerRewriteStatus {
     is_voter: bool,
-    /// Whether the member responds and has disk space for new entries.
-    takes_entries: bool,
+    responds: bool,
     renews_database: bool,
     /// Whether the member still has to clean its disk after a root key rotation or key purge.
     /// Always `false` for older releases, which don't support the cleanup.
@@ -282,7 +359,7 @@ impl PeerRewriteStatus {
         let clean_epoch = answer.and_then(|answer| answer.clean_epoch);
         Self {
             is_voter: member.is_voter,
-            takes_entries: answer.is_some_and(|answer| !answer.is_disk_full),
+            responds: answer.is_some(),
             renews_database: answer.is_some_and(|answer| answer.renews_database),
             has_old_records: clean_epoch.is_some() && clean_epoch != epoch,
         }
@@ -305,7 +382,7 @@ async fn query_peers(old_records: &OldRecords) -> Vec<PeerRewriteStatus> {
 /// which simply waits.
 fn can_pause_safely(others: &[PeerRewriteStatus]) -> bool {
     let voters = others.iter().filter(|other| other.is_voter);
-    let there = voters.clone().filter(|voter| voter.takes_entries).count();
+    let there = voters.clone().filter(|voter| voter.responds).count();
     let all = voters.count();
     there == all || 2 * there > all + 1
 }
@@ -382,11 +459,6 @@ async fn prepare(
     Err(CleanupError::Late)
 }
 
-/// Returns the index after `log_id`, or 0 for `None`.
-fn next_index(log_id: Option<LogId>) -> u64 {
-    log_id.map_or(0, |log_id| log_id.index + 1)
-}
-
 async fn yield_leadership(old_records: &OldRecords) {
     let view = old_records.local.view();
     if !view.is_leader() || view.voters().count() < 2 {
@@ -409,12 +481,12 @@ mod tests {
 
     const AVAILABLE: PeerRewriteStatus = PeerRewriteStatus {
         is_voter: true,
-        takes_entries: true,
+        responds: true,
         renews_database: false,
         has_old_records: true,
     };
     const UNAVAILABLE: PeerRewriteStatus = PeerRewriteStatus {
-        takes_entries: false,
+        responds: false,
         ..AVAILABLE
     };
     const LEARNER: PeerRewriteStatus = PeerRewriteStatus {

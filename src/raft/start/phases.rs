@@ -24,6 +24,7 @@ use crate::handle::{Components, RaftHandle};
 use crate::hung_disk::log_hung_disk;
 use crate::levels::{FeatureLevels, manage_feature_level};
 use crate::local_node::{LocalNode, Raft};
+use crate::log_compaction::LogCompactor;
 use crate::members::Members;
 use crate::members::records::MemberRecorder;
 use crate::members::settings::watch_members;
@@ -253,6 +254,7 @@ impl Core {
         );
         let writes = Writes::new(
             &local,
+            &members,
             &recovery,
             queues.proposer.clone(),
             queues.retry_policy.clone(),
@@ -324,6 +326,7 @@ impl Core {
             self.transport.contact,
             self.figures,
             queues.barriers,
+            LogCompactor::new(self.local.storage.clone()),
         );
 
         vec![

@@ -6,6 +6,7 @@
 //! same on an immediate retry.
 
 mod committed_entries;
+mod full_member;
 mod responses;
 mod silence;
 
@@ -48,6 +49,7 @@ use crate::limits::{
 };
 use crate::view::QuorumContactTracker;
 use committed_entries::{SearchInterrupter, without_committed_entries};
+use full_member::StallInterrupter;
 use responses::{is_higher_vote_too_early, validate_append_response};
 use silence::{SilenceEvent, SilenceTracker};
 
@@ -123,6 +125,7 @@ pub(crate) struct NodeClient {
     /// Whether this client has made a call. openraft creates a client for each read barrier.
     is_used: bool,
     search: SearchInterrupter,
+    stall: StallInterrupter,
 }
 
 /// In-memory replication status of another node, kept until the process exits.
@@ -191,6 +194,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             write_delay: self.write_delay.clone(),
             is_used: false,
             search: SearchInterrupter::default(),
+            stall: StallInterrupter::default(),
             own: self.dialer.own_id(),
             name: node.name.clone(),
             memory: Arc::clone(self.peers.entry(target).or_default()),
@@ -232,7 +236,11 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             }
         }
 
-        self.send_entries(&request, &option).await
+        let response = self.send_entries(&request, &option).await?;
+        self.stall
+            .check(&request, &response, self.history.sizes().end())
+            .map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        Ok(response)
     }
 
     async fn vote(

@@ -63,9 +63,9 @@ pub(crate) fn error_status(error: ClusterError) -> Status {
         ClusterError::Overloaded => (Code::ResourceExhausted, Kind::Overloaded),
         ClusterError::NotMember => (Code::FailedPrecondition, Kind::NotMember),
         ClusterError::Restoring => (Code::Unavailable, Kind::Restoring),
-        ClusterError::DiskFull(_) | ClusterError::DirectoryLost(_) => {
-            (Code::ResourceExhausted, Kind::DiskFull)
-        }
+        ClusterError::DiskFull(_)
+        | ClusterError::DiskFullForRevocation(_)
+        | ClusterError::DirectoryLost(_) => (Code::ResourceExhausted, Kind::DiskFull),
         ClusterError::Contradicted(_) => (Code::FailedPrecondition, Kind::Contradicted),
         ClusterError::Excluded => (Code::PermissionDenied, Kind::Excluded),
         ClusterError::Duplicated(_) => (Code::FailedPrecondition, Kind::Duplicated),
@@ -76,6 +76,7 @@ pub(crate) fn error_status(error: ClusterError) -> Status {
 
     let text = match error {
         ClusterError::DiskFull(names)
+        | ClusterError::DiskFullForRevocation(names)
         | ClusterError::DirectoryLost(names)
         | ClusterError::Duplicated(names) => names,
         ClusterError::Local(failure) => failure.text_for_peer(),

@@ -15,6 +15,7 @@ use keswick_state_machine::Command;
 use keswick_state_machine::level::{Level, ROOT_KEY_PROOFS_LEVEL};
 use keswick_storage::{
     Contradiction, Entry, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
+    proposals_of,
 };
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 use openraft::EntryPayload;
@@ -249,8 +250,8 @@ impl NodeServer {
     /// Returns the position of the first entry that a nearly full disk has no space for, or `None`
     /// if all can be written.
     ///
-    /// A new leader serves nothing until its blank entry is committed. Blank entries and
-    /// memberships therefore use the reserved space, and so do the commands in front of them.
+    /// A new leader serves nothing until its blank entry is committed. Blank entries, memberships
+    /// and revocations therefore use the reserved space, and so do the commands in front of them.
     async fn first_entry_without_space(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -268,17 +269,12 @@ impl NodeServer {
         let entries = &request.entries;
         let first_command = entries.iter().position(is_new_command)?;
 
-        // After the leader's first commit, a node that lags far behind keeps its reserve.
-        let is_of_leader = |log_id: LogId| log_id.leader_id == request.vote.leader_id;
-        let has_committed = request.leader_commit.is_some_and(is_of_leader);
-        let has_blank_entry = entries.iter().any(|entry| is_of_leader(entry.log_id));
-        let may_use_reserve = !is_of_leader(entries.get(first_command)?.log_id)
-            && (!has_committed || has_blank_entry)
-            && self.storage.has_reserve().await;
-
-        entries.iter().position(|entry| {
-            is_new_command(entry) && (is_of_leader(entry.log_id) || !may_use_reserve)
-        })
+        let urgent_end = end_of_former_leaders(request).max(end_of_revocations(request));
+        let urgent = entries.get(first_command..urgent_end).unwrap_or_default();
+        if urgent.is_empty() || !self.storage.has_reserve_for(urgent).await {
+            return Some(first_command);
+        }
+        (urgent_end..entries.len()).find(|place| is_new_command(&entries[*place]))
     }
 
     /// Checks that the leader's log doesn't conflict with this node's committed entries, which Raft
@@ -335,6 +331,34 @@ impl NodeServer {
             false => Err(wrong_sender()),
         }
     }
+}
+
+/// Returns the number of entries in front of the leader's first one, or 0 if no read waits for them.
+/// After the leader's first commit, a node that lags far behind keeps its reserve.
+fn end_of_former_leaders(request: &AppendEntriesRequest<TypeConfig>) -> usize {
+    let is_of_leader = |log_id: LogId| log_id.leader_id == request.vote.leader_id;
+    let entries = &request.entries;
+    match entries.iter().position(|entry| is_of_leader(entry.log_id)) {
+        Some(first) => first,
+        None if request.leader_commit.is_some_and(is_of_leader) => 0,
+        None => entries.len(),
+    }
+}
+
+/// Returns the number of entries up to the last revocation. Returns 0 if the request lacks committed
+/// entries, so that a node that lags far behind keeps its reserve.
+fn end_of_revocations(request: &AppendEntriesRequest<TypeConfig>) -> usize {
+    let entries = &request.entries;
+    if entries.last().map(|last| last.log_id) < request.leader_commit {
+        return 0;
+    }
+
+    let revokes = |entry| {
+        proposals_of(entry)
+            .iter()
+            .any(|proposal| proposal.op.is_revocation())
+    };
+    entries.iter().rposition(revokes).map_or(0, |last| last + 1)
 }
 
 /// Returns the ID of the calling node. Fails if its certificate issuer is no longer trusted, or if

@@ -107,24 +107,31 @@ pub(super) struct ReceivedSnapshot {
     pub(super) leaders: LeaderHistory,
 }
 
-/// Receives a Raft snapshot into a new file, and verifies it. Calls `check` with the sender's vote
-/// for the header and each chunk.
-pub(super) async fn receive(
+/// Receives the header of a Raft snapshot.
+pub(super) async fn receive_header(
     parts: &mut Streaming<InstallSnapshotRequest>,
-    storage: &StorageHandle,
-    check: impl Fn(&Vote) -> Result<(), Status>,
-) -> Result<ReceivedSnapshot, Status> {
+) -> Result<DecodedSnapshotHeader, Status> {
     let Part::Header(header) = next(parts).await? else {
         return Err(ConvertError::Missing("the header of the snapshot").into());
     };
     let header = convert::snapshot_header_from(header)?;
+    if header.image_bytes > SNAPSHOT_BYTES_MAX {
+        return Err(ConvertError::Invalid("the length of the snapshot").into());
+    }
+    Ok(header)
+}
+
+/// Receives the rest of a Raft snapshot into a new file, and verifies it. Calls `check` with the
+/// sender's vote for the header and each chunk.
+pub(super) async fn receive(
+    header: DecodedSnapshotHeader,
+    parts: &mut Streaming<InstallSnapshotRequest>,
+    storage: &StorageHandle,
+    check: impl Fn(&Vote) -> Result<(), Status>,
+) -> Result<ReceivedSnapshot, Status> {
     check(&header.vote)?;
 
     let bytes = header.image_bytes;
-    if bytes > SNAPSHOT_BYTES_MAX {
-        return Err(ConvertError::Invalid("the length of the snapshot").into());
-    }
-
     let receiving = storage.clone();
     let mut file = blocking(storage, move || receiving.receive_snapshot()).await?;
     let mut digest = Sha256::new();

@@ -139,19 +139,6 @@ impl DurableDb {
         &self.dir
     }
 
-    /// Returns the total size of the database files.
-    pub(crate) fn bytes(&self) -> io::Result<u64> {
-        let mut bytes = 0;
-        for entry in std::fs::read_dir(self.dir.database())? {
-            bytes += match entry?.metadata() {
-                // A purge of the log has just removed a file of the log mirror.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-                metadata => metadata?.len(),
-            };
-        }
-        Ok(bytes)
-    }
-
     /// Returns whether the open data file has been deleted, moved or replaced, so that a restart
     /// wouldn't find it. Blocks.
     pub(crate) fn is_data_file_lost(&self) -> io::Result<bool> {

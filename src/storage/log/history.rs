@@ -18,6 +18,7 @@ use openraft::EntryPayload;
 use sha2::{Digest, Sha256};
 
 use crate::log::leaders::LeaderHistory;
+use crate::log::sizes::LogSizes;
 use crate::log::table::next_index;
 use crate::types::{Entry, LogId, Vote};
 
@@ -120,7 +121,10 @@ fn count_keys_with_lost_versions(own: &State, later: &State) -> u64 {
 
 /// In-memory summary of this node's log, shared by all clones.
 #[derive(Clone, Default)]
-pub struct LogHistory(Arc<Mutex<HistoryState>>);
+pub struct LogHistory {
+    state: Arc<Mutex<HistoryState>>,
+    sizes: LogSizes,
+}
 
 #[derive(Default)]
 struct HistoryState {
@@ -137,6 +141,11 @@ struct HistoryState {
 }
 
 impl LogHistory {
+    /// Returns the sizes of the entries.
+    pub fn sizes(&self) -> &LogSizes {
+        &self.sizes
+    }
+
     /// Records appended entries. After a gap, the fingerprints of earlier entries are dropped.
     pub(crate) fn record_appended(
         &self,
@@ -301,7 +310,7 @@ impl LogHistory {
 
     fn lock_state(&self) -> MutexGuard<'_, HistoryState> {
         // Poisoning is harmless: no operation under this lock leaves a partial change.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

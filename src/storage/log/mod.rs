@@ -4,6 +4,7 @@ pub(crate) mod history;
 pub(crate) mod leaders;
 pub(crate) mod mirror;
 pub(crate) mod recent_entries;
+pub(crate) mod sizes;
 pub(crate) mod store;
 pub(crate) mod table;
 pub(crate) mod traced;

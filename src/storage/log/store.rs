@@ -222,6 +222,11 @@ impl LogStore {
 
         self.heads = heads;
         self.history.record_appended(marks);
+        for (entry, bytes) in entries.iter().zip(&sizes) {
+            self.history
+                .sizes()
+                .record_appended(entry.log_id.index, *bytes);
+        }
         self.recent.record_appended(entries.into_iter().zip(sizes));
         Ok(())
     }
@@ -369,6 +374,7 @@ impl LogStore {
         self.first
             .store(next_index(heads.purged), Ordering::Release);
         self.history.record_committed(heads.purged);
+        self.history.sizes().purge_up_to(end.index);
         self.heads = heads;
         Ok(())
     }

@@ -106,6 +106,7 @@ pub(crate) fn load(
         }
 
         history.record_appended([(entry, mark)]);
+        history.sizes().record_appended(entry.index, value.len());
         last = Some(entry);
     }
 
@@ -260,7 +261,8 @@ pub(crate) fn remove_newest(log: &Table, start: u64, newest: u64) -> Result<(), 
     log.apply(batch)
 }
 
-pub(crate) fn next_index(log_id: Option<LogId>) -> u64 {
+/// Returns the index after `log_id`, or 0 for `None`.
+pub fn next_index(log_id: Option<LogId>) -> u64 {
     log_id.map_or(0, |log_id| log_id.index.saturating_add(1))
 }
 

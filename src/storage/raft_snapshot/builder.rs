@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::disk_budget::DiskUse;
 use keswick_base::tasks::backoff::exponential_backoff;
 use keswick_base::tasks::published::Published;
 use openraft::RaftSnapshotBuilder;
@@ -66,9 +67,10 @@ impl SnapshotBuilder {
 
     async fn build(&self) -> Result<Snapshot, DbError> {
         // A snapshot that doesn't fit would take the last space, and the next write would stop the
-        // node. The database has the same records, so its size is an upper bound.
+        // node.
+        let bytes = self.applied.state.stored_size().bytes;
         let space = self.disk.space();
-        if space.reaches_floor(space.last_measurement().database_bytes) {
+        if space.is_nearly_full() && !space.allows(DiskUse::Compaction, bytes) {
             return Err(DbError::io(ACTION)(io::ErrorKind::StorageFull.into()));
         }
 

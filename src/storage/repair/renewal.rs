@@ -1,6 +1,6 @@
 //! Renewal: replaces the database of a running node with a new one that has the same content. sled
 //! writes changes to a new place in its file and keeps the old bytes until it needs the space, so
-//! only a new file is free of old data.
+//! only a new file is free of old data. The old file also never shrinks.
 //!
 //! 1. [`StorageHandle::begin_renewal`] writes the state from memory into a new database in
 //!    `<dir>/recovery`, while the node keeps working. Concurrent changes are recorded and copied
@@ -17,7 +17,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use keswick_base::limits::DISK_FREE_BYTES_MIN;
+use keswick_base::disk_budget::DiskUse;
 use keswick_state_machine::RootKeyInfo;
 use tokio::time::Instant;
 
@@ -31,12 +31,12 @@ use crate::hooks::Step;
 use crate::limits::DB_BATCH_BYTES;
 use crate::log::store::oldest_epoch;
 use crate::log::table::{PURGED, VOTE, entries_after, get, next_index, parse_entry};
-use crate::repair::clean_mark::{LastCleanupRecord, write as write_mark};
+use crate::repair::clean_mark::{LastCleanupRecord, OldRecordLocation, write as write_mark};
 use crate::repair::working_copy::{COPY_DIR, REPLACED_DIR, check_exchange, remove_leftover};
 use crate::state::applied::AppliedState;
 use crate::state::change_recorder::{ChangeSubscription, Changes};
 use crate::state::checksum::StateChecksum;
-use crate::state::table::{change_record, position, put_position};
+use crate::state::table::{change_record, new_database_bytes, position, put_position};
 use crate::state::writer::LastWrittenStateInfo;
 use crate::types::LogId;
 
@@ -59,6 +59,9 @@ pub enum RenewalError {
         /// Actual free space in bytes.
         free: u64,
     },
+    /// The space ran out while the copy was being written.
+    #[error("the disk has filled up while a new copy of the database was written")]
+    DiskFilledUp,
     /// A Raft snapshot is being installed, or a root key rotation is in progress.
     #[error("the state of the cluster is being replaced, or its root key rotated")]
     Busy,
@@ -73,8 +76,9 @@ pub struct Renewal {
     storage: StorageHandle,
     /// Root key that encrypts all records in the copied state.
     root: RootKeyInfo,
-    /// Key purge (permanent deletion) count when copying began.
-    purges: u64,
+    /// Key purge (permanent deletion) count when copying began, or `None` if the database had no
+    /// old records. The mark of the last cleanup then stays as it is.
+    purges: Option<u64>,
     /// Last applied log entry when copying began. Raft snapshots and log entries up to this one may
     /// contain obsolete records.
     begun_at: Option<LogId>,
@@ -96,7 +100,7 @@ struct RemainingData {
     meta: Vec<(Vec<u8>, Vec<u8>)>,
     changes: Changes,
     applied: AppliedState,
-    mark: LastCleanupRecord,
+    mark: Option<LastCleanupRecord>,
 }
 
 /// The database to use after the swap attempt, and the value that [`Renewal::finish`] returns.
@@ -133,6 +137,7 @@ impl StorageHandle {
             return Err(RenewalError::Busy);
         };
 
+        let erases = self.old_records(&applied.state) == OldRecordLocation::InDatabase;
         let storage = self.clone();
         let root = root.clone();
         let jobs = self.blocking();
@@ -141,7 +146,7 @@ impl StorageHandle {
             let copied = StateCopy::create(&storage, generation, &applied);
             Ok(copied.map(|copy| Renewal {
                 begun_at: applied.last_applied,
-                purges: applied.state.purge_count(),
+                purges: erases.then(|| applied.state.purge_count()),
                 storage,
                 root,
                 copy,
@@ -166,19 +171,16 @@ impl StorageHandle {
         })
     }
 
-    /// Checks that the disk has space for two more database copies. One is for the new database,
-    /// and the other is the reserve needed to keep accepting writes.
-    fn check_free_space(&self) -> Result<(), RenewalError> {
+    /// Checks that a renewal may write `bytes` more.
+    fn check_free_space(&self, bytes: u64) -> Result<(), RenewalError> {
         let figures = self.read_disk_stats()?;
-        let copies = figures.database_bytes.saturating_mul(2);
-        let needed = copies
-            .saturating_add(figures.snapshot_bytes)
-            .saturating_add(DISK_FREE_BYTES_MIN);
-
-        match figures.free_bytes {
-            free if free < needed => Err(RenewalError::InsufficientSpace { needed, free }),
-            _ => Ok(()),
+        if figures.allows(DiskUse::Compaction, bytes) {
+            return Ok(());
         }
+        Err(RenewalError::InsufficientSpace {
+            needed: figures.budget.reserve_for(DiskUse::Compaction) + bytes,
+            free: figures.free_bytes,
+        })
     }
 }
 
@@ -225,6 +227,8 @@ impl Renewal {
             storage.remove_unfinished_renewal()?;
             storage.disk.reached(Step::RenewalOldRemoved);
             storage.clean.prune_leftover_paths();
+            // Ignore the error: the measurement is repeated later.
+            let _ = storage.measure_free_space();
             Ok(())
         });
         removed.await?;
@@ -278,7 +282,9 @@ impl Renewal {
                 return Err(incomplete_copy_error());
             }
 
-            storage.clean.set(mark);
+            if let Some(mark) = mark {
+                storage.clean.set(mark);
+            }
             // The mirror was in the directory of the old database.
             let vote = get(&db.tables().meta, VOTE, "the vote")?;
             let log = db.tables().log.scan_all();
@@ -332,12 +338,12 @@ impl Renewal {
             meta: meta?,
             changes: self.changes.take(),
             applied: self.storage.writer.stored().applied,
-            mark: LastCleanupRecord {
+            mark: self.purges.map(|purges| LastCleanupRecord {
                 epoch: self.root.epoch,
                 key_id: self.root.key_id,
-                purges: self.purges,
+                purges,
                 left,
-            },
+            }),
         }))
     }
 }
@@ -352,7 +358,10 @@ impl StateCopy {
     ) -> Result<Self, RenewalError> {
         storage.remove_unfinished_renewal()?;
         storage.disk.ensure_writable()?;
-        storage.check_free_space()?;
+
+        // The Raft snapshot that follows the copy must fit too.
+        let snapshot_bytes = applied.state.stored_size().bytes;
+        storage.check_free_space(new_database_bytes(&applied.state) + snapshot_bytes)?;
 
         let action = "create a new database";
         let (engine, path) = storage.disk.with_db(action, |db| {
@@ -380,9 +389,10 @@ impl StateCopy {
                 // the time.
                 std::thread::sleep(started.elapsed());
                 storage.disk.ensure_writable()?;
-                if storage.is_nearly_full() {
-                    storage.check_free_space()?;
-                }
+                // The size of the copy was only an estimate, and others write to the disk too.
+                storage
+                    .check_free_space(snapshot_bytes)
+                    .map_err(|_| RenewalError::DiskFilledUp)?;
             }
         }
 
@@ -435,7 +445,9 @@ impl StateCopy {
 
         copy.db.tables().log.put_all(&rest.log)?;
         copy.db.tables().meta.put_all(&rest.meta)?;
-        write_mark(copy.db.tables(), &rest.mark)?;
+        if let Some(mark) = &rest.mark {
+            write_mark(copy.db.tables(), mark)?;
+        }
         write_position(copy.db.tables(), generation, &rest.applied, tally)?;
 
         // This is the last check before the new database replaces the old one.

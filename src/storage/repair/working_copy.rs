@@ -27,7 +27,7 @@ use crate::dir::{
     create_directory, replace_file, sync_directory, to_dir_error,
 };
 
-pub(crate) const COPY_DIR: &str = "recovery";
+pub(crate) const COPY_DIR: &str = keswick_base::disk_budget::COPY_DIR;
 const NESTED_COPY_DIR: &str = "copy";
 pub(crate) const REPLACED_DIR: &str = "before-recovery";
 

@@ -10,6 +10,7 @@ use openraft::EntryPayload;
 use crate::error::DbError;
 use crate::limits::{DB_BATCH_BYTES, DB_BATCH_RECORDS};
 use crate::log::table::next_index;
+use crate::state::table::{atomic_bytes_max, bytes_moved_by};
 use crate::types::{Entry, LogId, StoredMembership};
 
 /// The replicated state as of the last applied log entry. Cheap to clone.
@@ -32,13 +33,19 @@ pub struct AppliedState {
     pub versions: VersionChanges,
 }
 
+/// The key of a record in the database, and its new value or `None` if it was deleted.
+pub(crate) type EncodedChange = (Vec<u8>, Option<Vec<u8>>);
+
 /// The database records that applied log entries have changed. Each has its new value, or `None` if
 /// it was deleted.
 #[derive(Default)]
 pub(crate) struct RecordChanges {
     records: BTreeMap<RecordId, Option<Vec<u8>>>,
-    /// Approximate size of the records.
+    /// Approximate size of the new and the deleted records.
     bytes: usize,
+    /// Whether the changes are too large for a batch, so that the whole state is written instead.
+    /// `records` is empty then.
+    is_whole_state: bool,
 }
 
 impl AppliedState {
@@ -47,17 +54,22 @@ impl AppliedState {
         self.last_applied.map_or(0, |log_id| log_id.index)
     }
 
-    /// Applies `entries`. Returns the new state, the changed records, and one reply for each entry.
-    pub(crate) fn apply(
-        mut self,
-        entries: Vec<Entry>,
-    ) -> Result<(Self, RecordChanges, Vec<Reply>), DbError> {
+    /// Applies `entry`. Returns the new state, the changed records, and the reply.
+    pub(crate) fn apply(mut self, entry: Entry) -> Result<(Self, RecordChanges, Reply), DbError> {
+        let bytes_before = self.state.stored_size().bytes;
+        let moved_bytes = bytes_moved_by(&self.state, &entry);
         let mut changes = RecordChanges::default();
-        let replies = entries
-            .into_iter()
-            .map(|entry| self.apply_one(entry, &mut changes));
-        let replies = replies.collect::<Result<_, _>>()?;
-        Ok((self, changes, replies))
+        let reply = self.apply_one(entry, &mut changes)?;
+
+        // The database also reads the old records. A rejected proposal has moved none of them.
+        let freed = bytes_before.saturating_sub(self.state.stored_size().bytes);
+        let old_bytes =
+            usize::try_from(freed).unwrap_or(DB_BATCH_BYTES) + moved_bytes.min(changes.bytes);
+        changes.bytes += old_bytes;
+        if changes.bytes as u64 > atomic_bytes_max(&self.state) {
+            changes = RecordChanges::whole_state();
+        }
+        Ok((self, changes, reply))
     }
 
     fn apply_one(&mut self, entry: Entry, changes: &mut RecordChanges) -> Result<Reply, DbError> {
@@ -98,6 +110,13 @@ impl AppliedState {
 }
 
 impl RecordChanges {
+    fn whole_state() -> Self {
+        Self {
+            is_whole_state: true,
+            ..Self::default()
+        }
+    }
+
     fn put(&mut self, id: RecordId, value: Option<Vec<u8>>) {
         self.bytes += id.name.len() + value.as_ref().map_or(0, Vec::len);
         self.records.insert(id, value);
@@ -105,14 +124,26 @@ impl RecordChanges {
 
     /// Merges in the changes of later entries.
     pub(crate) fn extend(&mut self, later: Self) {
-        self.bytes += later.bytes;
-        self.records.extend(later.records);
+        if self.is_whole_state || later.is_whole_state {
+            *self = Self::whole_state();
+        } else {
+            self.bytes += later.bytes;
+            self.records.extend(later.records);
+        }
     }
 
-    /// Returns the records as keys and values for the database.
-    pub(crate) fn into_records(self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+    /// Returns whether these changes must be written before the `later` ones are added, because
+    /// together they could exceed an atomic batch. One copy of the whole state takes any changes.
+    pub(crate) fn is_too_large_with(&self, later: &Self) -> bool {
+        let is_large = self.is_full_batch() || self.bytes + later.bytes > 2 * DB_BATCH_BYTES;
+        is_large && !self.is_whole_state && !later.is_whole_state
+    }
+
+    /// Returns the records as keys and values for the database, or `None` if the whole state must
+    /// be written.
+    pub(crate) fn into_records(self) -> Option<Vec<EncodedChange>> {
         let records = self.records.into_iter();
-        records.map(|(id, value)| (id.to_bytes(), value)).collect()
+        (!self.is_whole_state).then(|| records.map(|(id, value)| (id.to_bytes(), value)).collect())
     }
 
     /// Returns whether the changes fill a database batch and should be written before more are

@@ -28,9 +28,6 @@ use crate::types::{
     Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
 
-/// Maximum number of log entries applied before yielding to other tasks.
-const ENTRIES_APPLIED_MAX: usize = 8;
-
 /// The release required to apply the next log entry, or `None` if no upgrade is needed.
 pub(crate) type RequiredRelease = Option<MinimumRelease>;
 
@@ -203,13 +200,11 @@ impl StateStore {
         let _spans = self.traced.start_apply_spans(&entries);
         let mut applied = AppliedState::clone(&self.publisher.published.load());
         let mut replies = Vec::with_capacity(entries.len());
-        let mut rest = entries;
 
-        while !rest.is_empty() {
-            let next = rest.drain(..rest.len().min(ENTRIES_APPLIED_MAX)).collect();
-            let (done, changes, some) = self.apply_chunk(applied, next).await?;
+        for entry in entries {
+            let (done, changes, reply) = self.apply_entry(applied, entry).await?;
             applied = done;
-            replies.extend(some);
+            replies.push(reply);
 
             // Queue the changes before publishing the state, so that a later `store` call persists
             // everything that readers can see.
@@ -221,20 +216,21 @@ impl StateStore {
         Ok(replies)
     }
 
-    /// Applies `entries` inline if they are all cheap, and otherwise on a blocking thread.
-    async fn apply_chunk(
+    /// Applies `entry` inline if it is cheap, and otherwise on a blocking thread.
+    async fn apply_entry(
         &self,
         applied: AppliedState,
-        entries: Vec<Entry>,
-    ) -> Result<(AppliedState, RecordChanges, Vec<Reply>), DbError> {
+        entry: Entry,
+    ) -> Result<(AppliedState, RecordChanges, Reply), DbError> {
         const ACTION: &str = "apply log entries";
-        let is_short = entries.iter().all(is_cheap_to_apply);
+        let is_cheap = is_cheap_to_apply(&entry);
         let disk = self.disk.clone();
-        let apply = move || disk.run_or_fail_storage(ACTION, || applied.apply(entries));
+        let apply = move || disk.run_or_fail_storage(ACTION, || applied.apply(entry));
 
-        match is_short {
-            true => apply(),
-            false => self.disk.blocking().run(ACTION, apply).await,
+        if is_cheap {
+            apply()
+        } else {
+            self.disk.blocking().run(ACTION, apply).await
         }
     }
 

@@ -1,6 +1,7 @@
 //! Storage format of the applied state, and the checks made when it is read.
 //! `storage::state::writer` decides which table is written, and when.
 
+use keswick_base::disk_budget;
 use keswick_state_machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
@@ -10,10 +11,10 @@ use crate::db::table::{Batch, Table};
 use crate::error::DbError;
 use crate::limits::DB_BATCH_BYTES;
 use crate::log::table::{encode, entries_after, get, next_index, parse_entry, put};
-use crate::state::applied::AppliedState;
+use crate::state::applied::{AppliedState, EncodedChange};
 use crate::state::checksum::StateChecksum;
 use crate::state::packed_records::PackedRecords;
-use crate::types::{LogId, StoredMembership};
+use crate::types::{Entry, LogId, StoredMembership, proposals_of};
 
 /// Key in the `meta` table that stores the generation number of the active state table.
 pub(crate) const GENERATION: &[u8] = b"generation";
@@ -22,13 +23,13 @@ pub(crate) const GENERATION: &[u8] = b"generation";
 /// starts with a zero byte.
 const POSITION: &[u8] = &[0];
 
-/// Largest change that is written as one atomic batch, in bytes of old and new records, unless the
-/// state is much larger. sled needs about eight times this amount of memory for a batch.
+/// Largest change that is always written as one atomic batch, in bytes of old and new records. sled
+/// needs about eight times this amount of memory for a batch.
 const ATOMIC_CHANGE_BYTES: u64 = 6 << 20;
 
-/// A change is also written as one batch if the state is this many times larger. That bounds the
-/// cost of writing the whole state instead.
-const STATE_PER_ATOMIC_CHANGE: u64 = 64;
+/// A batch may be larger by the state's predicted memory divided by this number. It then takes a
+/// part of the memory that the prediction has for reading a snapshot.
+const STATE_PER_ATOMIC_CHANGE: u64 = 32;
 
 /// What each changed record adds to the size of a change, besides its values.
 const RECORD_OVERHEAD_BYTES: usize = 128;
@@ -131,9 +132,10 @@ impl UndecodedState {
                 break;
             }
 
-            let (applied, changes, _) = loaded.applied.apply(vec![entry])?;
+            let (applied, changes, _) = loaded.applied.apply(entry)?;
             let records = changes.into_records();
-            loaded.generation = store_changes(tables, loaded.generation, &records, &applied)?;
+            loaded.generation =
+                store_changes(tables, loaded.generation, records.as_deref(), &applied)?;
             loaded.applied = applied;
         }
 
@@ -228,16 +230,19 @@ pub(crate) fn store_all(
 /// has the number `generation`. Returns the number of the table that is active afterwards.
 ///
 /// A change that is too large for one batch, such as the removal of a secret with many versions, is
-/// stored by writing the whole state to a new table.
+/// stored by writing the whole state to a new table. `records` is `None` if that is known already.
 pub(crate) fn store_changes(
     tables: &Tables,
     generation: u64,
-    records: &[(Vec<u8>, Option<Vec<u8>>)],
+    records: Option<&[EncodedChange]>,
     applied: &AppliedState,
 ) -> Result<u64, DbError> {
+    let Some(records) = records else {
+        return store_in_next_table(tables, generation, applied);
+    };
+
     let table = tables.state(generation)?;
-    let share_of_state = applied.state.peak_memory_bytes() / STATE_PER_ATOMIC_CHANGE;
-    let bytes_max = ATOMIC_CHANGE_BYTES.max(share_of_state);
+    let bytes_max = atomic_bytes_max(&applied.state);
 
     let mut batch = Batch::default();
     let mut replaced_bytes = 0;
@@ -255,6 +260,45 @@ pub(crate) fn store_changes(
     put_position(&mut batch, &table, applied, tally)?;
     table.apply(batch)?;
     Ok(generation)
+}
+
+/// Returns the most bytes of old and new records that one atomic batch may have.
+pub(super) fn atomic_bytes_max(state: &State) -> u64 {
+    ATOMIC_CHANGE_BYTES + state.peak_memory_bytes() / STATE_PER_ATOMIC_CHANGE
+}
+
+/// Returns whether [`store_changes`] may write the whole `state` again to store `entry`.
+pub(crate) fn may_copy_state(state: &State, entry: &Entry) -> bool {
+    exceeds_batch(state, bytes_moved_by(state, entry))
+}
+
+/// Returns the size of the key versions in `state` that `entry` moves or deletes.
+pub(super) fn bytes_moved_by(state: &State, entry: &Entry) -> usize {
+    proposals_of(entry)
+        .iter()
+        .map(|proposal| state.bytes_moved_by(&proposal.op))
+        .sum()
+}
+
+/// Returns by how much one operation can enlarge a database with `state`, by making a node write
+/// the whole state again. Reads all key versions.
+pub fn largest_copy_bytes(state: &State) -> u64 {
+    if exceeds_batch(state, state.largest_key_bytes()) {
+        new_database_bytes(state)
+    } else {
+        0
+    }
+}
+
+fn exceeds_batch(state: &State, moved_bytes: usize) -> bool {
+    // A batch counts the old and the new records.
+    2 * moved_bytes as u64 > atomic_bytes_max(state)
+}
+
+/// Estimates the size of a new database or table with `state`.
+pub(crate) fn new_database_bytes(state: &State) -> u64 {
+    let size = state.stored_size();
+    disk_budget::new_database_bytes(size.records, size.bytes)
 }
 
 /// Writes the whole state to a new table, makes that table active, and removes the table `old`.

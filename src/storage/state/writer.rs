@@ -7,9 +7,9 @@
 //!
 //! The table may lag behind, because the log has the later entries: they are purged only after
 //! [`StateWriter::store`] and an fsync. Requests therefore don't wait for this table, and all
-//! changes within [`STATE_WRITE_PAUSE`] are written as one batch.
+//! small changes within [`STATE_WRITE_PAUSE`] are written as one batch.
 //!
-//! A Raft snapshot, or a change that is too large for one batch, goes to a new generation, which a
+//! A Raft snapshot, or an entry that is too large for one batch, goes to a new generation, which a
 //! single write then makes current. A crash leaves either the old or the new state, never a
 //! mixture.
 
@@ -84,18 +84,18 @@ impl StateWriter {
         self.0.stored().clone()
     }
 
-    /// Queues state changes for a background write. Waits for the write only if the queue
-    /// already held a full batch, so that one large entry doesn't delay read barriers.
+    /// Queues the changes of one entry for a background write. Waits only for earlier changes that
+    /// don't fit into the same batch, so that one large entry doesn't delay read barriers.
     pub(crate) async fn add(
         &self,
         changes: RecordChanges,
         applied: &AppliedState,
     ) -> Result<(), DbError> {
-        let (before, after) = self.0.add(changes, applied);
-        if before == QueueFill::FullBatch {
-            return self.store().await;
+        if self.0.must_store_before(&changes) {
+            self.store().await?;
         }
 
+        let (before, after) = self.0.add(changes, applied);
         if before != after {
             // Use a weak reference, so that this task doesn't keep the storage open.
             let shared = Arc::downgrade(&self.0);
@@ -177,6 +177,12 @@ impl StateWriter {
 }
 
 impl Shared {
+    fn must_store_before(&self, changes: &RecordChanges) -> bool {
+        self.lock_pending()
+            .as_ref()
+            .is_some_and(|(earlier, _)| earlier.is_too_large_with(changes))
+    }
+
     /// Queues state changes. Returns how full the queue was before, and how full it is now.
     fn add(&self, changes: RecordChanges, applied: &AppliedState) -> (QueueFill, QueueFill) {
         let mut waiting = self.lock_pending();
@@ -200,14 +206,14 @@ impl Shared {
 
         let former = self.stored().generation;
         let records = changes.into_records();
-        let generation = store_changes(tables, former, &records, &applied)?;
+        let generation = store_changes(tables, former, records.as_deref(), &applied)?;
 
         // Forward the changes to a database renewal only after they are stored. Otherwise the new
         // database could be ahead of its log position and apply them twice. After a change of the
         // generation, the renewal starts again.
         if generation == former {
             let recorder = self.disk.change_recorder();
-            for (id, value) in &records {
+            for (id, value) in records.iter().flatten() {
                 recorder.record_change(id, value.as_deref());
             }
         }

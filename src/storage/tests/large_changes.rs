@@ -78,3 +78,40 @@ async fn a_start_replays_a_large_change_into_a_new_table() {
 
     assert_stored_in_new_table(folder.path(), open(folder.path())).await;
 }
+
+#[tokio::test]
+async fn many_entries_with_smaller_changes_stay_in_the_table() {
+    let folder = tempfile::tempdir().expect("folder");
+    let mut storage = open(folder.path());
+    create_large_keys(&mut storage).await;
+
+    let deletions = LARGE_KEYS.zip(LARGE_KEYS.end..).map(|(key, index)| {
+        let name = format!("large-{key}");
+        Entry {
+            log_id: log_id(1, index),
+            payload: command(index, Op::DeleteKey { name }),
+        }
+    });
+    commit(&mut storage, deletions.collect()).await;
+
+    let storage = reopen_and_compare(folder.path(), storage).await;
+    assert_eq!(generations(&storage), [0]);
+}
+
+#[tokio::test]
+async fn the_stored_size_is_close_to_that_of_the_records() {
+    let folder = tempfile::tempdir().expect("folder");
+    let mut storage = open(folder.path());
+    create_large_keys(&mut storage).await;
+
+    let state = storage.handle.applied().load().state.clone();
+    let actual: usize = state
+        .records()
+        .map(|(id, value)| id.name.len() + value.len())
+        .sum();
+    let estimate = usize::try_from(state.stored_size().bytes).expect("a size");
+    assert!(
+        (actual..actual * 11 / 10).contains(&estimate),
+        "{estimate} {actual}"
+    );
+}

@@ -331,7 +331,9 @@ async fn disk_stats_report_sizes_and_fsyncs() {
     let figures = storage.handle.read_disk_stats().expect("figures");
     assert_eq!(figures.syncs, 1);
     assert!(figures.sync_time_max >= figures.sync_time_last);
-    assert!(figures.database_bytes > 0 && figures.snapshot_bytes > 0 && figures.free_bytes > 0);
+    assert!(
+        figures.budget.database_bytes > 0 && figures.snapshot_bytes > 0 && figures.free_bytes > 0
+    );
     storage.handle.close().await.expect("close");
     assert!(matches!(
         storage.handle.read_disk_stats(),

@@ -227,6 +227,20 @@ async fn the_replaced_database_is_kept_until_the_new_one_is_read() {
     assert!(!other.exists());
 }
 
+#[tokio::test]
+async fn a_renewal_with_nothing_to_erase_reports_no_old_records_in_other_copies() {
+    let folder = tempfile::tempdir().expect("folder");
+    let mut storage = open(folder.path());
+    commit(&mut storage, entries(1, 0..5)).await;
+    std::fs::create_dir(folder.path().join(REPLACED_DIR)).expect("created");
+
+    renew(&mut storage).await;
+    assert_eq!(old_records(&storage), OldRecordLocation::Nowhere);
+
+    let storage = reopen_and_compare(folder.path(), storage).await;
+    assert_eq!(old_records(&storage), OldRecordLocation::Nowhere);
+}
+
 /// Hooks that make the disk full or broken on demand.
 #[derive(Default)]
 struct FaultyDisk {

@@ -108,6 +108,8 @@ pub struct StorageStats {
     pub free_bytes: u64,
     /// Free space below which optional writes are rejected.
     pub needed_bytes: u64,
+    /// Free space below which the disk is reported as filling up.
+    pub low_bytes: u64,
     /// Number of slow fsyncs among the last 64.
     pub slow_fsyncs: u32,
     /// Age of the oldest unfinished write of the log.
@@ -310,6 +312,11 @@ impl StorageStats {
             "kes_storage_free_bytes",
             "Free space on the file system of the data directory.",
             self.free_bytes as f64,
+        );
+        families.gauge(
+            "kes_storage_low_bytes",
+            "Free space below which the disk of the data directory is filling up.",
+            self.low_bytes as f64,
         );
         families.gauge(
             "kes_storage_nearly_full",

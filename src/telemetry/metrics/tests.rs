@@ -74,6 +74,7 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
             database_bytes: 2000,
             free_bytes: 3000,
             needed_bytes: 2500,
+            low_bytes: 7500,
             slow_fsyncs: 0,
             pending_write_age: Duration::ZERO,
             is_nearly_full: false,

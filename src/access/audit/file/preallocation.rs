@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use keswick_base::limits::DISK_FREE_BYTES_MIN;
+use keswick_base::disk_budget::{DiskBudget, DiskUse};
 use keswick_base::os::system;
 
 use crate::audit::settings::Mode;
@@ -17,6 +17,9 @@ const AUDIT_PREALLOCATED_BYTES_MIN: u64 = 12 << 20;
 /// Bytes that are preallocated at a time.
 const PREALLOCATION_STEP_BYTES: u64 = 2 * AUDIT_PREALLOCATED_BYTES_MIN;
 
+/// Bytes by which a required audit log extends its preallocated space on a nearly full disk.
+const SMALL_STEP_BYTES: u64 = 1 << 20;
+
 /// Tracks the preallocated disk space for one audit log file.
 #[derive(Default)]
 pub(in crate::audit) struct Preallocation {
@@ -26,7 +29,7 @@ pub(in crate::audit) struct Preallocation {
 
 impl Preallocation {
     /// Ensures that there is disk space for writing `next` bytes at offset `used`, plus a reserve.
-    /// Also leaves enough free space for the cluster storage in the `neighbor` directory.
+    /// Also keeps to the disk budget of the data directory `neighbor`.
     ///
     /// Returns whether the space was preallocated. Preallocation needs required mode and file
     /// system support.
@@ -42,10 +45,19 @@ impl Preallocation {
             return Ok(mode == Mode::Required);
         }
 
-        let free = system::disk_space_of_file(file)?.free_bytes;
         // Check the free space first, because a failed `fallocate` can use up what is left.
-        let piece = PREALLOCATION_STEP_BYTES.saturating_add(next);
-        let needed = piece.saturating_add(space_needed_by(neighbor));
+        let free = system::disk_space_of_file(file)?.free_bytes;
+        let budget = neighbor.map(DiskBudget::of);
+        let reserve_for = |purpose| budget.map_or(0, |budget| budget.reserve_for(purpose));
+
+        let mut piece = PREALLOCATION_STEP_BYTES.saturating_add(next);
+        let mut needed = piece.saturating_add(reserve_for(DiskUse::Change));
+        if free < needed && mode == Mode::Required && budget.is_some() {
+            // Reads depend on this log, so it continues after changes and revocations have stopped.
+            piece = (AUDIT_PREALLOCATED_BYTES_MIN + SMALL_STEP_BYTES).saturating_add(next);
+            let added = piece.saturating_sub(self.end.saturating_sub(used));
+            needed = added.saturating_add(reserve_for(DiskUse::Reads));
+        }
         if free < needed {
             let message = format!("only {free} bytes free on its disk, {needed} required");
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
@@ -60,32 +72,12 @@ impl Preallocation {
     }
 }
 
-/// Returns the free disk space that the cluster storage in `directory` needs to keep running: its
-/// current size plus `DISK_FREE_BYTES_MIN`.
-fn space_needed_by(directory: Option<&Path>) -> u64 {
-    let bytes = |directory: &Path| DISK_FREE_BYTES_MIN.saturating_add(bytes_in(directory, 1));
-    directory.map_or(0, bytes)
-}
-
-/// Returns the total size of the files in `directory`, descending at most `levels` subdirectories
-/// deep. Unreadable entries count as zero.
-fn bytes_in(directory: &Path, levels: u32) -> u64 {
-    let Ok(entries) = std::fs::read_dir(directory) else {
-        return 0;
-    };
-
-    let sizes = entries.flatten().map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() && levels > 0 => bytes_in(&entry.path(), levels - 1),
-        Ok(metadata) if metadata.is_file() => metadata.len(),
-        _ => 0,
-    });
-    sizes.fold(0, u64::saturating_add)
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
     use std::os::unix::fs::MetadataExt as _;
+
+    use keswick_base::disk_budget::DATABASE_DIR;
 
     use super::*;
 
@@ -109,25 +101,23 @@ mod tests {
     }
 
     #[test]
-    fn free_space_is_left_for_the_cluster_storage() {
+    fn only_a_required_log_uses_the_space_that_changes_need() {
         let neighbor = tempfile::tempdir().expect("a directory");
-        let free = DISK_FREE_BYTES_MIN;
-        assert_eq!(space_needed_by(None), 0);
-        assert_eq!(space_needed_by(Some(neighbor.path())), free);
-        std::fs::create_dir(neighbor.path().join("db")).expect("created");
-        std::fs::write(neighbor.path().join("db/log"), [0; 1000]).expect("written");
-        std::fs::write(neighbor.path().join("node"), [0; 10]).expect("written");
-        assert_eq!(space_needed_by(Some(neighbor.path())), free + 1010);
+        let database = neighbor.path().join(DATABASE_DIR);
+        std::fs::create_dir(&database).expect("created");
         // A sparse file that is larger than any disk.
-        let huge = File::create(neighbor.path().join("huge")).expect("created");
+        let huge = File::create(database.join("huge")).expect("created");
         huge.set_len(1 << 43).expect("sparse");
+
         let file = tempfile::tempfile().expect("a file");
-        for mode in [Mode::Required, Mode::BestEffort] {
-            let ensured =
-                Preallocation::default().ensure(&file, (0, 0), mode, Some(neighbor.path()));
-            let error = ensured.expect_err("no room");
-            assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-        }
+        let ensure =
+            |mode| Preallocation::default().ensure(&file, (0, 0), mode, Some(neighbor.path()));
+        let error = ensure(Mode::BestEffort).expect_err("no space");
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+
+        ensure(Mode::Required).expect("space");
+        let reserved = file.metadata().expect("metadata").blocks() * 512;
+        assert!((AUDIT_PREALLOCATED_BYTES_MIN..PREALLOCATION_STEP_BYTES).contains(&reserved));
     }
 
     #[test]

@@ -44,6 +44,7 @@ fn settings() -> Settings {
         former_directory: None,
         stale_reads_max: Duration::from_secs(300),
         decrypts_without_quorum: false,
+        enforces_memory_limit: true,
         site: String::new(),
         keep_deleted_hours: 0,
         rotate_every_hours: 0,

@@ -6,7 +6,11 @@ use super::*;
 
 fn slot(id: RestoreId) -> Arc<UploadSlot> {
     let file = tempfile::tempfile().expect("a file");
-    Arc::new(Mutex::new(Some(Upload::new(id, file))))
+    Arc::new(Mutex::new(Some(Upload::new(
+        id,
+        file,
+        keswick_base::disk_budget::DiskBudget::default(),
+    ))))
 }
 
 #[tokio::test(start_paused = true)]

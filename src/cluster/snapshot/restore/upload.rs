@@ -4,12 +4,11 @@
 use std::fs::File;
 use std::io::{self, Read, Seek};
 
+use keswick_base::disk_budget::{DiskBudget, DiskUse};
 use keswick_base::limits::SNAPSHOT_BYTES_MAX;
 use keswick_base::os::system::{self, FileExt as _};
 use keswick_state_machine::RestoreId;
 use tokio::time::Instant;
-
-use crate::limits::DATA_DISK_RESERVE_BYTES;
 
 /// Maximum size of a snapshot file that can be restored.
 const RESTORE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX;
@@ -41,16 +40,18 @@ pub enum UploadError {
 pub(super) struct Upload {
     id: RestoreId,
     file: File,
+    budget: DiskBudget,
     bytes: u64,
     touched: Instant,
 }
 
 impl Upload {
-    /// Starts an upload into `file`, which must be empty.
-    pub(super) fn new(id: RestoreId, file: File) -> Self {
+    /// Starts an upload into `file`, which must be empty, on a disk with `budget`.
+    pub(super) fn new(id: RestoreId, file: File, budget: DiskBudget) -> Self {
         Self {
             id,
             file,
+            budget,
             bytes: 0,
             touched: Instant::now(),
         }
@@ -88,7 +89,10 @@ impl Upload {
         }
 
         let free_bytes = system::disk_space_of_file(&self.file)?.free_bytes;
-        if free_bytes < DATA_DISK_RESERVE_BYTES.saturating_add(piece.len() as u64) {
+        if !self
+            .budget
+            .allows(DiskUse::Upload, piece.len() as u64, free_bytes)
+        {
             return Err(UploadError::InsufficientSpace);
         }
 
@@ -123,7 +127,11 @@ mod tests {
     use super::*;
 
     fn upload() -> Upload {
-        Upload::new(7, tempfile::tempfile().expect("a file"))
+        Upload::new(
+            7,
+            tempfile::tempfile().expect("a file"),
+            DiskBudget::default(),
+        )
     }
 
     fn content(upload: Upload) -> Vec<u8> {

@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Write};
 use std::path::PathBuf;
 
+use keswick_base::disk_budget::{DiskBudget, DiskUse};
 use keswick_base::os::atomic_file::sync_directory;
 use keswick_base::os::{image_volume, system};
 use keswick_crypto::at_rest::Keyring;
@@ -22,7 +23,6 @@ use keswick_storage::NodeId;
 use keswick_wire::diagnosis::SnapshotState;
 
 use super::storage::{FileContent, SnapshotStorage, StorageError, StoredFile, check_read_back};
-use crate::limits::DATA_DISK_RESERVE_BYTES;
 use crate::root_key::seals::RecordSealer;
 use crate::snapshot::open::read_selection;
 use crate::snapshot::save::write_snapshot;
@@ -57,13 +57,19 @@ impl SnapshotDirectory {
         // Ignore the error: the file exists only if the node has crashed while it wrote the file.
         let _ = self.remove(name);
         let file = system::create_new(&self.path.join(name), 0o600)?;
-
-        let data_device = system::device(&fs::metadata(&self.data)?);
-        let is_on_data_disk = system::device(&file.metadata()?) == data_device;
         Ok(SpaceCheckingFile {
             file,
-            is_on_data_disk,
+            reserve: self
+                .budget()?
+                .map(|budget| budget.reserve_for(DiskUse::ScheduledSnapshot)),
         })
+    }
+
+    /// Returns the budget of the data directory, or `None` if the files are on another disk.
+    fn budget(&self) -> io::Result<Option<DiskBudget>> {
+        let device = |path: &PathBuf| fs::metadata(path).map(|found| system::device(&found));
+        let is_on_data_disk = device(&self.path)? == device(&self.data)?;
+        Ok(is_on_data_disk.then(|| DiskBudget::of(&self.data)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -135,21 +141,32 @@ impl SnapshotStorage for SnapshotDirectory {
     fn remove(&self, name: &str) -> io::Result<()> {
         fs::remove_file(self.path.join(name))
     }
+
+    fn missing_bytes(&self, bytes: u64, table_bytes: u64) -> u64 {
+        // Ignore the errors: the next write reports them.
+        let (Ok(Some(budget)), Ok(disk)) = (self.budget(), system::disk_space(&self.path)) else {
+            return 0;
+        };
+        budget
+            .reserve_for(DiskUse::ScheduledSnapshot)
+            .saturating_add(bytes + budget.headroom_for_table(table_bytes))
+            .saturating_sub(disk.free_bytes)
+    }
 }
 
 /// A file that rejects writes which would take the space that the node's database needs.
 struct SpaceCheckingFile {
     file: File,
-    is_on_data_disk: bool,
+    /// Free space to leave, or `None` if the file is on another disk than the database.
+    reserve: Option<u64>,
 }
 
 impl Write for SpaceCheckingFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.is_on_data_disk
-            && system::disk_space_of_file(&self.file)?.free_bytes
-                < DATA_DISK_RESERVE_BYTES + bytes.len() as u64
+        if let Some(reserve) = self.reserve
+            && system::disk_space_of_file(&self.file)?.free_bytes < reserve + bytes.len() as u64
         {
-            let reserve = DATA_DISK_RESERVE_BYTES >> 20;
+            let reserve = reserve >> 20;
             return Err(io::Error::other(format!(
                 "less than {reserve} MiB would be left on the disk of the data directory"
             )));

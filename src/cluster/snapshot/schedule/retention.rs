@@ -186,7 +186,7 @@ impl ClusterSnapshots {
         seals: &RecordSealer,
         now: i64,
     ) -> Result<Option<CleanupFailure>, SnapshotFileError> {
-        let older = self.list()?;
+        let mut older = self.list()?;
         let saved = state.for_snapshot();
 
         let time = jiff::Timestamp::from_second(now).unwrap_or_default();
@@ -199,6 +199,8 @@ impl ClusterSnapshots {
         if older.iter().any(|file| file.name == name) {
             return Ok(None);
         }
+
+        self.make_space(saved.stored_size().bytes, &mut older, state, seals, now);
 
         let added = self.storage.add(&name, &saved, seals);
         added.map_err(|error| self.error(error))?;

@@ -66,6 +66,13 @@ pub(super) trait SnapshotStorage: Display + Send + Sync {
 
     /// Removes the file `name`.
     fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Returns how many bytes must be freed, so that a new file of `bytes` leaves the space that
+    /// the node needs, also for a new table of `table_bytes` in its database. That is 0 unless the
+    /// storage is on the disk of the data directory.
+    fn missing_bytes(&self, _bytes: u64, _table_bytes: u64) -> u64 {
+        0
+    }
 }
 
 /// What [`inspect_in_parts`] has found in each part of a file that the storage has delivered.

@@ -80,7 +80,7 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
     let watch = ActorExitGuard::new("cluster store", |_| {});
     let proposer = start(raft.clone(), watch);
     let lost = proposer
-        .propose(proposals(0), None, PROPOSE_TIMEOUT)
+        .propose(proposals(0), 0, None, PROPOSE_TIMEOUT)
         .expect("it is taken");
     until(&raft, |metrics| metrics.last_log_index >= Some(2)).await;
 
@@ -105,7 +105,7 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
     raft.trigger().elect().await.expect("consensus");
     until(&raft, |metrics| metrics.current_leader == Some(id)).await;
     let written = proposer
-        .propose(proposals(10), None, PROPOSE_TIMEOUT)
+        .propose(proposals(10), 0, None, PROPOSE_TIMEOUT)
         .expect("it is taken");
     let written = within_test_timeout(written)
         .await
@@ -148,7 +148,7 @@ async fn clients_that_propose_again_immediately_share_an_entry() {
         async move {
             let mut number = client;
             while !all_share() {
-                let written = proposer.propose(proposals(number), None, PROPOSE_TIMEOUT);
+                let written = proposer.propose(proposals(number), 0, None, PROPOSE_TIMEOUT);
                 let written = written.expect("it is taken");
                 let written = written.await.expect("an answer").expect("written");
                 *by_entry
@@ -188,7 +188,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
     let propose = |number, leader| {
         let leader = Some((leader, Member::default()));
         proposer
-            .propose(proposals(number), leader, PROPOSE_TIMEOUT)
+            .propose(proposals(number), 0, leader, PROPOSE_TIMEOUT)
             .expect("it is taken")
     };
 

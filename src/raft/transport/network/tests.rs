@@ -121,6 +121,7 @@ fn client(memory: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
         write_delay: WriteDelay::default(),
         is_used: false,
         search: SearchInterrupter::default(),
+        stall: StallInterrupter::default(),
         traced: TracedProposals::default(),
         own: 1,
         name: "node2".to_owned(),

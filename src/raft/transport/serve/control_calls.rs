@@ -57,6 +57,7 @@ impl ControlService for NodeServer {
             root_key_ids: root_keys::ids_to(&description.root_keys),
             used_root_key_ids: root_keys::ids_to(&description.used_root_keys),
             disk_full: description.is_disk_full,
+            takes_revocations: description.takes_revocations,
             can_migrate: description.can_migrate,
             applied: description.applied,
             version: description.version,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::disk_budget::{DiskUse, installation_bytes};
 use keswick_base::log_throttle::LogThrottle;
 use keswick_base::version::VERSION;
 use keswick_state_machine::LoggedCommand;
@@ -78,6 +79,14 @@ impl RaftApi {
                 .wait_applied(committed.index)
                 .await
                 .is_ok()
+    }
+
+    /// Returns whether the disk has space for a Raft snapshot of `bytes`, and for a new table with
+    /// its state.
+    async fn has_space_for_snapshot(&self, bytes: u64) -> bool {
+        let storage = &self.node.storage;
+        let output = installation_bytes(bytes, storage.is_nearly_full());
+        storage.measure_space_for(DiskUse::Compaction, output).await
     }
 
     fn log_outdated_release(&self, unknown: &CodecError) {
@@ -217,16 +226,19 @@ impl RaftService for RaftApi {
         let peer = self.node.raft_peer(&request)?;
         self.node.ensure_may_change_policies(&peer, 0)?;
 
-        if self.node.storage.is_nearly_full() {
-            return Err(error_status(ClusterError::DiskFull(
-                self.node.control.describe().await.member.name,
-            )));
-        }
         let place = self.receiving.try_acquire();
         let _place = place.map_err(|_| error_status(ClusterError::Overloaded))?;
 
         let mut parts = request.into_inner();
-        let received = snapshot::receive(&mut parts, &self.node.storage, |vote| {
+        let header = snapshot::receive_header(&mut parts).await?;
+        if !self.has_space_for_snapshot(header.image_bytes).await {
+            NodeServer::ensure_sender(&header.vote, peer.node)?;
+            self.node.record_leader_contact(&header.vote);
+            let name = self.node.control.describe().await.member.name;
+            return Err(error_status(ClusterError::DiskFull(name)));
+        }
+
+        let received = snapshot::receive(header, &mut parts, &self.node.storage, |vote| {
             // Treat each chunk as a heartbeat, because openraft sends none during a snapshot
             // transfer.
             self.node.record_leader_contact(vote);

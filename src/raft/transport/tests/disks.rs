@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use keswick_base::testing::polling;
+use keswick_state_machine::{Command, Op, Proposal};
 use keswick_storage::{DiskFile, DiskHooks};
 
 use super::harness::{Node, config, form_cluster, within_test_timeout};
@@ -17,6 +18,8 @@ use crate::settings::Settings;
 struct Disk {
     fsync_ms: AtomicU64,
     is_full: AtomicBool,
+    /// Free space while the disk is full.
+    reserve: AtomicU64,
 }
 
 impl DiskHooks for Disk {
@@ -30,9 +33,10 @@ impl DiskHooks for Disk {
     }
 
     fn free_bytes(&self, actual: u64) -> u64 {
-        match self.is_full.load(Ordering::SeqCst) {
-            true => 0,
-            false => actual,
+        if self.is_full.load(Ordering::SeqCst) {
+            self.reserve.load(Ordering::SeqCst)
+        } else {
+            actual
         }
     }
 }
@@ -121,6 +125,30 @@ async fn nothing_is_committed_while_a_majority_has_full_disks() {
         .expect("applied");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn nearly_full_followers_store_a_revocation_and_the_entry_in_front_of_it() {
+    let (nodes, disks) = start_three_voters(&config()).await;
+    for (node, disk) in nodes.iter().zip(&disks).skip(1) {
+        disk.reserve.store(20 << 20, Ordering::SeqCst);
+        disk.fill(node, true);
+    }
+
+    let change = nodes[0].write(1);
+    tokio::pin!(change);
+    let early = tokio::time::timeout(Duration::from_millis(300), &mut change).await;
+    assert!(early.is_err(), "a change has used the reserve");
+
+    let proposals = vec![Proposal {
+        request_id: 2,
+        op: Op::DeletePolicy {
+            name: "app".to_owned(),
+        },
+    }];
+    let revocation = nodes[0].raft.client_write(Command { proposals }.into());
+    let revoked = within_test_timeout(revocation).await.expect("committed");
+    assert!(within_test_timeout(change).await < revoked.log_id.index);
+}
+
 /// A new leader serves nothing until a majority has its blank entry.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_commits_its_blank_entry_although_all_disks_are_full() {
@@ -151,6 +179,7 @@ fn default_timing() -> Arc<openraft::Config> {
         former_directory: None,
         stale_reads_max: Duration::from_secs(300),
         decrypts_without_quorum: false,
+        enforces_memory_limit: true,
         site: String::new(),
         keep_deleted_hours: 0,
         rotate_every_hours: 0,

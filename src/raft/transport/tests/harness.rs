@@ -130,6 +130,7 @@ impl ControlRpc for StubControlService {
                 root_keys: Vec::new(),
                 used_root_keys: Vec::new(),
                 is_disk_full: false,
+                takes_revocations: false,
                 can_migrate: false,
                 applied: None,
                 version: String::new(),

@@ -1,0 +1,245 @@
+//! Decides what may use the disk of a node's data directory. Each use must leave some free space,
+//! so that the uses stop in a fixed order while the disk fills up.
+
+use std::path::Path;
+
+const MIB: u64 = 1 << 20;
+
+/// Name of the database's directory in the data directory.
+pub const DATABASE_DIR: &str = "db";
+
+/// Name of the directory for a new copy of the database.
+pub const COPY_DIR: &str = "recovery";
+
+/// Name of the directory of the Raft snapshots.
+pub const RAFT_SNAPSHOTS_DIR: &str = "snapshots";
+
+/// Free space that is kept for votes and for the next start.
+const VOTES_BYTES: u64 = 8 * MIB;
+
+/// Free space below which only the uses that reads depend on continue.
+const FLOOR_BYTES: u64 = 16 * MIB;
+
+/// Free space that changes need beside a second copy of the database.
+const CHANGES_BYTES: u64 = 64 * MIB;
+
+/// Space by which the database and the audit log can grow after a scheduled snapshot has been
+/// refused, before changes are refused too.
+const SNAPSHOT_MARGIN_BYTES: u64 = 32 * MIB;
+
+/// Most free space that an uploaded snapshot file must leave.
+const UPLOAD_BYTES_MAX: u64 = 256 * MIB;
+
+/// Least space that a rewrite of the database must free, unless it has to erase something.
+const SHRINKING_BYTES_MIN: u64 = 64 * MIB;
+
+/// A reason to write to the disk. The uses are listed in the order in which they stop.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskUse {
+    /// A scheduled snapshot file.
+    ScheduledSnapshot,
+    /// A change of the cluster, or a record of a best-effort audit log.
+    Change,
+    /// A snapshot file that a client uploads for a restore or merge.
+    Upload,
+    /// A change that only takes access away.
+    Revocation,
+    /// A Raft snapshot or a new copy of the database, which replaces older data.
+    Compaction,
+    /// What reads depend on: the records of a required audit log, and the log entries in front of
+    /// a new leader's first entry.
+    Reads,
+}
+
+/// The sizes in a data directory on which the free space for each [`DiskUse`] depends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DiskBudget {
+    /// Size of the database's files.
+    pub database_bytes: u64,
+    /// Size of the copy that a rewrite of the database is writing.
+    pub copy_bytes: u64,
+    /// Size of the largest Raft snapshot.
+    pub raft_snapshot_bytes: u64,
+}
+
+impl DiskBudget {
+    /// Reads the sizes in `data_directory`. Files that can't be read count as empty. Blocks.
+    pub fn of(data_directory: &Path) -> Self {
+        let sizes = |name| file_sizes(&data_directory.join(name));
+        Self {
+            database_bytes: sizes(DATABASE_DIR).fold(0, u64::saturating_add),
+            copy_bytes: sizes(COPY_DIR).fold(0, u64::saturating_add),
+            raft_snapshot_bytes: sizes(RAFT_SNAPSHOTS_DIR).max().unwrap_or(0),
+        }
+    }
+
+    /// Returns the free space that `purpose` must leave.
+    pub fn reserve_for(&self, purpose: DiskUse) -> u64 {
+        // A large change, a received Raft snapshot and a rewrite each copy the database. A rewrite
+        // in progress already has a part of that space, and must not stop changes by using it.
+        let second_copy = self.database_bytes.saturating_sub(self.copy_bytes);
+        let for_changes = CHANGES_BYTES.saturating_add(second_copy);
+
+        match purpose {
+            // A purge is followed by a rewrite, which needs a new Raft snapshot too.
+            DiskUse::ScheduledSnapshot => for_changes
+                .saturating_add(self.raft_snapshot_bytes)
+                .saturating_add(SNAPSHOT_MARGIN_BYTES),
+            DiskUse::Change => for_changes,
+            DiskUse::Upload => for_changes.min(UPLOAD_BYTES_MAX),
+            DiskUse::Revocation | DiskUse::Compaction => FLOOR_BYTES,
+            DiskUse::Reads => VOTES_BYTES,
+        }
+    }
+
+    /// Returns whether `purpose` may write `bytes` to a disk that has `free_bytes`.
+    pub fn allows(&self, purpose: DiskUse, bytes: u64, free_bytes: u64) -> bool {
+        free_bytes >= self.reserve_for(purpose).saturating_add(bytes)
+    }
+
+    /// Returns the further space that older scheduled snapshots give up if one change can add a
+    /// table of `table_bytes` to the database. The table takes space, and raises the reserve for
+    /// changes by as much. A database that is twice as large reuses the space of a former table.
+    pub fn headroom_for_table(&self, table_bytes: u64) -> u64 {
+        2 * table_bytes.min((2 * table_bytes).saturating_sub(self.database_bytes))
+    }
+
+    /// Returns the free space below which a folder of scheduled snapshots on this disk is reported.
+    pub fn snapshot_warning_bytes(&self) -> u64 {
+        self.reserve_for(DiskUse::ScheduledSnapshot)
+            .saturating_add(CHANGES_BYTES)
+    }
+}
+
+/// Returns the free space below which the disk is reported as filling up, if changes must leave
+/// `reserve_for_changes`.
+pub fn warning_bytes(reserve_for_changes: u64) -> u64 {
+    reserve_for_changes.saturating_mul(3)
+}
+
+/// Estimates the size of a new database with this number of `records`, which have `bytes` in total.
+/// sled writes each record several times while it splits its pages, and reuses only a part of that
+/// space: small records take two to three times their size, and large ones less.
+pub fn new_database_bytes(records: u64, bytes: u64) -> u64 {
+    (bytes * 7 / 3).min(bytes * 7 / 4 + records * 1024)
+}
+
+/// Returns the space for receiving a Raft snapshot of `bytes`, and for a new table with its state.
+/// The table's size depends on the number of records, which is not known before. Only a nearly full
+/// disk must have space for the worst case.
+pub fn installation_bytes(bytes: u64, is_nearly_full: bool) -> u64 {
+    let table_bytes = if is_nearly_full {
+        bytes * 7 / 2
+    } else {
+        new_database_bytes(0, bytes)
+    };
+    bytes + table_bytes
+}
+
+/// Returns whether a database is rewritten because it exceeds the estimate for a new one by
+/// `excess_bytes`. The last new database has exceeded its estimate by `estimate_error`.
+pub fn is_worth_shrinking(database_bytes: u64, excess_bytes: u64, estimate_error: u64) -> bool {
+    excess_bytes >= (database_bytes / 3).max(SHRINKING_BYTES_MIN + estimate_error)
+}
+
+/// Returns the size of each file in `directory`.
+fn file_sizes(directory: &Path) -> impl Iterator<Item = u64> + use<> {
+    std::fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| entry.ok()?.metadata().ok())
+        .filter(std::fs::Metadata::is_file)
+        .map(|metadata| metadata.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_uses_stop_in_their_order() {
+        use DiskUse::{Change, Compaction, Reads, Revocation, ScheduledSnapshot, Upload};
+
+        for database_bytes in [0, MIB, 368 * MIB, u64::MAX / 2] {
+            for copy_bytes in [0, database_bytes / 2, 2 * database_bytes] {
+                let budget = DiskBudget {
+                    database_bytes,
+                    copy_bytes,
+                    raft_snapshot_bytes: 0,
+                };
+                let reserve = |purpose| budget.reserve_for(purpose);
+
+                assert!(reserve(ScheduledSnapshot) > reserve(Change));
+                assert!(reserve(Change) >= reserve(Upload));
+                assert!(reserve(Upload) > reserve(Revocation).max(reserve(Compaction)));
+                assert!(reserve(Revocation).min(reserve(Compaction)) > reserve(Reads));
+            }
+        }
+    }
+
+    #[test]
+    fn a_rewrite_fits_into_what_scheduled_snapshots_leave_and_stops_no_change() {
+        let mut budget = DiskBudget {
+            database_bytes: 600 * MIB,
+            copy_bytes: 0,
+            raft_snapshot_bytes: 200 * MIB,
+        };
+        let free = budget.reserve_for(DiskUse::ScheduledSnapshot);
+        let output = budget.database_bytes + budget.raft_snapshot_bytes;
+        assert!(budget.allows(DiskUse::Compaction, output, free));
+
+        budget.copy_bytes = budget.database_bytes;
+        assert!(budget.allows(DiskUse::Change, 0, free - output));
+    }
+
+    #[test]
+    fn the_sizes_are_read_from_the_data_directory() {
+        let data = tempfile::tempdir().expect("a directory");
+        assert_eq!(DiskBudget::of(data.path()), DiskBudget::default());
+
+        for (directory, bytes) in [(DATABASE_DIR, 100), (COPY_DIR, 10), (RAFT_SNAPSHOTS_DIR, 1)] {
+            let directory = data.path().join(directory);
+            std::fs::create_dir(&directory).expect("created");
+            std::fs::write(directory.join("one"), vec![0; bytes]).expect("written");
+            std::fs::write(directory.join("two"), vec![0; 2 * bytes]).expect("written");
+        }
+
+        let expected = DiskBudget {
+            database_bytes: 300,
+            copy_bytes: 30,
+            raft_snapshot_bytes: 2,
+        };
+        assert_eq!(DiskBudget::of(data.path()), expected);
+    }
+
+    #[test]
+    fn the_manual_has_these_figures() {
+        let manual = include_str!("../docs/reference/limits.md");
+        let budget = DiskBudget::default();
+        let row = |bytes: u64, rest: &str| format!("| {} MiB{rest}", bytes / MIB);
+        let reserve = |purpose| budget.reserve_for(purpose);
+
+        for row in [
+            row(
+                warning_bytes(CHANGES_BYTES),
+                " plus three times the database |",
+            ),
+            row(
+                reserve(DiskUse::ScheduledSnapshot),
+                " plus the database and a Raft snapshot |",
+            ),
+            row(reserve(DiskUse::Change), " plus the database |"),
+            row(reserve(DiskUse::Revocation), " | revocations"),
+            row(reserve(DiskUse::Compaction), " plus their size |"),
+            row(reserve(DiskUse::Reads), " | a required audit log"),
+            row(
+                budget.snapshot_warning_bytes(),
+                " plus the database and a Raft snapshot, ",
+            ),
+            format!("at most {} MiB", UPLOAD_BYTES_MAX / MIB),
+            format!("a third of it and {} MiB", SHRINKING_BYTES_MIN / MIB),
+        ] {
+            assert!(manual.contains(&row), "limits.md lacks '{row}'");
+        }
+    }
+}

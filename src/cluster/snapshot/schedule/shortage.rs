@@ -1,0 +1,178 @@
+//! Removes scheduled snapshot files before they expire, when the disk of the data directory is
+//! short of space. All functions block.
+
+use std::collections::hash_map::DefaultHasher;
+use std::hash::{Hash as _, Hasher as _};
+
+use keswick_state_machine::{State, VersionStage, WholeKey};
+use keswick_storage::largest_copy_bytes;
+use keswick_wire::diagnosis::{SnapshotFile, SnapshotState};
+
+use super::retention::{ClusterSnapshots, newest_verified};
+use super::storage::inspect_in_parts;
+use crate::root_key::seals::RecordSealer;
+
+impl ClusterSnapshots {
+    /// Removes the oldest of `files` until the storage has space for `bytes` more, and for the
+    /// largest change of `state`. Returns whether it has. `files` are sorted newest first, and
+    /// `now` is the Unix time.
+    ///
+    /// A file is removed only if the next newer one has all of its keys and versions. So the newest
+    /// file stays, and so does the last one from before a purge.
+    pub(super) fn make_space(
+        &self,
+        bytes: u64,
+        files: &mut Vec<SnapshotFile>,
+        state: &State,
+        seals: &RecordSealer,
+        now: i64,
+    ) -> bool {
+        let table_bytes = largest_copy_bytes(state);
+        let has_space = || self.storage.missing_bytes(bytes, table_bytes) == 0;
+
+        let newest = newest_verified(&*files, now).cloned();
+        let is_newest = |file: &SnapshotFile| Some(file) == newest.as_ref();
+        let mut verified = files.clone();
+        verified.retain(|file| file.state == SnapshotState::Verified);
+
+        // Don't give up files for a new one that wouldn't fit anyway.
+        let removable = verified.iter().filter(|file| !is_newest(file));
+        let removable_bytes: u64 = removable.map(|file| file.bytes).sum();
+        if bytes > 0 && self.storage.missing_bytes(bytes, 0) > removable_bytes {
+            return false;
+        }
+
+        let mut older: Option<(SnapshotFile, Vec<u64>)> = None;
+        for file in verified.into_iter().rev().take_while(|_| !has_space()) {
+            let Some(versions) = self.versions_in(&file, state, seals) else {
+                continue;
+            };
+
+            if let Some((old, old_versions)) = older.take()
+                && !is_newest(&old)
+                && old_versions
+                    .iter()
+                    .all(|version| versions.binary_search(version).is_ok())
+                && self.storage.remove(&old.name).is_ok()
+            {
+                tracing::warn!(
+                    file = %self.storage.path_of(&old.name),
+                    "removed a scheduled snapshot before its time, because disk space is low"
+                );
+                files.retain(|file| *file != old);
+            }
+            older = Some((file, versions));
+        }
+
+        has_space()
+    }
+
+    /// Returns the sorted fingerprints of all key versions in `file`, or `None` if it can't be
+    /// read. Records that `similar` has too take no memory.
+    fn versions_in(
+        &self,
+        file: &SnapshotFile,
+        similar: &State,
+        seals: &RecordSealer,
+    ) -> Option<Vec<u64>> {
+        let inspect = |part: &State, _: &_| fingerprints(part);
+        let parts = inspect_in_parts(&*self.storage, &file.name, similar, seals, inspect);
+
+        let mut versions = parts.ok()?.ok()?.concat();
+        versions.sort_unstable();
+        Some(versions)
+    }
+}
+
+/// Returns a hash for each version of a current or removed key or secret that has not been erased.
+fn fingerprints(state: &State) -> Vec<u64> {
+    let mut found = Vec::new();
+    for name in state.key_names() {
+        let named = state.named_keys(name);
+        let removed = named.removed.iter().map(|removed| &removed.key);
+        for key in named.current.iter().chain(removed) {
+            found.extend(version_fingerprints(key));
+        }
+    }
+    found
+}
+
+fn version_fingerprints(key: &WholeKey) -> impl Iterator<Item = u64> {
+    let first = key
+        .record
+        .versions
+        .iter()
+        .map(|first| (first.version, None));
+    let later = key
+        .versions
+        .iter()
+        .filter(|(_, version)| !version.sealed.is_empty())
+        .map(|(number, version)| (*number, Some(version.request_id)));
+    let is_erased = |number| {
+        key.version(number)
+            .is_some_and(|version| version.stage == VersionStage::Erased)
+    };
+
+    first
+        .chain(later)
+        .filter(move |(number, _)| !is_erased(*number))
+        .map(|version| {
+            let mut hasher = DefaultHasher::new();
+            (key.id(), version).hash(&mut hasher);
+            hasher.finish()
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+    use std::sync::Arc;
+
+    use keswick_base::disk_budget::DATABASE_DIR;
+    use keswick_state_machine::Op;
+
+    use super::super::directory::SnapshotDirectory;
+    use super::super::retention::FileKind;
+    use super::*;
+    use crate::test_samples::{apply, cluster, seals};
+
+    #[test]
+    fn the_newest_file_and_the_last_copy_of_a_deleted_key_stay() {
+        let [folder, data] = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+        let seals = seals(&[1]);
+        let mut state = cluster(&seals, 3, 100);
+        let snapshots = ClusterSnapshots {
+            storage: Arc::new(SnapshotDirectory {
+                path: folder.path().to_owned(),
+                data: data.path().to_owned(),
+                node: 1,
+            }),
+            cluster: state.cluster_id().expect("an ID"),
+            keep: 10,
+        };
+        let add = |state: &State, now| snapshots.add(FileKind::Regular, state, &seals, now);
+        let files = || snapshots.list().expect("listed");
+        let times = || files().iter().map(|file| file.time).collect::<Vec<_>>();
+
+        for now in 1..=5 {
+            if now == 4 {
+                let name = state.keys_from("").next().expect("a key").0.to_owned();
+                apply(&mut state, 1 << 64, Op::DeleteKey { name });
+            }
+            add(&state, now).expect("written");
+        }
+        assert!(snapshots.make_space(0, &mut files(), &state, &seals, 6));
+
+        // A sparse file makes the database larger than any disk.
+        let database = data.path().join(DATABASE_DIR);
+        fs::create_dir(&database).expect("created");
+        let huge = File::create(database.join("huge")).expect("created");
+        huge.set_len(1 << 43).expect("sparse");
+
+        assert!(add(&state, 6).is_err());
+        assert_eq!(times(), [5, 4, 3, 2, 1]);
+
+        assert!(!snapshots.make_space(0, &mut files(), &state, &seals, 6));
+        assert_eq!(times(), [5, 3]);
+    }
+}

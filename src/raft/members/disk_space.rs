@@ -1,0 +1,84 @@
+//! Finds out whether a majority has the disk space for a change, before the leader appends it. An
+//! entry that waits for space would take effect long after its request has failed.
+
+use keswick_base::disk_budget::DiskUse;
+use keswick_base::limits::APPEND_BYTES_MAX;
+use keswick_storage::next_index;
+
+use crate::error::ClusterError;
+use crate::limits::APPEND_ENTRIES_MAX;
+use crate::members::Members;
+use crate::peers::NodeDescription;
+
+impl Members {
+    /// Checks on the leader that full disks don't keep a change from being committed. Queries the
+    /// members only if their last reports raise doubts.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::DiskFull`] with the names of the voters that lack the space.
+    pub(crate) async fn check_space_of_majority(
+        &self,
+        is_revocation: bool,
+    ) -> Result<(), ClusterError> {
+        // A revocation is rare and urgent, so one full disk is reason enough to ask.
+        let is_in_doubt = if is_revocation {
+            self.local.is_disk_full() || self.count_full_voters() > 0
+        } else {
+            !self.has_quorum_with_space()
+        };
+        if !is_in_doubt {
+            return Ok(());
+        }
+
+        let storage = &self.local.storage;
+        if !storage.measure_space_for(DiskUse::Revocation, 0).await {
+            return Err(ClusterError::DiskFull(self.local.settings.name.clone()));
+        }
+
+        let survey = self.survey_members().await;
+        let (able, unable): (Vec<_>, Vec<_>) = survey
+            .present()
+            .inspect(|(_, status)| self.last_reports.record(status))
+            .filter(|(member, _)| member.is_voter)
+            .partition(|(_, status)| {
+                !status.is_disk_full || (is_revocation && self.can_use_reserve(status))
+            });
+
+        // If voters are only unreachable, the proposal fails for the lack of a quorum.
+        let is_majority = 2 * (able.len() + 1) > self.local.view().voters().count();
+        if is_majority || unable.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<_> = unable
+            .iter()
+            .map(|(voter, _)| &*voter.member.name)
+            .collect();
+        Err(ClusterError::DiskFull(names.join(", ")))
+    }
+
+    /// Returns whether the last reports show that a majority can store an entry.
+    pub(crate) fn has_quorum_with_space(&self) -> bool {
+        2 * self.count_full_voters() < self.local.view().voters().count()
+    }
+
+    fn count_full_voters(&self) -> usize {
+        let view = self.local.view();
+        view.voters()
+            .filter_map(|voter| self.last_reports.of(voter.id))
+            .filter(|report| report.is_disk_full)
+            .count()
+    }
+
+    /// Returns whether a member with `status` would use its reserve for a revocation. It does so
+    /// only if one call brings the revocation and all entries that it lacks.
+    fn can_use_reserve(&self, status: &NodeDescription) -> bool {
+        let start = next_index(status.last_log_id);
+        let end = next_index(self.local.last_log_id());
+        let lacking_bytes = self.local.storage.history().sizes().bytes_in(start, end);
+        let is_close = end.saturating_sub(start) < APPEND_ENTRIES_MAX
+            && lacking_bytes.is_some_and(|bytes| bytes <= APPEND_BYTES_MAX as u64);
+
+        status.takes_revocations && is_close
+    }
+}
