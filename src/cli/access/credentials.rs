@@ -56,6 +56,8 @@ pub(super) struct Credentials {
     endpoints: Vec<String>,
     /// Directory of the first identity, if this is a further one that gets its settings.
     inherited_from: Option<PathBuf>,
+    /// The inherited files from which the AWS credentials of the first identity were dropped.
+    files_without_aws_credentials: Vec<&'static str>,
     directory: PathBuf,
     /// `directory` as text.
     directory_text: String,
@@ -90,6 +92,7 @@ impl Credentials {
             endpoints: endpoints(&directory, &variables.service, args)?,
             variables,
             inherited_from: None,
+            files_without_aws_credentials: Vec::new(),
             directory,
             directory_text,
         };
@@ -118,7 +121,7 @@ impl Credentials {
 
     /// Gives a new identity the settings of the identity in `first`, if that has any.
     pub(super) fn inherit_from(&mut self, first: &Path, args: &GrantArgs) -> Result<(), Failure> {
-        let variables = match VariableFiles::read(first, true) {
+        let mut variables = match VariableFiles::read(first, true) {
             Ok(variables) if variables.client_kind().is_some() => variables,
             Ok(_) => return Ok(()),
             Err(error) => {
@@ -127,6 +130,12 @@ impl Credentials {
                 return Ok(());
             }
         };
+
+        // Ignore the error: the user may have deleted a leaked API key.
+        let former = read_api_key(&first.join(API_KEY_FILE))
+            .ok()
+            .map(|key| key.identity());
+        self.files_without_aws_credentials = variables.drop_aws_credentials(former.as_ref());
 
         self.sidecar = Sidecar::wanted(first, args)?;
         self.service_directory = service_directory(first, &variables.service, args)?;
@@ -187,6 +196,16 @@ impl Credentials {
             changes.push(format!("took the settings of '{}'", first.display()));
         }
         changes.extend(self.write_variables(file, args)?);
+        for name in &self.files_without_aws_credentials {
+            let api_key = self.directory.join(API_KEY_FILE);
+            changes.push(warn_of(
+                &format!("dropped from {name}: the AWS credentials of the former identity"),
+                &format!(
+                    "append the output of: kes identity aws {}",
+                    system::SHELL.word(&api_key.to_string_lossy())
+                ),
+            ));
+        }
 
         if args.no_sidecar && sidecar::remove(&self.directory)? {
             changes.push("removed the sidecar; stop it after the application's restart".to_owned());

@@ -7,8 +7,10 @@
 //!
 //! The first two keep the lines that the user has added.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
+use keswick_base::identity::Identity;
 use keswick_base::os::files::{self, FileError, replace_or_create};
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::shell_word;
@@ -31,6 +33,9 @@ pub(super) const DIRECTORY_VARIABLE: &str = "KES_SERVICE_DIR";
 
 /// Variable that keeps the value of `--endpoints` for a repeated command.
 pub(super) const ENDPOINTS_VARIABLE: &str = "KES_SERVICE_ENDPOINTS";
+
+/// The variables that `kes identity aws` prints. The first has an identity as its value.
+const AWS_VARIABLES: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 
 /// The values of the generated variables.
 pub(super) struct Settings<'a> {
@@ -64,6 +69,34 @@ impl VariableFiles {
             tenant: read(TENANT_FILE)?,
             is_inherited,
         })
+    }
+
+    /// Drops the AWS credentials from each file that has those of the `former` identity, or of any
+    /// identity if that one is unknown. Returns the names of these files.
+    pub(super) fn drop_aws_credentials(&mut self, former: Option<&Identity>) -> Vec<&'static str> {
+        let is_former = |word: &str| {
+            let identity = Identity::from_user_input(word);
+            former.map_or(identity.is_key_hash(), |former| *former == identity)
+        };
+        let names_former = |line: &str| {
+            let mut words = line.split(|letter: char| !letter.is_ascii_alphanumeric());
+            line.contains(AWS_VARIABLES[0]) && words.any(is_former)
+        };
+
+        let mut changed = Vec::new();
+        for (name, file) in [
+            (SHELL_FILE, &mut self.shell),
+            (SERVICE_FILE, &mut self.service),
+        ] {
+            let lines = file.0.expose().lines();
+            if lines.clone().any(names_former) {
+                let kept =
+                    lines.filter(|line| !AWS_VARIABLES.iter().any(|name| line.contains(name)));
+                *file = join_lines(&[], &kept.collect::<Vec<_>>());
+                changed.push(name);
+            }
+        }
+        changed
     }
 
     /// Replaces the files in `directory`.
@@ -250,7 +283,7 @@ impl VariableFiles {
     /// they lack.
     pub(super) fn changes(&self, new: &Self) -> Vec<String> {
         let mut changes = Vec::new();
-        if !self.is_inherited && self.service.0.expose() != new.service.0.expose() {
+        if !self.is_inherited && !has_same_lines(&self.service, &new.service) {
             changes.push(match new.service.default_key() {
                 Some(key) if self.service.is_empty() => format!(
                     "created {SERVICE_FILE}; check that MinIO has used the default key {key} so far"
@@ -283,6 +316,13 @@ impl VariableFiles {
         }
         changes
     }
+}
+
+/// Returns whether two files differ at most in an order of their lines that changes no value.
+fn has_same_lines(one: &WrittenEnvironment, other: &WrittenEnvironment) -> bool {
+    let [lines, other_lines] =
+        [one, other].map(|file| file.0.expose().lines().collect::<BTreeSet<_>>());
+    lines == other_lines && one.values() == other.values()
 }
 
 /// Returns the text of `tenant.env`: MinIO's variables in `service`.
