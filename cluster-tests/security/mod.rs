@@ -10,3 +10,4 @@ mod identity;
 mod lock_outs;
 mod policies;
 mod syslog;
+mod unknown_results;

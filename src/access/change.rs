@@ -5,6 +5,7 @@ use std::future::Future;
 use std::time::Instant;
 
 use keswick_base::clock::Timestamp;
+use keswick_base::effects::Effects;
 use keswick_base::tasks::task;
 use keswick_telemetry::request::with_current_request;
 use tokio::sync::oneshot;
@@ -15,7 +16,7 @@ use crate::audit::{
     ResponseDelivery,
 };
 use crate::guard::Guard;
-use crate::request::{Failure, Request, outcome_of};
+use crate::request::{Failure, Request, is_result_unknown, mark_result_unknown, outcome_of};
 
 /// The pending audit record for a state-changing request. Dropping it submits the record, even if
 /// the client has disconnected.
@@ -27,6 +28,7 @@ struct PendingAuditRecord {
     /// key share, are always recorded.
     is_unknown_client: bool,
     received: Instant,
+    effects: Effects,
 }
 
 impl PendingAuditRecord {
@@ -72,9 +74,12 @@ impl PendingAuditRecord {
 
 impl Drop for PendingAuditRecord {
     fn drop(&mut self) {
-        if let Some(record) = self.record.take()
+        if let Some(mut record) = self.record.take()
             && (!self.is_unknown_client || self.trail.should_record_unknown_client(record.outcome))
         {
+            if is_result_unknown(&self.effects, record.status) {
+                mark_result_unknown(&mut record);
+            }
             self.trail.submit(&record);
         }
     }
@@ -83,7 +88,7 @@ impl Drop for PendingAuditRecord {
 impl Request<'_> {
     /// Detaches the audit record from the request, so that a longer-lived task can write it.
     /// Returns `None` if no record is needed.
-    fn detach_record(&self) -> Option<PendingAuditRecord> {
+    fn detach_record(&self, effects: &Effects) -> Option<PendingAuditRecord> {
         let trail = self.take_audit_obligation()?.clone();
         // If the task panics, the audit log gets this placeholder outcome.
         let record = self.record(RequestOutcome::Failed, 503, ResponseDelivery::Lost);
@@ -92,6 +97,7 @@ impl Request<'_> {
             record: Some(record.into_owned()),
             is_unknown_client: self.is_unknown_client,
             received: self.info.received,
+            effects: effects.clone(),
         })
     }
 
@@ -201,13 +207,20 @@ impl Guard {
         E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
     {
         let room = self.audit.reserve()?;
-        let mut record = request.detach_record();
+        let effects = request.effects.get_or_init(Effects::default);
+        let mut record = request.detach_record(effects);
         let (answer, answered) = oneshot::channel();
+
+        // The work counts as a write while it runs, because it outlasts a timeout of the request.
+        let running = effects.begin_write();
+        let work = effects.track(work);
 
         // Spawn on the shared runtime, because the current thread exits at shutdown as soon as its
         // connections close.
         let task = async move {
             let done = work.await;
+            running.settle(done.is_ok());
+
             let version = done.as_ref().ok().and_then(version).map(Detail::Text);
             if let Some((pending, version)) = record.as_mut().zip(version) {
                 pending.finish_record(|record| record.details.push(("version", version)));

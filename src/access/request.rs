@@ -13,11 +13,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use keswick_base::clock::Timestamp;
+use keswick_base::effects::Effects;
 use keswick_base::identity::Identity;
 use keswick_base::text::printable::truncate;
 use keswick_base::text::redaction::redact_name;
 use keswick_base::trace::RequestTrace;
 use keswick_telemetry::traces::SPAN_TARGET;
+use keswick_wire::audit_search::RESULT_UNKNOWN;
 use keswick_wire::diagnosis::ClientProblemKind;
 use tracing::{Instrument as _, Span};
 
@@ -114,6 +116,8 @@ pub struct Request<'a> {
     pub(crate) has_second_key: Cell<bool>,
     /// Additional fields of the audit record.
     details: RefCell<Vec<(&'static str, Detail)>>,
+    /// What the request's changes have written. Empty until the first change begins.
+    pub(crate) effects: OnceCell<Effects>,
 }
 
 impl<'a> Request<'a> {
@@ -131,6 +135,7 @@ impl<'a> Request<'a> {
             is_due: Cell::new(false),
             has_second_key: Cell::new(false),
             details: RefCell::default(),
+            effects: OnceCell::new(),
         }
     }
 
@@ -186,6 +191,13 @@ impl<'a> Request<'a> {
         let mut details = self.details.borrow_mut();
         details.retain(|(known, _)| *known != name);
         details.push((name, detail));
+    }
+
+    /// Returns whether the request may have changed something, or may still do so, although it
+    /// fails with `status`.
+    pub fn is_result_unknown(&self, status: u16) -> bool {
+        let effects = self.effects.get();
+        effects.is_some_and(|effects| is_result_unknown(effects, status))
     }
 
     /// Takes over the job of writing this request's audit record, and returns the audit log.
@@ -244,7 +256,11 @@ impl<'a> Request<'a> {
         };
 
         if !self.is_unknown_client || trail.should_record_unknown_client(outcome) {
-            trail.submit(&self.record(outcome, status, answer));
+            let mut record = self.record(outcome, status, answer);
+            if self.is_result_unknown(status) {
+                mark_result_unknown(&mut record);
+            }
+            trail.submit(&record);
         }
     }
 
@@ -351,6 +367,26 @@ pub(crate) fn outcome_of(failure: &impl Failure) -> RequestOutcome {
         true => RequestOutcome::Denied,
         false => RequestOutcome::Failed,
     }
+}
+
+/// Returns whether a change with these `effects` may have been made, although it ends with the
+/// error `status`.
+///
+/// A refusal (4xx) after successful writes is final, because those were preparations, such as a
+/// lock on the key's name.
+pub(crate) fn is_result_unknown(effects: &Effects, status: u16) -> bool {
+    if status < CLIENT_CLOSED_REQUEST {
+        effects.has_unsettled_write()
+    } else {
+        effects.may_have_written()
+    }
+}
+
+/// Adds to the `record` of a failed change that the change may have been made.
+pub(crate) fn mark_result_unknown(record: &mut RequestRecord<'_>) {
+    record.outcome = RequestOutcome::Failed;
+    let detail = Detail::text(RESULT_UNKNOWN);
+    record.details.push(("result", detail));
 }
 
 struct DisplayIp<'a>(&'a Peer);

@@ -116,6 +116,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
     }
 
     let config = api.config.load();
+    let routes = api.routes.load_full();
     let process = system::process_stats();
     let (mut clients, more_clients) = api.client_problems().summaries(Instant::now());
     key_problems::update_summaries(api, &mut clients);
@@ -148,6 +149,8 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         }),
         paused_seconds,
         keystore: has_external_keystore(api).then(|| keystore_status(&api.gateway.view())),
+        ignores_case: api.gateway.ignores_case(),
+        clients_key: routes.clients_key().to_owned(),
         cache: cache_status(&api.cache),
         audit: api.audit.audit_log().map(|log| AuditFacts {
             oldest_record: oldest_audit_record,
@@ -165,7 +168,10 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         clients,
         more_clients,
         restarts: api.restarts.clone(),
-        cluster: api.cluster.as_ref().map(ClusterAdmin::facts),
+        cluster: api
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.facts(routes.kv_mounts())),
         files: (scope == ReportScope::Bundle).then(|| bundle_files(api)),
     }
 }

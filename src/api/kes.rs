@@ -273,7 +273,7 @@ impl FrontEndOperation for Operation {
             Self::ChangeAwsSecrets => Box::pin(aws_secrets::change(api, request, body)).await,
             Self::ErrorLog => log::errors(api, request),
             Self::AuditLog => log::audit(api, request),
-            Self::LogLevel => log_level::change(api, &body),
+            Self::LogLevel => log_level::change(api, &request.common, &body),
             Self::SearchAuditLog => Box::pin(audit_search::search_log(api, request, body)).await,
             Self::Reload => Box::pin(reload::reload(api, request)).await,
             Self::ClusterStatus => Box::pin(cluster::status(api)).await,

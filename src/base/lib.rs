@@ -7,6 +7,7 @@ pub mod absence;
 pub mod clock;
 pub mod cluster_error;
 pub mod disk_budget;
+pub mod effects;
 pub mod identity;
 pub mod limits;
 pub mod log_throttle;

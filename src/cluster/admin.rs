@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use keswick_base::absence::Absence;
 use keswick_base::clock::Timestamp;
+use keswick_base::effects;
 use keswick_base::limits::LAG_ENTRIES_MAX;
 use keswick_base::phase::Phase;
 use keswick_base::tasks::published::Published;
@@ -109,6 +110,11 @@ pub struct ClusterStatusView {
     pub old_records: Vec<String>,
     /// Hours within which the members begin to erase deleted and expired keys from their disks.
     pub erasure_in_hours: Option<u8>,
+    /// A log index that covers all changes acknowledged before the status was requested. `None` if
+    /// this node could not catch up with a quorum.
+    pub read_index: Option<u64>,
+    /// Names of the removed members that may still serve clients.
+    pub former_members: Vec<String>,
     /// The other members that responded.
     pub reachable: Vec<ReportedMemberStatus>,
     /// The members that didn't respond, each with the reason.
@@ -326,8 +332,13 @@ impl ClusterAdmin {
     /// Returns the status of the cluster as this node sees it. Contacts the other members to check
     /// for a quorum.
     pub async fn overview(&self) -> ClusterStatusView {
+        // Read the index at once, because a silent member delays the other results.
+        let read_index = async {
+            let barrier = self.raft.reads().read_barrier().await;
+            barrier.map(|()| self.raft.local().applied_index())
+        };
         let (quorum, (reachable, unreachable), level) = futures_util::future::join3(
-            self.raft.reads().read_barrier(),
+            read_index,
             self.raft.members().member_reports(),
             self.raft.levels().level_view(),
         )
@@ -372,14 +383,15 @@ impl ClusterAdmin {
             Err(_) if is_disk_full && view.leader.is_some() => Health::DiskFull,
             Err(_) if disks.block_commits() => Health::DiskFull,
             Err(_) => Health::NoQuorum,
-            Ok(()) if disks.is_any_full() => Health::DiskFull,
-            Ok(()) if is_restoring => Health::Restoring,
-            Ok(()) if is_anybody_gone || can_anybody_not => Health::Degraded,
-            Ok(()) if root_problem.is_some() || problem.is_some() => Health::Degraded,
-            Ok(()) if is_any_member_lagging(&view) => Health::Degraded,
-            Ok(()) => Health::Healthy,
+            Ok(_) if disks.is_any_full() => Health::DiskFull,
+            Ok(_) if is_restoring => Health::Restoring,
+            Ok(_) if is_anybody_gone || can_anybody_not => Health::Degraded,
+            Ok(_) if root_problem.is_some() || problem.is_some() => Health::Degraded,
+            Ok(_) if is_any_member_lagging(&view) => Health::Degraded,
+            Ok(_) => Health::Healthy,
         };
 
+        let former = self.raft.local().serving_former_members();
         let essential = state.essential_keys();
         ClusterStatusView {
             cluster_id: state.cluster_id(),
@@ -394,6 +406,8 @@ impl ClusterAdmin {
             root_problem,
             old_records,
             erasure_in_hours: state.hours_until_erasure(),
+            read_index: quorum.ok(),
+            former_members: former.into_iter().map(|record| record.name).collect(),
             reachable,
             unreachable,
             is_disk_full,
@@ -524,10 +538,10 @@ impl ClusterAdmin {
         let seals = Arc::clone(&self.seals);
         let rotation = task::spawn_unsupervised_on(
             &self.runtime,
-            with_current_request(async move {
+            with_current_request(effects::inherited(async move {
                 let _permit = permit;
                 rotate(&raft, &seals, allow_former).await
-            }),
+            })),
         );
 
         match rotation.await {

@@ -14,11 +14,12 @@ use keswick_wire::diagnosis::{
 
 use crate::admin::ClusterAdmin;
 use crate::keys::removed_keys::removed_keys_newest_first;
-use crate::secrets::secret_limit_warning;
+use crate::secrets::secret_limit_diagnosis;
 
 impl ClusterAdmin {
-    /// Returns the facts about this node as a member of its cluster.
-    pub fn facts(&self) -> MemberFacts {
+    /// Returns the facts about this node as a member of its cluster. `kv_mounts` is its setting
+    /// `transit.kv_mount`.
+    pub fn facts(&self, kv_mounts: &[String]) -> MemberFacts {
         let secrets = self.root_key_availability();
         let state = self.raft().local().state();
         let essential = state
@@ -36,7 +37,7 @@ impl ClusterAdmin {
                 limit: Some(CLUSTER_VERSIONS_MAX as u64),
             },
             keys_near_version_limit: keys_near_version_limit(&state),
-            kv_limit: secret_limit_warning(&state),
+            kv_limit: secret_limit_diagnosis(&state, kv_mounts),
             snapshots: self.scheduled_snapshots(),
             snapshot_downloaded: self.backups().last_download(),
             keys_with_backup: Some(covered.verified),

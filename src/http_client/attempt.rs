@@ -3,6 +3,7 @@
 
 use http::StatusCode;
 use http::header::{CONNECTION, LOCATION};
+use keswick_base::effects::Write;
 use keswick_base::os::os_error;
 use keswick_base::secret;
 use keswick_base::trace::TRACEPARENT;
@@ -21,6 +22,7 @@ use crate::error::{Cause, RemoteError};
 use crate::http_proxy;
 use crate::request::Request;
 use crate::response::RemoteResponse;
+use crate::retry;
 
 /// Initial buffer size for a response without a `Content-Length`.
 const CAPACITY: usize = 4096;
@@ -41,12 +43,20 @@ impl HttpClient {
         let began = Instant::now();
         let own_deadline = deadline.min(began + limit);
 
+        let write = (!request.is_read()).then(Write::begin);
         let client = self.connections.client(is_fresh);
         let result = timeout_at(own_deadline, self.exchange(request, address, &client)).await;
         let result = result.unwrap_or_else(|_elapsed| {
             let origin = origin(address);
             Err(RemoteError::TimedOut { origin, limit })
         });
+
+        // With 501 and 507, a service refuses a change before it begins.
+        let status = result.as_ref().map(|answer| answer.status);
+        let is_certain = matches!(status, Ok(501 | 507)) || !retry::may_have_been_done(&result);
+        if let Some(write) = write.filter(|_| is_certain) {
+            write.settle(matches!(status, Ok(200..300)));
+        }
 
         if let Err(RemoteError::TimedOut { .. } | RemoteError::Broken { .. }) = result {
             self.connections.discard_pool(&client, &self.settings);

@@ -49,8 +49,7 @@ pub(crate) fn is_retryable(result: &Result<RemoteResponse, RemoteError>) -> bool
 /// has a request that a central server has marked as having no effect.
 pub(crate) fn may_have_been_done(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
-        Ok(answer) if answer.status == 503 => !answer.headers.contains_key(NO_EFFECT_HEADER),
-        Ok(answer) => answer.status >= 500,
+        Ok(answer) => answer.status >= 500 && !answer.headers.contains_key(NO_EFFECT_HEADER),
         Err(error) => error.may_have_been_done(),
     }
 }

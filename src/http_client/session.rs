@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use keswick_base::effects::untracked;
 use keswick_base::secret::SecretString;
 use keswick_base::tasks::backoff::{exponential_backoff, with_jitter};
 use keswick_base::tasks::task;
@@ -373,7 +374,7 @@ impl<L: Authenticator> SessionInner<L> {
             Some(_) if Instant::now() < gate.no_relogin_before => return Ok(None),
             Some(_)
                 if Instant::now() >= gate.not_before
-                    && self.login.is_token_valid(&refused.secret).await =>
+                    && untracked(self.login.is_token_valid(&refused.secret)).await =>
             {
                 gate.record_relogin_result(false);
                 return Ok(None);
@@ -404,7 +405,7 @@ impl<L: Authenticator> SessionInner<L> {
         }
 
         let asked_at = Instant::now();
-        let issued = self.login.log_in().await;
+        let issued = untracked(self.login.log_in()).await;
         self.record_login_result(gate, asked_at, None, issued)
     }
 

@@ -4,7 +4,7 @@ use keswick_base::name::KeyName;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
 use keswick_keystore::StoreError;
-use keswick_keystore::command::{AliasChange, Change, KeyOrigin};
+use keswick_keystore::command::{Change, KeyOrigin};
 use keswick_state_machine::KeyEdit;
 
 use crate::changes::ChangeRequest;
@@ -122,24 +122,6 @@ fn validated(edit: KeyEdit) -> Result<KeyEdit, KeyError> {
         return Ok(edit);
     };
     Err(KeyError::InvalidAttribute(problem))
-}
-
-/// Returns what the audit record says about a change of an alias or of the deletion protection, or
-/// `None` for other changes.
-pub(crate) fn edit_summary(change: &Change) -> Option<&'static str> {
-    Some(match change {
-        Change::Alias(_, AliasChange::Create) => "alias created",
-        Change::Alias(_, AliasChange::MoveFrom(_)) => "alias moved",
-        Change::Alias(_, AliasChange::Delete) => "alias deleted",
-        Change::Edit(edit)
-        | Change::CreateWith(_, edit)
-        | Change::CreateSigning { edit, .. }
-        | Change::Import(_, edit) => match edit.is_protected? {
-            true => "deletion not allowed",
-            false => "deletion allowed",
-        },
-        _ => return None,
-    })
 }
 
 /// Warns that a request has succeeded although the keystore can't store its description or tags.

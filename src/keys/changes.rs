@@ -1,7 +1,6 @@
 //! The code path for all key changes: checks the permission, sends the command to the keystore,
 //! updates the cache and writes the audit record.
 
-use keswick_access::audit::Detail;
 use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
 use keswick_base::secret::Key256;
@@ -13,7 +12,8 @@ use keswick_keystore::command::{
     AliasChange, Change, ChangeOutcome, Deleted, KeyCommand, KeyOrigin,
 };
 
-use crate::attributes::{edit_summary, log_ignored_attributes};
+use crate::attributes::log_ignored_attributes;
+use crate::audit_details::add_details;
 use crate::cache::KeyCache;
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
@@ -59,6 +59,9 @@ impl Keys {
         };
         let mut command = KeyCommand::new(name, request.into_change(creator)?);
         let (call, _) = StoreCall::of(&command.change);
+        if permission.request.is_audited() {
+            add_details(permission.request, &command.change);
+        }
 
         self.check_records_stay(client, name.as_str(), &command.change)
             .await?;
@@ -85,10 +88,6 @@ impl Keys {
             return Err(KeyError::InvalidAttribute(
                 "an alias cannot move between a signing key and an encryption key",
             ));
-        }
-
-        if let Some(summary) = edit_summary(&command.change) {
-            permission.request.add_detail("edit", Detail::text(summary));
         }
 
         let cache = self.cache.clone();

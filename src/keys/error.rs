@@ -14,7 +14,6 @@ use keswick_wire::error::{
     DECRYPT_FAILED, DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, UNFIT_ALGORITHM,
     VERSION_DISABLED, VERSION_NOT_FOUND, WRONG_PURPOSE, invalid_name, invalid_pattern,
 };
-use keswick_wire::released_texts::UNKNOWN_RESULT;
 
 use crate::cache::LoadError;
 use crate::gateway::{KeyIsPending, StoreCall};
@@ -321,17 +320,7 @@ fn store_error_response(call: StoreCall, error: &StoreError) -> StatusAndMessage
         (_, StoreCall::Change) => "failed to change key",
     };
 
-    let is_change = matches!(
-        call,
-        StoreCall::Create | StoreCall::Delete | StoreCall::Rotate | StoreCall::Change
-    );
-    match is_change && error.is_response_lost() {
-        true => (
-            502,
-            format!("{message}{UNKNOWN_RESULT}the keystore has not responded").into(),
-        ),
-        false => (502, Cow::Borrowed(message)),
-    }
+    (502, Cow::Borrowed(message))
 }
 
 impl Failure for KeyError {

@@ -20,6 +20,7 @@
 
 mod aliases;
 mod attributes;
+mod audit_details;
 mod aws_secrets;
 mod by_size;
 pub mod cache;
@@ -42,6 +43,7 @@ mod transit;
 mod vault_import;
 mod without_quorum;
 
+pub use audit_details::add_removed_id;
 pub use aws_secrets::{AwsSecretsChange, KNOWLEDGE_AGE_MAX};
 pub use by_size::{offload_if_large, on_blocking_pool};
 pub use clients_key::{HmacWithCreator, MacWithCreator};

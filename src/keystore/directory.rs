@@ -43,6 +43,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use keswick_base::effects::record_write;
 use keswick_base::name::{dotted_name_of_entry, entry_name, is_valid_name};
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::cipher::OVERHEAD;
@@ -259,6 +260,7 @@ impl Directory {
             name,
             AtFlags::empty(),
         );
+        record_if_written(linked);
         if linked.is_ok() {
             // If the sync fails, keep the temporary link, because it marks the key file as not
             // durable.
@@ -315,7 +317,10 @@ impl Directory {
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
-        match unlinkat(&self.opened, name, AtFlags::empty()) {
+        let unlinked = unlinkat(&self.opened, name, AtFlags::empty());
+        record_if_written(unlinked);
+
+        match unlinked {
             Ok(()) => self.sync(),
             Err(Errno::NOENT) => Err(self.sync_then_return(StoreError::NotFound)),
             Err(source) => Err(self.io_failed("delete", self.path.join(name), source.into())),
@@ -399,7 +404,10 @@ impl Directory {
             .unwrap_or_else(PoisonError::into_inner);
 
         match self.write_exclusive(name, content) {
-            Ok(()) => self.sync(),
+            Ok(()) => {
+                record_write();
+                self.sync()
+            }
             Err(StoreError::Exists) => Err(self.sync_then_return(StoreError::Exists)),
             Err(error) => Err(error),
         }
@@ -570,6 +578,14 @@ fn read_bounded(file: File, found: &Metadata) -> io::Result<Option<SecretBytes>>
         return Err(io::Error::other("the file grew while it was read"));
     }
     Ok(Some(content))
+}
+
+/// Records that a call with this `result` has changed the directory, or may have. A file server may
+/// have made the change without responding.
+fn record_if_written(result: Result<(), Errno>) {
+    if matches!(result, Ok(()) | Err(Errno::IO | Errno::TIMEDOUT)) {
+        record_write();
+    }
 }
 
 #[cfg(test)]

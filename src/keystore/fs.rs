@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::effects::{self, Write};
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::task;
@@ -218,10 +219,8 @@ impl AsyncDirectory {
         content: SecretBytes,
     ) -> Result<(), StoreError> {
         let name = name.as_str().to_owned();
-        self.run(&self.changes, move |directory| {
-            directory.create(&name, content.expose())
-        })
-        .await
+        self.change(move |directory| directory.create(&name, content.expose()))
+            .await
     }
 
     pub(crate) async fn get(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
@@ -232,8 +231,18 @@ impl AsyncDirectory {
 
     pub(crate) async fn delete(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let name = name.as_str().to_owned();
-        self.run(&self.changes, move |directory| directory.delete(&name))
-            .await
+        self.change(move |directory| directory.delete(&name)).await
+    }
+
+    async fn change(
+        &self,
+        operation: impl FnOnce(&Directory) -> Result<(), StoreError> + Send + 'static,
+    ) -> Result<(), StoreError> {
+        // The operation outlasts a cancelled caller, and itself records what it has written.
+        let running = Write::begin();
+        let result = self.run(&self.changes, operation).await;
+        running.settle(false);
+        result
     }
 
     pub(crate) async fn list(
@@ -295,11 +304,11 @@ impl AsyncDirectory {
         let turn = lane.acquire_permit(store).await?;
 
         let directory = Arc::clone(&self.directory);
-        let task = task::spawn_blocking(move || {
+        let task = task::spawn_blocking(effects::inherited_blocking(move || {
             // Hold the permit in the blocking task, which keeps running if the caller is cancelled.
             let _turn = turn;
             operation(&directory)
-        });
+        }));
 
         match task.await {
             Ok(result) => result,

@@ -192,16 +192,6 @@ impl StoreError {
         matches!(self, Self::RejectedByCentral { message, .. } if DENIALS.contains(&&**message))
     }
 
-    /// Returns whether a request was sent to a remote keystore, and got no response.
-    pub fn is_response_lost(&self) -> bool {
-        let Self::Unreachable { source, .. } = self else {
-            return false;
-        };
-        source
-            .downcast_ref()
-            .is_some_and(RemoteError::may_have_been_done)
-    }
-
     /// Returns whether the error is transient, and not the result of wrong TLS settings.
     pub fn may_end_by_itself(&self) -> bool {
         let cause = std::error::Error::source(self).and_then(|source| source.downcast_ref());

@@ -1,5 +1,6 @@
 //! Errors of proposals.
 
+use keswick_base::absence::AbsenceCause;
 pub use keswick_base::cluster_error::{ClusterError, RespondingVoterCount};
 use keswick_state_machine::codec::CodecError;
 use keswick_state_machine::{Outcome, Rejection};
@@ -28,5 +29,15 @@ impl ProposeError {
 impl From<CodecError> for ProposeError {
     fn from(error: CodecError) -> Self {
         Self::InvalidResponse(error.to_string())
+    }
+}
+
+/// Returns whether a change that was sent to the leader, and has failed with `error`, is certainly
+/// in no log.
+pub(crate) fn is_refusal(error: &ClusterError) -> bool {
+    match error {
+        ClusterError::Overloaded | ClusterError::Duplicated(_) => true,
+        ClusterError::LeaderUnreachable(absence) => absence.cause == AbsenceCause::Stopped,
+        _ => false,
     }
 }

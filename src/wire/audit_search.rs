@@ -9,6 +9,9 @@ use crate::released_texts::is_retention_gap;
 /// Value of `policy` in the records of the admin. No policy can have this name.
 pub const ADMIN_POLICY: &str = "(admin)";
 
+/// Value of `result` in the record of a failed change that may have been made.
+pub const RESULT_UNKNOWN: &str = "unknown";
+
 /// Returns the value of `policy` for the named admin `name`. No policy can have such a name.
 pub fn policy_of_admin(name: &str) -> String {
     format!("(admin:{name})")
@@ -31,7 +34,8 @@ pub struct AuditQuery {
     pub client: Option<String>,
     /// Operation on a key, such as `decrypt`, or the leading segments of another path below `/v1/`.
     pub operation: Option<String>,
-    /// `allowed`, `denied` or `failed`.
+    /// `allowed`, `denied` or `failed`. `unknown` selects the failed changes that may have been
+    /// made.
     pub outcome: Option<String>,
     /// Alternatives to `key`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -152,6 +156,9 @@ pub struct Activity {
     pub operation: String,
     /// `allowed`, `denied` or `failed`.
     pub outcome: String,
+    /// Whether a failed change may have been made; omitted if not, and by older releases.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_result_unknown: bool,
 }
 
 /// How often an activity has occurred.

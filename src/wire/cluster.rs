@@ -132,6 +132,13 @@ pub struct ClusterStatus {
         deserialize_with = "Option::deserialize"
     )]
     pub kv_secrets: Option<u64>,
+    /// A log index that covers all changes acknowledged before the request. Omitted if the node
+    /// could not catch up with a quorum, and by older releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_index: Option<u64>,
+    /// Names of the removed members that may still serve clients; omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub former_members: Vec<String>,
 }
 
 impl MemberStatus {

@@ -120,6 +120,13 @@ pub struct NodeReport {
     pub paused_seconds: u64,
     /// Status of the external keystore. `None` if the cluster stores the keys.
     pub keystore: Option<KeystoreStatus>,
+    /// Whether the keystore may treat key names that differ only in case as one key; omitted if
+    /// not, and by older releases.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_case: bool,
+    /// Value of `aws_kms.clients_key`; omitted by older releases.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub clients_key: String,
     /// Status of the key cache.
     pub cache: CacheStatus,
     /// State of the audit log, or `None` if there is none.

@@ -78,7 +78,7 @@ pub fn is_about_certificate(message: &str) -> bool {
         .any(|phrase| message.contains(phrase))
 }
 
-/// Header of a 503 response to a request that has changed nothing, and never will. The client may
+/// Header of a 5xx response to a request that has changed nothing, and never will. The client may
 /// send the request to another node, even if it must not take effect twice.
 pub const NO_EFFECT_HEADER: &str = "kes-no-effect";
 

@@ -14,7 +14,8 @@ pub enum RequestOutcome {
     Allowed,
     /// The client is unauthenticated or lacks the permission.
     Denied,
-    /// The request failed for a reason other than a denial.
+    /// The request failed for a reason other than a denial. A change may have been made all the
+    /// same, if the record has the detail `result`.
     Failed,
 }
 

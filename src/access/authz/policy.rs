@@ -67,6 +67,25 @@ impl Policy {
         is_granted && !any_matches(&self.deny, path)
     }
 
+    /// Returns whether `path` is allowed with any spelling of its key name. A keystore that ignores
+    /// case has one key for all of them.
+    pub fn allows_any_spelling(&self, path: &str) -> bool {
+        let Some(name_at) = key_name_at(path) else {
+            return self.allows(path);
+        };
+
+        let mut spellings = self
+            .allow
+            .iter()
+            .filter(|rule| rule.matches_ignoring_case(path.as_bytes(), name_at))
+            .filter_map(|rule| {
+                let start = rule.as_str().strip_suffix('*').unwrap_or(rule.as_str());
+                Some([start, path.get(start.len()..)?].concat())
+            });
+        spellings.any(|spelling| self.allows(spelling))
+            && self.matching_deny_rule_ignoring_case(path).is_none()
+    }
+
     /// Returns whether an active rule grants `path`, and names its operation on KV secrets.
     fn grants_secret(&self, path: &[u8]) -> bool {
         let mut rules = self.allow.iter().filter(|rule| is_secret_rule(rule));
@@ -233,6 +252,15 @@ mod tests {
         assert_eq!(denying("/v1/key/decrypt/PROD-1"), None);
         assert_eq!(denying("/v1/policy/read/OPS"), None);
         assert!(policy.allows("/v1/key/delete/PROD-1"));
+    }
+
+    #[test]
+    fn one_spelling_gives_a_key_unless_any_spelling_is_denied() {
+        let policy = Policy::new(["/v1/key/decrypt/App-*"], ["/v1/key/decrypt/APP-x*"]);
+
+        assert!(policy.allows_any_spelling("/v1/key/decrypt/app-1"));
+        assert!(!policy.allows_any_spelling("/v1/key/decrypt/App-X1"));
+        assert!(!policy.allows_any_spelling("/v1/key/encrypt/App-1"));
     }
 
     #[test]

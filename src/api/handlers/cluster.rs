@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
+use keswick_access::audit::Detail;
 use keswick_base::name::{is_valid_key_name, is_valid_name};
 use keswick_base::phase::Phase;
 use keswick_base::version::VERSION;
@@ -49,6 +50,9 @@ pub(crate) async fn rotate_root_key(
 ) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
     let allow_former = request.head.has_flag(ALLOW_FORMER_KEY);
+    if allow_former {
+        request.common.add_detail("forced", Detail::text("true"));
+    }
 
     let rotating = async move { Ok(cluster.rotate_root_key(allow_former).await?) };
     let rotation = run_recorded(api, request, rotating).await?;
@@ -124,6 +128,10 @@ pub(crate) async fn join(
 
     let name = member.name;
     let address = member.address;
+    let role = if member.learner { "learner" } else { "voter" };
+    let detail = Detail::Text(format!("{role} {name} at {address}"));
+    request.common.add_detail("change", detail);
+
     run_membership_change(api, request, "add member", name, move |cluster, name| {
         Box::pin(async move { cluster.join(name, &address, !member.learner).await })
     })
@@ -136,7 +144,7 @@ pub(crate) async fn promote(
     body: &Body,
 ) -> Result<Reply, ApiError> {
     let name = request.resource().to_owned();
-    let force = is_forced(body);
+    let force = is_forced(request, body);
     run_membership_change(
         api,
         request,
@@ -216,7 +224,7 @@ pub(crate) async fn remove_essential_key(
 ) -> Result<Reply, ApiError> {
     let keystore = cluster(api)?.keystore();
     let name = key_name(request)?;
-    let check = match is_forced(body) {
+    let check = match is_forced(request, body) {
         true => PurgePrecondition::Skipped,
         false => PurgePrecondition::Required,
     };
@@ -245,7 +253,7 @@ pub(crate) async fn remove(
     body: &Body,
 ) -> Result<Reply, ApiError> {
     let name = request.resource().to_owned();
-    let force = is_forced(body);
+    let force = is_forced(request, body);
     run_membership_change(api, request, "remove member", name, move |cluster, name| {
         Box::pin(cluster.remove(name, force))
     })
@@ -258,18 +266,20 @@ pub(crate) async fn leave(
     body: &Body,
 ) -> Result<Reply, ApiError> {
     let name = "this node".to_owned();
-    let force = is_forced(body);
+    let force = is_forced(request, body);
     run_membership_change(api, request, "remove", name, move |cluster, _| {
         Box::pin(cluster.leave(force))
     })
     .await
 }
 
-fn is_forced(body: &Body) -> bool {
-    match body {
-        Body::Complete(body) => wire::parse_member_change(body).force,
-        _ => false,
+/// Returns whether `body` asks to skip the checks, and adds that to the audit record.
+fn is_forced(request: &RoutedRequest<'_>, body: &Body) -> bool {
+    let is_forced = matches!(body, Body::Complete(body) if wire::parse_member_change(body).force);
+    if is_forced {
+        request.common.add_detail("forced", Detail::text("true"));
     }
+    is_forced
 }
 
 type Change<'a> = Pin<Box<dyn Future<Output = Result<(), MembershipError>> + Send + 'a>>;
@@ -369,6 +379,8 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
             .unwrap_or_default(),
         takeover_excluded: overview.sites.takeover.clone().unwrap_or_default(),
         erasure_in_hours: overview.erasure_in_hours.map(u64::from),
+        read_index: overview.read_index,
+        former_members: overview.former_members.clone(),
         kv_secrets: Some(count(overview.secrets)).filter(|count| *count > 0),
     }
 }

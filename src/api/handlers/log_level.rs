@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use keswick_access::Request;
+use keswick_access::audit::Detail;
 use keswick_telemetry::levels::{EffectiveLevels, Module, TemporaryLevel};
 use keswick_telemetry::slog::Severity;
 use keswick_wire::go_json::to_go_json;
@@ -19,7 +21,7 @@ const LOG_LEVEL_DURATION_DEFAULT: Duration = Duration::from_secs(10 * 60);
 const LOG_LEVEL_DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Changes a log level if the body names a module, and responds with the levels in effect.
-pub(crate) fn change(api: &Api, body: &Body) -> Result<Reply, ApiError> {
+pub(crate) fn change(api: &Api, request: &Request<'_>, body: &Body) -> Result<Reply, ApiError> {
     let Body::Complete(body) = body else {
         return Err(ApiError::InvalidBody);
     };
@@ -36,6 +38,8 @@ pub(crate) fn change(api: &Api, body: &Body) -> Result<Reply, ApiError> {
         };
 
         let seconds = time.as_secs();
+        let detail = format!("level {severity} of {} for {seconds} s", module.name());
+        request.add_detail("change", Detail::Text(detail));
         api.error_log.change_level(TemporaryLevel {
             module,
             severity,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use keswick_access::authz::replaced_rights;
+use keswick_base::effects::record_partial_change;
 use keswick_keys::on_blocking_pool;
 use keswick_raft::ClusterView;
 use keswick_wire::go_json::to_go_json;
@@ -39,6 +40,9 @@ pub(crate) async fn reload(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
             report.warnings.extend(replaced.unwrap_or_default());
         }
 
+        if report.result == ReloadResult::Partial {
+            record_partial_change();
+        }
         match report.result {
             ReloadResult::Applied => Ok(report),
             ReloadResult::Partial | ReloadResult::Failed => {

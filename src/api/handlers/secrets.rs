@@ -3,6 +3,7 @@
 use keswick_access::audit::Detail;
 use keswick_base::secret_path::SecretPath;
 use keswick_cluster::{SecretError, SecretStore};
+use keswick_keys::add_removed_id;
 use keswick_keystore::command::Deleted;
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::key::KeyPurgeResponse;
@@ -109,6 +110,7 @@ fn parse_target(
     let path = secret_path(request)?;
     let body: SecretTargetRequest = parse_body(body)?;
     let target = parse_deleted_target(body.version, body.id.as_deref())?;
+    add_removed_id(&request.common, target);
 
     let subject = match target {
         Deleted::Key(_) => format!("KV secret '{path}'"),

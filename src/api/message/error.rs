@@ -104,6 +104,8 @@ pub enum ApiError {
     MemoryLimit,
     /// The request timed out.
     TimedOut,
+    /// A change has failed with this status and message, but may have been made.
+    ResultUnknown(u16, Cow<'static, str>),
     /// The body did not arrive in time.
     BodyTimedOut,
     /// A change of the cluster membership failed.

@@ -17,6 +17,7 @@ use keswick_raft::{ClusterError, MembershipError, ProposeError};
 use keswick_telemetry::levels::Module;
 use keswick_wire::error::{ROUTE_NOT_FOUND, invalid_name, invalid_pattern};
 use keswick_wire::go_json::to_go_json;
+use keswick_wire::released_texts::UNKNOWN_RESULT;
 use keswick_wire::reload::NOT_APPLIED_STATUS;
 
 use crate::message::error::ApiError;
@@ -222,6 +223,10 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         ApiError::NotAvailable => fixed(502, "key store is unavailable"),
         ApiError::Overloaded | ApiError::MemoryLimit => OVERLOADED,
         ApiError::TimedOut => fixed(503, "timeout"),
+        ApiError::ResultUnknown(status, message) => {
+            let remark = "the change may have been made, or may still be made";
+            (*status, format!("{message}{UNKNOWN_RESULT}{remark}").into())
+        }
         ApiError::BodyTimedOut => fixed(408, "request body not received in time"),
         ApiError::MetricsFailed => fixed(500, "failed to write metrics"),
     }

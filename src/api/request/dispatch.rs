@@ -19,9 +19,9 @@ use crate::context::Api;
 use crate::costly_requests::Turn;
 use crate::limits::REQUEST_BODY_TIMEOUT;
 use crate::message::error::ApiError;
+use crate::message::error_reply::status_and_message;
 use crate::message::incoming::{Body, BodyReceiver};
 use crate::message::reply::{Reply, ReplyBody};
-use crate::phase;
 use crate::request::deadline::with_lazy_timeout;
 use crate::request::routed_request::RoutedRequest;
 use crate::request::{key_problems, object_store_start, span};
@@ -218,8 +218,8 @@ pub(crate) fn refuse(
     }
 
     let mut reply = call.error_reply(error);
-    if reply.status == 503 && has_no_effect(api, request, error) {
-        reply.headers.push((NO_EFFECT_HEADER, "true".to_owned()));
+    if reply.status >= 500 {
+        report_effect(call, &request.common, error, &mut reply);
     }
 
     span::identify(&request.common);
@@ -228,17 +228,22 @@ pub(crate) fn refuse(
     reply
 }
 
-/// Returns whether a failed request has changed nothing, because a hung disk has made this node
-/// reject all changes since before the request arrived. The error alone doesn't show that: some
-/// requests make several changes.
-fn has_no_effect(api: &Api, request: &RoutedRequest<'_>, error: &ApiError) -> bool {
-    let is_local = matches!(
-        request.route.operation,
-        Operation::Reload | Operation::LogLevel | Operation::Unseal
-    );
-    let may_continue = matches!(error, ApiError::TimedOut);
-    let is_rejected = phase::disk_hung_for(api) >= Some(request.head.received.elapsed());
-    is_rejected && !is_local && !may_continue
+/// Says in the `reply` to a request that has failed at the server whether a change may have been
+/// made.
+fn report_effect(
+    call: impl FrontEndOperation,
+    request: &Request<'_>,
+    error: &ApiError,
+    reply: &mut Reply,
+) {
+    if request.is_result_unknown(reply.status) {
+        let (status, message) = status_and_message(error);
+        reply.body = call
+            .error_reply(&ApiError::ResultUnknown(status, message))
+            .body;
+    } else {
+        reply.headers.push((NO_EFFECT_HEADER, "true".to_owned()));
+    }
 }
 
 /// An error and its HTTP status in the API that the client called.

@@ -39,7 +39,7 @@ pub(crate) struct AuditSearchArgs {
     /// Only this operation, such as decrypt, generate or policy/write
     #[arg(long, value_name = "NAME", value_parser = parse_operation)]
     pub(crate) operation: Vec<String>,
-    /// Only requests that were allowed, denied or failed
+    /// Only requests that were allowed, denied or failed, or failed changes whose result is unknown
     #[arg(long, value_name = "OUTCOME", value_parser = parse_outcome)]
     pub(crate) outcome: Vec<String>,
     /// Start of the period: an age in m (minutes), h, d, w or y, or a day or time in UTC such as

@@ -11,7 +11,7 @@ use keswick_base::identity::Identity;
 use keswick_base::secret_path::has_only_path_characters;
 use keswick_base::text::duration::GoDuration;
 use keswick_base::text::redaction::has_key_prefix;
-use keswick_wire::audit_search::admin_of_policy;
+use keswick_wire::audit_search::{RESULT_UNKNOWN, admin_of_policy};
 use keswick_wire::kv::SecretRight;
 use keswick_wire::routes;
 
@@ -85,10 +85,10 @@ pub(super) fn parse_operation(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn parse_outcome(text: &str) -> Result<String, &'static str> {
-    ["allowed", "denied", "failed"]
+    ["allowed", "denied", "failed", RESULT_UNKNOWN]
         .contains(&text)
         .then(|| text.to_owned())
-        .ok_or("use allowed, denied or failed")
+        .ok_or("use allowed, denied, failed or unknown")
 }
 
 pub(super) fn parse_since(text: &str) -> Result<i64, &'static str> {

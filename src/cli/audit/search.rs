@@ -8,7 +8,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
-use keswick_wire::audit_search::{Activity, AuditQuery, RecordPeriod};
+use keswick_wire::audit_search::{Activity, AuditQuery, RESULT_UNKNOWN, RecordPeriod};
 
 use super::args::AuditSearchArgs;
 use super::coverage;
@@ -231,6 +231,16 @@ async fn print_summary(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> R
         ));
     }
 
+    if summary
+        .totals
+        .keys()
+        .any(|activity| activity.is_result_unknown)
+    {
+        print_note(
+            "a change with the outcome 'unknown' has failed for its client, but may have been made",
+        );
+    }
+
     let rows = summary
         .totals
         .into_iter()
@@ -241,8 +251,12 @@ async fn print_summary(logs: &mut [SearchedLog], matches: &mut Matches<'_>) -> R
                 mut key,
                 other_key,
                 operation,
-                outcome,
+                mut outcome,
+                is_result_unknown,
             } = activity;
+            if is_result_unknown {
+                RESULT_UNKNOWN.clone_into(&mut outcome);
+            }
             if Identity::from(&*identity).is_key_hash() {
                 identity.truncate(12);
             }

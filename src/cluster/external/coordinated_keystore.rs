@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
+use keswick_base::effects::untracked;
 use keswick_base::limits::{DELETION_POLL_INTERVAL, KEY_COPY_CONCURRENCY, LIVE_COPY_TIMEOUT};
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
@@ -469,7 +470,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         loop {
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
-            let claim = with_deadline(deadline, self.claim(name, PendingKeyChange::Delete)).await?;
+            // The claim alone deletes nothing, because no other node finishes a deletion.
+            let claim = untracked(self.claim(name, PendingKeyChange::Delete));
+            let claim = with_deadline(deadline, claim).await?;
             if let Some(claim) = self
                 .extend_claim_to_all_spellings(name, claim, deadline)
                 .await?

@@ -11,6 +11,8 @@ mod read;
 mod tests;
 mod write;
 
+use std::collections::BTreeMap;
+
 use keswick_base::limits::{
     CLUSTER_KEYS_MAX, CLUSTER_SECRET_BYTES_MAX, CLUSTER_VERSIONS_MAX, KEY_VERSIONS_MAX,
     SECRET_VALUE_BYTES_MAX,
@@ -30,6 +32,9 @@ use crate::keys::keystore::RaftKeyStore;
 use crate::keys::versions::require_level;
 use crate::replica::Replica;
 use crate::root_key::seals::SealError;
+
+/// Size of all secrets from which the operator is warned.
+const WARNING_BYTES: usize = CLUSTER_SECRET_BYTES_MAX / 5 * 4;
 
 /// Why a call for a secret has failed. No message contains a value.
 #[derive(Debug, thiserror::Error)]
@@ -85,9 +90,9 @@ impl From<ProposeError> for SecretError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::Rejected(Rejection::TooMany) => Self::Limit(format!(
-                "the cluster has reached a limit: {} MiB of secrets, {CLUSTER_KEYS_MAX} keys and \
-                 secrets, or {CLUSTER_VERSIONS_MAX} versions; see 'kes kv ls --deleted' and 'kes \
-                 kv purge'",
+                "the cluster has reached a limit: {} MiB of secrets in all mounts together, \
+                 {CLUSTER_KEYS_MAX} keys and secrets, or {CLUSTER_VERSIONS_MAX} versions; see 'kes \
+                 diagnose', 'kes kv ls --deleted' and 'kes kv purge'",
                 CLUSTER_SECRET_BYTES_MAX >> 20
             )),
             error => propose_error(error).into(),
@@ -163,10 +168,36 @@ fn check_limits(number: u32, json: &str) -> Result<(), SecretError> {
     Ok(())
 }
 
+/// Returns the warning of [`secret_limit_warning`] for a diagnosis, which also names the largest
+/// mount. A secret outside the configured `mounts` counts for the first segment of its path.
+pub(crate) fn secret_limit_diagnosis(state: &State, mounts: &[String]) -> Option<String> {
+    let warning = secret_limit_warning(state)?;
+    if state.secret_usage().bytes < WARNING_BYTES {
+        return Some(warning);
+    }
+
+    let mut sizes = BTreeMap::<&str, usize>::new();
+    for (path, bytes) in state.secret_sizes() {
+        let has_path = |mount: &&str| {
+            path.strip_prefix(mount)
+                .is_some_and(|rest| rest.starts_with('/'))
+        };
+        let configured = mounts.iter().map(String::as_str).find(has_path);
+        let mount = configured.or_else(|| path.split('/').next())?;
+        *sizes.entry(mount).or_default() += bytes;
+    }
+
+    let (mount, bytes) = sizes.into_iter().max_by_key(|(_, bytes)| *bytes)?;
+    Some(format!(
+        "{warning}; the largest mount, '{mount}', has {} MiB",
+        bytes >> 20
+    ))
+}
+
 /// Returns a warning if the secrets use 80 % of a limit, and otherwise `None`.
 pub(crate) fn secret_limit_warning(state: &State) -> Option<String> {
     let usage = state.secret_usage();
-    if usage.bytes >= CLUSTER_SECRET_BYTES_MAX / 5 * 4 {
+    if usage.bytes >= WARNING_BYTES {
         return Some(format!(
             "the KV secrets use {} of at most {} MiB",
             usage.bytes >> 20,

@@ -312,6 +312,11 @@ async fn removed_secrets_take_space_until_they_are_purged() {
             .unwrap()
             .contains("255 of at most 256")
     );
+    let diagnosis = secret_limit_diagnosis(&store.state(), &["other".to_owned()]).unwrap();
+    assert!(
+        diagnosis.ends_with("the largest mount, 'm', has 255 MiB"),
+        "{diagnosis}"
+    );
 
     store.remove(&path("m/a")).await.unwrap();
     for to in ["m/a", "m/1"] {

@@ -92,11 +92,14 @@ pub struct Comparison {
 
 impl Comparison {
     /// Compares `directory` with the cluster of `client`. Returns `None` if it belongs to another
-    /// cluster, or either can't be read.
-    pub async fn with_client(directory: &Path, client: &Client) -> Option<Self> {
-        let nodes = NodeConfig::read_all(directory).ok()?;
-        let cluster = RunningCluster::query(client, &nodes).await.ok()?;
-        Some(Self::new(directory, &nodes, Ok(cluster)))
+    /// cluster, and the reason as the error if either can't be read.
+    pub async fn with_client(directory: &Path, client: &Client) -> Result<Option<Self>, String> {
+        let nodes = NodeConfig::read_all(directory).map_err(|error| error.to_string())?;
+        match RunningCluster::query(client, &nodes).await {
+            Ok(cluster) => Ok(Some(Self::new(directory, &nodes, Ok(cluster)))),
+            Err(UnknownCluster::Other) => Ok(None),
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     /// Compares the `nodes` of `directory` with their `cluster`, and with the certificates that

@@ -7,6 +7,7 @@ use keswick_wire::error::{
     DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, error_message,
     is_about_certificate,
 };
+use keswick_wire::released_texts::strip_unknown_result;
 
 use super::STORE;
 use super::endpoints::unready_phase;
@@ -65,7 +66,8 @@ fn is_json(answer: &RemoteResponse) -> bool {
 /// is this server's identity.
 pub(super) fn refusal(what: &str, answer: &RemoteResponse, identity: &Identity) -> StoreError {
     let message = message(answer);
-    match (answer.status, message.as_str()) {
+    let reason = strip_unknown_result(&message).unwrap_or(&message);
+    match (answer.status, reason) {
         (404, KEY_NOT_FOUND) => StoreError::NotFound,
         (400, KEY_EXISTS) => StoreError::Exists,
         (status, message) if is_denial(status, message) => not_allowed(what, answer, identity),

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::absence::{Absence, AbsenceCause};
+use keswick_base::effects::record_write;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_storage::{Member, NodeId};
@@ -289,7 +290,7 @@ impl Bootstrapper {
         };
 
         match self.local.raft.initialize(members).await {
-            Ok(()) => {}
+            Ok(()) => record_write(),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Err(exists()),
             Err(RaftError::APIError(error)) => {
                 return Err(ClusterError::proposal_failed(error).into());

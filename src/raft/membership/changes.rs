@@ -24,6 +24,7 @@ use crate::members::survey::MemberObjection;
 use crate::membership::Membership;
 use crate::membership::majority::VoterChange;
 use crate::membership::wildcard_addresses::check_address;
+use crate::membership::writes::as_write;
 use crate::peers::{NodeDescription, NodeRef, PeerClient};
 use crate::requests::barrier::until_applied;
 use crate::requests::retry;
@@ -102,7 +103,7 @@ impl Membership {
                 let dialer = &self.dialer;
                 let leader = NodeRef::new(id, &member);
                 let limit = MEMBERSHIP_TIMEOUT;
-                dialer.admit(leader, name, address, as_voter, limit).await?
+                as_write(dialer.admit(leader, name, address, as_voter, limit)).await?
             }
         };
 
@@ -120,10 +121,8 @@ impl Membership {
         let log_id = match self.leader_for_changes().await? {
             None => self.promote_as_leader(name, force).await?,
             Some((id, member)) => {
-                let dialer = &self.dialer;
-                dialer
-                    .promote(NodeRef::new(id, &member), name, force, MEMBERSHIP_TIMEOUT)
-                    .await?
+                let leader = NodeRef::new(id, &member);
+                as_write(self.dialer.promote(leader, name, force, MEMBERSHIP_TIMEOUT)).await?
             }
         };
 
@@ -171,10 +170,8 @@ impl Membership {
         let log_id = match self.leader_for_changes().await? {
             None => self.remove_as_leader(removal).await?,
             Some((id, member)) => {
-                let dialer = &self.dialer;
-                dialer
-                    .remove(NodeRef::new(id, &member), removal, MEMBERSHIP_TIMEOUT)
-                    .await?
+                let leader = NodeRef::new(id, &member);
+                as_write(self.dialer.remove(leader, removal, MEMBERSHIP_TIMEOUT)).await?
             }
         };
 
@@ -270,7 +267,7 @@ impl Membership {
             None => {}
         }
 
-        let mut log_id = self.add_learner(id, member.clone()).await?;
+        let mut log_id = as_write(self.add_learner(id, member.clone())).await?;
         self.records
             .record_new_member(id, &member, described.settings, &described.site)
             .await;
@@ -491,9 +488,8 @@ impl Membership {
                         id: Some(member.id),
                         ..removal.clone()
                     };
-                    return self
-                        .dialer
-                        .remove(NodeRef::new(id, &leader), &removal, MEMBERSHIP_TIMEOUT)
+                    let leader = NodeRef::new(id, &leader);
+                    return as_write(self.dialer.remove(leader, &removal, MEMBERSHIP_TIMEOUT))
                         .await;
                 }
                 None if removal.force => {}
@@ -586,11 +582,14 @@ impl Membership {
             }
         });
 
-        match tokio::time::timeout(MEMBERSHIP_TIMEOUT, changed).await {
-            Ok(Ok(answer)) => answer.map(|response| response.log_id),
-            Ok(Err(aborted)) => Err(ClusterError::task_failed(aborted).into()),
-            Err(_elapsed) => Err(self.change_timeout_error("this membership change").await),
-        }
+        as_write(async {
+            match tokio::time::timeout(MEMBERSHIP_TIMEOUT, changed).await {
+                Ok(Ok(answer)) => answer.map(|response| response.log_id),
+                Ok(Err(aborted)) => Err(ClusterError::task_failed(aborted).into()),
+                Err(_elapsed) => Err(self.change_timeout_error("this membership change").await),
+            }
+        })
+        .await
     }
 
     /// Builds the error for a membership change that timed out, naming the voters that don't

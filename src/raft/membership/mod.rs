@@ -9,6 +9,7 @@ pub(crate) mod majority;
 mod replacement;
 mod roles;
 pub(crate) mod wildcard_addresses;
+mod writes;
 
 use std::sync::Arc;
 

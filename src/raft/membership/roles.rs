@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use keswick_base::effects::record_write;
 use keswick_base::limits::MEMBERSHIP_TIMEOUT;
 use keswick_state_machine::level::SITES_LEVEL;
 use keswick_state_machine::{SiteChange, State};
@@ -18,6 +19,7 @@ use crate::error::{ClusterError, ProposeError};
 use crate::membership::Membership;
 use crate::membership::changes::{FormerVoters, MembershipError};
 use crate::membership::majority::VoterChange;
+use crate::membership::writes::as_write;
 use crate::peers::NodeRef;
 
 impl Membership {
@@ -32,9 +34,8 @@ impl Membership {
             None => self.demote_as_leader(name).await?,
             Some((id, member)) => {
                 self.check_sites_level().await?;
-                self.dialer
-                    .demote(NodeRef::new(id, &member), name, MEMBERSHIP_TIMEOUT)
-                    .await?
+                let leader = NodeRef::new(id, &member);
+                as_write(self.dialer.demote(leader, name, MEMBERSHIP_TIMEOUT)).await?
             }
         };
 
@@ -53,9 +54,12 @@ impl Membership {
             None => self.transfer_as_leader(name).await,
             Some((id, member)) => {
                 self.check_sites_level().await?;
-                self.dialer
-                    .transfer_leadership(NodeRef::new(id, &member), name, MEMBERSHIP_TIMEOUT)
-                    .await
+                let leader = NodeRef::new(id, &member);
+                as_write(
+                    self.dialer
+                        .transfer_leadership(leader, name, MEMBERSHIP_TIMEOUT),
+                )
+                .await
             }
         }
     }
@@ -112,6 +116,7 @@ impl Membership {
             )));
         }
 
+        record_write();
         match self
             .transfer_to_one_of(&BTreeSet::from([member.id]))
             .await?

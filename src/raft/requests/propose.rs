@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use keswick_base::cluster_error::LocalFailure;
 use keswick_base::disk_budget::DiskUse;
+use keswick_base::effects::Write;
 use keswick_base::limits::BATCH_PROPOSALS_MAX;
 use keswick_crypto::random;
 use keswick_state_machine::{Op, Outcome, Proposal, RequestId};
@@ -13,7 +14,7 @@ use keswick_telemetry::traces::{child_span, current_trace_context};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use crate::error::{ClusterError, ProposeError};
+use crate::error::{ClusterError, ProposeError, is_refusal};
 use crate::limits::PROPOSE_TIMEOUT;
 use crate::local_node::LocalNode;
 use crate::members::Members;
@@ -146,9 +147,12 @@ impl Writes {
 
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let applied = self.local.applied_index();
+        // The attempts that may have reached a log.
+        let mut attempts = Vec::new();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let view = self.local.view();
+            let attempt = view.leader.is_some().then(Write::begin);
             let written = match &view.leader {
                 Some((id, _)) if *id == view.node_id => {
                     self.propose_as_leader(proposals.clone(), left).await
@@ -168,6 +172,14 @@ impl Writes {
                     // Compare with the previous log entry. It is the last one that could have been
                     // committed before this request.
                     check_leader_not_behind(applied, index.saturating_sub(1))?;
+
+                    // All attempts have the same request IDs, and therefore the same outcomes.
+                    let is_rejected = |outcome| matches!(outcome, &Outcome::Rejected(_));
+                    let has_effect = !committed.outcomes.iter().all(is_rejected);
+                    for attempt in attempts.into_iter().chain(attempt) {
+                        attempt.settle(has_effect);
+                    }
+
                     until_applied(storage, index, deadline).await?;
                     return Ok(committed.outcomes);
                 }
@@ -175,6 +187,10 @@ impl Writes {
                 Err(other) => return Err(other),
             };
 
+            match attempt {
+                Some(attempt) if is_refusal(&error) => attempt.settle(false),
+                attempt => attempts.extend(attempt),
+            }
             self.retry_policy.wait_before_retry(error, deadline).await?;
         }
     }

@@ -41,6 +41,12 @@ pub(crate) fn is_id_of_secret(id: &str) -> bool {
     StoredName::decode(id.strip_prefix(TILDE).unwrap_or(id)).is_secret()
 }
 
+/// Returns the `MOUNT/PATH` in a record ID, or `None` if the record belongs to no KV secret.
+pub(crate) fn secret_path_of_id(id: &str) -> Option<&str> {
+    let name = id.trim_start_matches(TILDE).split(TILDE).next()?;
+    StoredName::decode(name).secret_path()
+}
+
 /// Returns the start of the record IDs of all KV secrets whose stored names start with `prefix`.
 pub fn first_secret_id(prefix: &str) -> String {
     format!("{TILDE}{prefix}")

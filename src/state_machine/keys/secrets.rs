@@ -7,7 +7,7 @@ use rpds::RedBlackTreeSetSync;
 
 use crate::apply::Batch;
 use crate::command::{Op, RequestId};
-use crate::keys::id_stem::is_id_of_secret;
+use crate::keys::id_stem::{is_id_of_secret, secret_path_of_id};
 use crate::keys::merge::MergedRecord;
 use crate::keys::removed_keys::removed_version_id;
 use crate::keys::versions::{VersionChange, parse_version_id};
@@ -30,6 +30,29 @@ impl State {
     /// Returns how much of their limits the secrets use.
     pub fn secret_usage(&self) -> &SecretUsage {
         &self.secret_usage
+    }
+
+    /// Iterates over the records that count towards [`SecretUsage::bytes`], each as the
+    /// `MOUNT/PATH` of its secret and its encrypted size. Reads the records of all keys.
+    pub fn secret_sizes(&self) -> impl Iterator<Item = (&str, usize)> {
+        let keys = self.keys.iter().map(|(id, key)| (id, key.sealed_bytes()));
+        let versions = self
+            .versions
+            .iter()
+            .map(|(id, version)| (id, version.sealed.len()));
+        let removed_keys = self
+            .deleted
+            .iter()
+            .map(|(id, removed)| (id, removed.key.sealed_bytes()));
+        let removed_versions = self
+            .removed_versions
+            .iter()
+            .map(|(id, version)| (id, version.0.sealed.len()));
+
+        keys.chain(versions)
+            .chain(removed_keys)
+            .chain(removed_versions)
+            .filter_map(|(id, bytes)| Some((secret_path_of_id(id)?, bytes)))
     }
 
     /// Returns whether the request `id` has added a version to a secret that is removed now.

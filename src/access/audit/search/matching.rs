@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use keswick_wire::audit_search::{
-    ADMIN_POLICY, Activity, ActivityCount, AuditQuery, RecordPeriod, SearchPart, admin_of_policy,
+    ADMIN_POLICY, Activity, ActivityCount, AuditQuery, RESULT_UNKNOWN, RecordPeriod, SearchPart,
+    admin_of_policy,
 };
 use keswick_wire::kv::SecretRight;
 use keswick_wire::routes;
@@ -97,9 +98,11 @@ impl<'a> Matcher<'a> {
         let known = match self.known.get_mut(members) {
             Some(known) => known,
             None => {
-                let found = uses(&serde_json::from_slice(line).ok()?)
+                let record: Value = serde_json::from_slice(line).ok()?;
+                let former_key = record["former_key"].as_str().unwrap_or_default();
+                let found = uses(&record)
                     .into_iter()
-                    .filter(|(uses, activity)| *uses > 0 && self.matches(activity));
+                    .filter(|(uses, activity)| *uses > 0 && self.matches(activity, former_key));
                 let counts = Vec::from_iter(found.map(|(uses, activity)| {
                     let count = ActivityCount {
                         activity,
@@ -127,10 +130,11 @@ impl<'a> Matcher<'a> {
         Some(())
     }
 
-    fn matches(&mut self, activity: &Activity) -> bool {
+    /// Returns whether `activity` matches. `former_key` is the key from which it moved an alias.
+    fn matches(&mut self, activity: &Activity, former_key: &str) -> bool {
         let query = self.query;
         let has_key = |wanted: &str| {
-            let mut names = [&activity.key, &activity.other_key].into_iter();
+            let mut names = [&*activity.key, &*activity.other_key, former_key].into_iter();
             names.any(|name| {
                 wanted
                     .strip_suffix('*')
@@ -144,6 +148,7 @@ impl<'a> Matcher<'a> {
             })
             && accepts(&query.outcome, &query.or_outcomes, |wanted| {
                 activity.outcome == wanted
+                    || (activity.is_result_unknown && wanted == RESULT_UNKNOWN)
             })
             && accepts(&query.client, &query.or_clients, |wanted| {
                 self.has_client(activity, wanted)
@@ -268,5 +273,6 @@ pub fn activity_of(record: &Value) -> Activity {
             number => format!("{operation}/v{number}"),
         },
         outcome: text("outcome").to_owned(),
+        is_result_unknown: text("result") == RESULT_UNKNOWN,
     }
 }

@@ -157,6 +157,10 @@ async fn change_versions(
         SecretVersionChange::Destroy => "destroyed",
     };
     request.common.add_detail("effect", Detail::text(effect));
+    if let Some(numbers) = &numbers {
+        let requested = Detail::List(numbers.iter().map(u32::to_string).collect());
+        request.common.add_detail("requested_versions", requested);
+    }
 
     let subject = format!("KV secret '{path}'");
     let message = move |changed: &Vec<u32>| format!("versions {changed:?} of {subject} {effect}");
