@@ -1,6 +1,7 @@
 //! Tests of the command line.
 
 mod access;
+mod access_reports;
 mod audit_gaps;
 mod audit_search;
 mod certificates;

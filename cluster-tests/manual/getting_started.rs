@@ -85,7 +85,9 @@ fn give_access(reader: &mut Reader<'_>) {
     let use_key = "(. billing-access/env; kes key dek billing-1)";
     reader.assert_works("kes key create billing-1");
     reader.run_block(page, "kes access grant");
-    reader.run_block(page, "kes access ls");
+    let users = reader.run_block(page, "kes access ls --key");
+    assert!(users.contains("generate,encrypt,decrypt"), "{users}");
+    reader.run_block(page, "kes access ls\n");
     reader.run_block(page, "kes access grant on-call");
     reader.run_block(page, "kes access grant alice");
     reader.assert_works(use_key);

@@ -7,6 +7,7 @@ mod audit_disk;
 mod canary;
 mod certificate_renewal;
 mod identity;
+mod key_users;
 mod lock_outs;
 mod policies;
 mod syslog;

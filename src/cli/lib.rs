@@ -35,6 +35,8 @@ mod server;
 mod signals;
 mod status;
 mod terminal;
+mod unchecked;
+mod unconfirmed;
 mod update;
 mod vault_source;
 mod version;

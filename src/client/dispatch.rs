@@ -48,34 +48,27 @@ impl Failures {
     }
 }
 
-/// The failed attempts of a request that may have taken effect all the same.
+/// Whether a failed attempt of a request may have taken effect all the same.
 #[derive(Default)]
-struct Doubts {
-    has_lost_response: bool,
-    has_server_error: bool,
-}
+struct Doubts(bool);
 
 impl Doubts {
     fn record(&mut self, result: &Result<ServerResponse, ClientError>) {
-        match result {
-            Ok(response) if response.has_no_effect() => {}
-            Ok(_) => self.has_server_error |= retry::needs_failover(result),
-            Err(error) => self.has_lost_response |= error.is_connection() && !error.is_unsent(),
-        }
+        self.0 |= match result {
+            Ok(response) => response.may_have_failed_midway(),
+            Err(error) => error.is_connection() && !error.is_unsent(),
+        };
     }
 
     /// Returns the final `result` of `call`. If the change may have been made, the error says so.
+    /// That includes an error such as "key already exists", which an earlier attempt may have
+    /// caused.
     async fn qualify(
         &self,
         call: &Call,
         result: Result<ServerResponse, ClientError>,
     ) -> Result<ServerResponse, ClientError> {
-        // The request itself may have caused an error such as "key already exists".
-        let is_conflict = result
-            .as_ref()
-            .is_ok_and(|response| matches!(response.status(), 400 | 404 | 409));
-        let is_unknown = self.has_lost_response || (self.has_server_error && is_conflict);
-        if !is_unknown || !call.is_change() {
+        if !self.0 || !call.is_change() {
             return result;
         }
 
@@ -184,14 +177,17 @@ impl Client {
         })
     }
 
-    /// Sends a change to `endpoint` without retries. If the response is lost, the error says that
+    /// Sends a change to `endpoint` without retries. If it may have been made, the error says that
     /// the result is unknown.
     pub(crate) async fn send_once_to(
         &self,
         endpoint: &Endpoint,
         call: &Call,
     ) -> Result<ServerResponse, ClientError> {
-        let result = self.attempt(endpoint, call).await;
+        let result = match self.attempt(endpoint, call).await {
+            Ok(response) if response.may_have_failed_midway() => response.into_success().await,
+            result => result,
+        };
         result.map_err(|error| error.with_unknown_result("the server may have made the change"))
     }
 

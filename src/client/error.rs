@@ -263,7 +263,8 @@ impl ClientError {
         }
     }
 
-    /// Adds to the message that a change may have taken effect, followed by `explanation`.
+    /// Adds to the message that a change may have taken effect, followed by `explanation`. This
+    /// replaces the server's own remark.
     pub(crate) fn marked_as_unknown(mut self, explanation: &str) -> Self {
         if let Self::Api {
             message: text,
@@ -275,12 +276,25 @@ impl ClientError {
             is_result_unknown,
             ..
         } = &mut self
-            && !*is_result_unknown
         {
-            *is_result_unknown = true;
+            text.truncate(strip_unknown_result(text).unwrap_or(text).len());
             text.extend([UNKNOWN_RESULT, explanation]);
+            *is_result_unknown = true;
         }
         self
+    }
+
+    /// Returns whether the change that has failed with this error may have been made.
+    pub fn is_result_unknown(&self) -> bool {
+        match self {
+            Self::Api {
+                is_result_unknown, ..
+            }
+            | Self::Connection {
+                is_result_unknown, ..
+            } => *is_result_unknown,
+            _ => false,
+        }
     }
 
     /// Returns whether this is an error response with this status and message, apart from remarks.

@@ -304,6 +304,19 @@ impl Client {
             .await
     }
 
+    /// Returns the name of the key that the AWS KMS API uses for `alias`, which has no prefix
+    /// `alias/`. Returns `None` if the alias refers to no key.
+    pub async fn resolve_alias(&self, alias: &str) -> Result<Option<String>, ClientError> {
+        let path = path(routes::KEY_DESCRIBE, NameKind::Key, alias)?;
+        let path = format!("{path}?{}", key::CONFIRMED_ALIAS_QUERY);
+        let parse = |body: &[u8]| serde_json::from_slice::<key::AliasResolution>(body);
+        let resolved = self.get(&path, RESPONSE_BYTES_MAX, parse).await?;
+
+        // A server without aliases has described the key of that name.
+        let name = resolved.alias_of.unwrap_or_else(|| alias.to_owned());
+        Ok(Some(name).filter(|name| !name.is_empty()))
+    }
+
     /// Rotates a key and returns the new version number. New data is then encrypted with that
     /// version.
     ///

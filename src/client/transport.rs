@@ -287,9 +287,15 @@ impl ServerResponse {
         self.response.status().as_u16()
     }
 
-    /// Returns whether the server is unavailable, and states that the request has changed nothing.
+    /// Returns whether the server has failed, and states that the request has changed nothing.
     pub(crate) fn has_no_effect(&self) -> bool {
-        self.status() == 503 && self.response.headers().contains_key(NO_EFFECT_HEADER)
+        self.response.headers().contains_key(NO_EFFECT_HEADER)
+    }
+
+    /// Returns whether the server has failed, and may have made a change before that. With 501 and
+    /// 507, it refuses a change before it begins.
+    pub(crate) fn may_have_failed_midway(&self) -> bool {
+        matches!(self.status(), 500 | 502..=506 | 508..) && !self.has_no_effect()
     }
 
     pub(crate) fn content_type(&self) -> &str {

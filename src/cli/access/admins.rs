@@ -17,14 +17,16 @@ use super::args::GrantArgs;
 use super::client_kind::ClientKind;
 use super::credentials::{Credentials, Written};
 use super::grant::indented;
-use super::list;
+use super::policies;
 use super::preset::Preset;
 use super::trust::Servers;
-use crate::connect;
+use crate::connect::{self, rights::existing_policy};
 use crate::failure::{Failure, OrFailure};
 use crate::identity::assignments;
 use crate::loaded_directory;
 use crate::terminal::output::{Output, print_labeled_error, print_note};
+use crate::unchecked::OrReport as _;
+use crate::unconfirmed;
 
 /// Returns the identity of the admin `name`, or `None` if there is no such admin.
 pub(super) async fn identity_of(
@@ -143,7 +145,7 @@ struct Grants {
 
 impl Grants {
     async fn by(admin: &str, client: &Client) -> Result<Self, ClientError> {
-        let mut policies = list::policies(client).await?;
+        let mut policies = policies::all(client).await?;
         policies.retain(|policy| policy.created_by == admin);
 
         let mut identities =
@@ -164,7 +166,10 @@ pub(super) async fn revoke(
     json: bool,
 ) -> Result<(), Failure> {
     let context = format!("failed to end the access of admin {}: ", quote(name));
-    let has_policy = client.describe_policy(name).await.is_ok();
+    let has_policy = existing_policy(client, name)
+        .await
+        .or_report("whether a policy has the same name")
+        .is_some_and(|policy| policy.is_some());
 
     // The list is complete only after the revocation, but admins who revoke themselves can't get it
     // then.
@@ -178,6 +183,8 @@ pub(super) async fn revoke(
         .delete_identity(identity)
         .await
         .or_failure(&context)?;
+    let unconfirmed = unconfirmed::warn_of_members(client).await;
+
     let grants = match earlier {
         Some(grants) => grants,
         None => Grants::by(identity, client).await.or_failure(&format!(
@@ -194,8 +201,13 @@ pub(super) async fn revoke(
     }
 
     if json {
-        let report =
-            json!({ "admin": name, "identity": identity, "existed": true, "created": grants });
+        let report = json!({
+            "admin": name,
+            "identity": identity,
+            "existed": true,
+            "created": grants,
+            "unconfirmed": unconfirmed,
+        });
         return Output::detect().print_json(&report, true);
     }
 

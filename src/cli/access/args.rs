@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 
 use super::credentials::parse_service_directory;
 use super::preset::{self, Preset};
+use super::users::{Target, parse_key, parse_secret};
 use crate::args::flags::ConnectionFlags;
 
 /// The commands under `kes access`.
@@ -97,9 +98,15 @@ pub(crate) struct GrantArgs {
     override_usage = "kes access ls [options]",
     after_help = "Lists every policy. One whose rules are not those of a preset is shown as \
                   'custom'.\n\n\
-                  Examples:\n    $ kes access ls"
+                  Examples:\n    $ kes access ls\n    $ kes access ls --key my-key"
 )]
 pub(crate) struct AccessListArgs {
+    /// Show who can use this key, or the key of alias/NAME, and for what
+    #[arg(long, value_name = "NAME", value_parser = parse_key)]
+    pub(super) key: Option<Target>,
+    /// Show who can use this KV secret, and for what
+    #[arg(long, value_name = "MOUNT/PATH", value_parser = parse_secret, conflicts_with = "key")]
+    pub(super) kv: Option<Target>,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,

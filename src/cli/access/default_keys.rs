@@ -4,126 +4,147 @@
 //! ignores `MINIO_KMS_AUTO_ENCRYPTION`. The servers don't know which keys these are, so their names
 //! are recorded in the policies, or else guessed from the key patterns.
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
-use keswick_access::authz::policy::Policy;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::KEY_NOT_FOUND;
-use keswick_wire::key::KeyEditRequest;
+use keswick_wire::key::{KeyDescription, KeyEditRequest};
 use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
 use keswick_wire::routes;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
+use super::policies::{Policies, SEARCH_TIMEOUT, rules_of};
 use super::preset::{Preset, default_key, keys_of, recorded_default_key, with_default_key};
-use crate::connect::rights::Rights;
 use crate::failure::{Failure, OrFailure as _};
-use crate::identity::assignments::CONCURRENT_REQUESTS;
 use crate::terminal::output::{print_labeled_error, print_note};
-
-/// Time after which a command continues with the policies that it has read so far.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::unchecked::{OrReport as _, Unchecked};
 
 /// The policies of the object stores, from which their default keys follow.
-#[derive(Default)]
 pub(crate) struct DefaultKeys {
-    stores: BTreeMap<String, PolicyResponse>,
-    /// Rights of the user, or `None` if they have not been queried in time.
-    rights: Option<Rights>,
+    stores: Policies,
+    /// Whether the user has been told that a check is incomplete.
+    has_reported_gap: Cell<bool>,
 }
 
 impl DefaultKeys {
-    /// Reads the policies of the object stores. Skips the policies that can't be read.
+    /// Reads the policies of the object stores, as far as the time and the user's rights allow.
     pub(crate) async fn find(client: &Client) -> Self {
-        let mut found = Self::default();
-        // Ignore a timeout: the search must not fail the command.
-        let _ = timeout(SEARCH_TIMEOUT, found.read_policies(client)).await;
-        found
+        Self::find_within(client, SEARCH_TIMEOUT).await
     }
 
-    /// Adds all readable policies of object stores. Returns `None` if the policies can't be listed.
-    async fn read_policies(&mut self, client: &Client) -> Option<()> {
-        let rights = self.rights.insert(Rights::of(client).await);
-        if !rights.allow(routes::POLICY_LIST, "*") {
-            return None;
+    async fn find_within(client: &Client, limit: Duration) -> Self {
+        let mut stores = Policies::within(client, limit).await;
+        stores
+            .found
+            .retain(|policy| Preset::of(policy) == Some(Preset::ObjectStore));
+        Self {
+            stores,
+            has_reported_gap: Cell::new(false),
         }
-
-        let mut names = client.list_policies("*").await.ok()?;
-        names.retain(|name| rights.allow(routes::POLICY_READ, name));
-
-        let requests = names.iter().map(|name| client.get_policy(name));
-        let mut policies = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS);
-        while let Some(policy) = policies.next().await {
-            if let Ok(policy) = policy
-                && Preset::of(&policy) == Some(Preset::ObjectStore)
-            {
-                self.stores.insert(policy.name.clone(), policy);
-            }
-        }
-        Some(())
     }
 
-    /// Prints a warning if an object store needs the key `name`. Returns whether one does.
+    /// Prints a warning if an object store needs the key `name`, or says that this is unknown.
+    /// Returns whether the user should confirm the key's withdrawal: if a store needs it, or if the
+    /// check was not finished.
     pub(crate) async fn warn_if_needed(&self, client: &Client, name: &str) -> bool {
-        let Some((store, verb)) = self.store_of(client, name).await else {
+        let store = self.store_of(client, name).await;
+        if let Ok(Some((store, verb))) = store {
+            let warning = format!(
+                "{} {verb} the default key of the object store {}, which needs all versions of \
+                 that key. Without them, the store loses its users and settings at its next start, \
+                 and may store new objects unencrypted; see deploy/minio.md",
+                quote(name),
+                quote(store)
+            );
+            print_labeled_error("WARNING:", &warning);
+            return true;
+        }
+
+        let Some(gap) = self.stores.gap.as_ref().or(store.as_ref().err()) else {
             return false;
         };
-
-        let warning = format!(
-            "{} {verb} the default key of the object store {}, which needs all versions of that \
-             key. Without them, the store loses its users and settings at its next start, and may \
-             store new objects unencrypted; see deploy/minio.md",
-            quote(name),
-            quote(store)
-        );
-        print_labeled_error("WARNING:", &warning);
-        true
+        if !self.has_reported_gap.replace(true) {
+            gap.report("whether this affects the default key of an object store");
+        }
+        gap.is_unfinished()
     }
 
     /// Returns the object store that may need `name` as its default key, and a verb that says how
     /// certain that is. Returns `None` if there is no such store.
-    async fn store_of(&self, client: &Client, name: &str) -> Option<(&str, &'static str)> {
-        for (store, policy) in &self.stores {
-            match &candidates(policy)[..] {
-                [key] if key == name => return Some((store, "is")),
-                keys if keys.iter().any(|key| key == name) => return Some((store, "may be")),
+    async fn store_of(
+        &self,
+        client: &Client,
+        name: &str,
+    ) -> Result<Option<(&str, &'static str)>, Unchecked> {
+        for store in &self.stores.found {
+            match &candidates(store)[..] {
+                [key] if key == name => return Ok(Some((&store.name, "is"))),
+                keys if keys.iter().any(|key| key == name) => {
+                    return Ok(Some((&store.name, "may be")));
+                }
                 _ => {}
             }
         }
 
         // No policy records a former default key, but a grant has protected it.
         let decrypt = [routes::KEY_DECRYPT, name].concat();
-        let may_decrypt = |policy: &PolicyResponse| {
-            Policy::new(policy.allow.0.clone(), policy.deny.0.clone()).allows(&decrypt)
+        let mut stores = self.stores.found.iter();
+        let Some(store) = stores.find(|store| rules_of(store).allows(&decrypt)) else {
+            return Ok(None);
         };
-        let (store, _) = self.stores.iter().find(|(_, policy)| may_decrypt(policy))?;
 
-        if !self.rights.as_ref()?.allow(routes::KEY_DESCRIBE, name) {
-            return None;
-        }
-        let key = client.describe_key_with_versions(name).await.ok()?;
-        key.deletion_protected
-            .then_some((store, "is protected, and may have been"))
+        let is_protected = self.is_protected(client, name).await? == Some(true);
+        Ok(is_protected.then_some((&store.name, "is protected, and may have been")))
     }
 
-    /// Returns the object stores whose default key is known to exist without a protection.
-    pub(crate) async fn unprotected_stores(&self, client: &Client) -> Vec<String> {
-        let mut unprotected = Vec::new();
-        for (store, policy) in &self.stores {
-            let mut protections = Vec::new();
-            for name in &candidates(policy) {
-                let key = client.describe_key_with_versions(name).await;
-                protections.extend(key.map(|key| key.deletion_protected));
-            }
+    /// Returns whether the key `name` is protected against removal, or `None` if it doesn't exist.
+    async fn is_protected(&self, client: &Client, name: &str) -> Result<Option<bool>, Unchecked> {
+        self.stores.rights.require(routes::KEY_DESCRIBE, name)?;
+        let key = existing_key(client, name).await?;
+        Ok(key.map(|key| key.deletion_protected))
+    }
 
-            if !protections.is_empty() && !protections.contains(&true) {
-                unprotected.push(store.clone());
+    /// Returns the object stores whose default key exists without a protection, as far as they are
+    /// found within `limit`. Also returns why others may be missing.
+    pub(crate) async fn unprotected_stores(
+        client: &Client,
+        limit: Duration,
+    ) -> (Vec<String>, Option<Unchecked>) {
+        let deadline = Instant::now() + limit;
+        let keys = Self::find_within(client, limit).await;
+
+        let mut unprotected = Vec::new();
+        let search = async {
+            for store in &keys.stores.found {
+                let mut protections = Vec::new();
+                for name in &candidates(store) {
+                    protections.extend(keys.is_protected(client, name).await?);
+                }
+
+                if !protections.is_empty() && !protections.contains(&true) {
+                    unprotected.push(store.name.clone());
+                }
             }
-        }
-        unprotected
+            Ok(())
+        };
+        let searched = timeout_at(deadline, search).await;
+        let searched = searched.unwrap_or_else(|_elapsed| Err(Unchecked::timed_out(limit)));
+
+        (unprotected, searched.err().or(keys.stores.gap))
+    }
+}
+
+/// Describes the key `name`. Returns `None` if it doesn't exist.
+pub(super) async fn existing_key(
+    client: &Client,
+    name: &str,
+) -> Result<Option<KeyDescription>, ClientError> {
+    match client.describe_key_with_versions(name).await {
+        Err(error) if error.is_api(404, KEY_NOT_FOUND) => Ok(None),
+        key => key.map(Some),
     }
 }
 
@@ -202,8 +223,8 @@ pub(super) async fn record(
 
 /// Warns if the default key `name` is known to be missing, because MinIO would create it.
 pub(super) async fn warn_if_missing(client: &Client, name: &str) {
-    let key = client.describe_key_with_versions(name).await;
-    if key.is_err_and(|error| error.is_api(404, KEY_NOT_FOUND)) {
+    let key = existing_key(client, name).await;
+    if matches!(key.or_report("whether the default key exists"), Some(None)) {
         let warning = format!(
             "the default key '{name}' does not exist, so MinIO will create it. If this MinIO has \
              encrypted data, do not start it until its key is here"

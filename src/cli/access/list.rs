@@ -3,20 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt as _, stream};
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
-use keswick_wire::error::POLICY_NOT_FOUND;
-use keswick_wire::policy::PolicyResponse;
 use serde::Serialize;
 
 use super::args::AccessListArgs;
 use super::preset::{Preset, keys_of};
 use super::secrets::patterns_of;
+use super::{policies, users};
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
-use crate::identity::assignments::{self, CONCURRENT_REQUESTS};
+use crate::identity::assignments;
 use crate::terminal::output::{Output, Style};
 
 /// One application, in the form of the JSON output.
@@ -38,6 +36,10 @@ struct Application {
 pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
     Arguments::new("kes access ls", &args.rest).finish()?;
     let client = connect::connect(&args.connection)?.client;
+    if let Some(target) = args.key.as_ref().or(args.kv.as_ref()) {
+        return users::run(&client, target.clone(), args.json).await;
+    }
+
     let applications = fetch(&client)
         .await
         .or_failure("failed to list the applications: ")?;
@@ -89,27 +91,10 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
     output.print(&output.fit_table(table, names, &rows))
 }
 
-/// Reads all policies.
-pub(super) async fn policies(client: &Client) -> Result<Vec<PolicyResponse>, ClientError> {
-    let names = client.list_policies("*").await?;
-    let requests = stream::iter(names.iter().map(|name| client.get_policy(name)));
-    let mut responses = requests.buffered(CONCURRENT_REQUESTS);
-
-    let mut policies = Vec::new();
-    while let Some(response) = responses.next().await {
-        match response {
-            // The policy was deleted after it was listed.
-            Err(error) if error.is_api(404, POLICY_NOT_FOUND) => {}
-            response => policies.push(response?),
-        }
-    }
-    Ok(policies)
-}
-
 /// Returns all applications, followed by the named admins. Both are sorted by name.
 async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
     let mut all = BTreeMap::<_, Application>::new();
-    for policy in policies(client).await? {
+    for policy in policies::all(client).await? {
         let preset = Preset::of(&policy);
         let application = all.entry(policy.name.clone()).or_default();
         application.preset = Some(preset.map_or("custom", Preset::name));

@@ -10,10 +10,12 @@ mod credentials;
 pub(crate) mod default_keys;
 mod grant;
 mod list;
+mod policies;
 mod preset;
 mod secrets;
 pub(crate) mod sidecar;
 mod trust;
+mod users;
 mod variable_files;
 
 use keswick_base::name::is_valid_name;
@@ -26,9 +28,11 @@ use serde_json::json;
 use self::args::{AccessCommand, RevokeArgs};
 use self::preset::Preset;
 use super::args::positional::Arguments;
-use super::connect::{self, rights::readable_policy};
+use super::connect::{self, rights::existing_policy};
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, print_labeled_error, print_note};
+use super::unchecked::OrReport as _;
+use super::unconfirmed;
 
 /// Runs `kes access`.
 pub(crate) async fn run(command: &AccessCommand) -> Result<(), Failure> {
@@ -52,18 +56,12 @@ fn application<'a>(arguments: &mut Arguments<'a>) -> Result<&'a str, Failure> {
     }
 }
 
-/// Returns the server's login roles that name the policy `name`. Warns if they can't be read.
+/// Returns the server's login roles that name the policy `name`. Reports it if they can't be read.
 async fn login_roles_of(client: &Client, name: &str) -> Vec<String> {
-    match client.roles_and_admins(name).await {
-        Ok(mut list) => list.login_roles.remove(name).unwrap_or_default(),
-        Err(error) => {
-            print_labeled_error(
-                "WARNING:",
-                &format!("it is unknown whether login roles name this policy: {error}"),
-            );
-            Vec::new()
-        }
-    }
+    let list = client.roles_and_admins(name).await;
+    list.or_report("whether login roles name this policy")
+        .and_then(|mut list| list.login_roles.remove(name))
+        .unwrap_or_default()
 }
 
 /// Prints what a later grant needs to know about the deleted `policy`.
@@ -94,7 +92,7 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
         return admins::revoke(&client, name, &identity, args.json).await;
     }
 
-    let policy = readable_policy(&client, name).await;
+    let policy = existing_policy(&client, name).await;
     let deleted = match client.delete_policy(name).await {
         Err(ClientError::NotClustered) => match client.describe_policy(name).await {
             Ok(_) => {
@@ -109,9 +107,15 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     };
 
     let existed = match deleted {
-        Err(error) if error.is_api(404, POLICY_NOT_FOUND) => false,
+        // An earlier attempt whose result is unknown may have deleted the policy.
+        Err(error) if error.is_api(404, POLICY_NOT_FOUND) => {
+            error.is_result_unknown() && !matches!(policy, Ok(None))
+        }
         deleted => deleted.map(|()| true).or_failure(&context)?,
     };
+
+    // Check even if nothing has changed, so that a repeated command shows the progress.
+    let unconfirmed = unconfirmed::warn_of_members(&client).await;
     if !existed {
         let warning = format!(
             "there is no policy {}, so nothing was changed; 'kes policy ls' lists the names",
@@ -120,8 +124,8 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
         print_labeled_error("WARNING:", &warning);
     }
 
-    if let Some(policy) = &policy {
-        note_how_to_grant_again(policy);
+    if let Some(Some(policy)) = policy.or_report("which rules the policy had") {
+        note_how_to_grant_again(&policy);
     }
 
     let roles = login_roles_of(&client, name).await;
@@ -139,7 +143,12 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
 
     match (args.json, existed) {
         (true, _) => Output::detect().print_json(
-            &json!({ "policy": name, "existed": existed, "login_roles": roles }),
+            &json!({
+                "policy": name,
+                "existed": existed,
+                "login_roles": roles,
+                "unconfirmed": unconfirmed,
+            }),
             true,
         ),
         (false, true) => Output::detect().print(&format!("Ended the access of {}\n", quote(name))),

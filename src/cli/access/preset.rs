@@ -14,6 +14,9 @@ use super::secrets;
 /// The route with which a sidecar checks the nodes. The preset `encrypt` may include it.
 pub(super) const SIDECAR_RULE: &str = routes::STATUS;
 
+/// The key with which RustFS checks the health of its key server.
+pub(super) const RUSTFS_PROBE_KEY: &str = "rustfs-internal-kms-probe";
+
 /// The kind of application, which decides what it may do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Preset {

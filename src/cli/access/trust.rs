@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use keswick_base::os::files;
 use keswick_base::text::quoting::quote;
-use keswick_client::Client;
+use keswick_client::{Client, ClientError};
 use keswick_deployment::directory::certificates::{
     Certificate, encode_certificates, is_own_authority, is_superseded, presented_chains,
     read_certificates, subject, verifies,
@@ -22,6 +22,7 @@ use super::variable_files::SHELL_FILE;
 use crate::connect;
 use crate::failure::Failure;
 use crate::terminal::output::print_note;
+use crate::unchecked::OrReport as _;
 
 /// How an application reaches and verifies the servers.
 pub(super) struct Servers {
@@ -115,7 +116,11 @@ async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
     if urls.len() < 2 {
         return;
     }
-    let Ok((_, status)) = client.find_member().await else {
+    let member = match client.find_member().await {
+        Err(ClientError::NotClustered) => None,
+        member => member.or_report("whether the list of servers has all voters"),
+    };
+    let Some((_, status)) = member else {
         return;
     };
 

@@ -20,6 +20,7 @@ use crate::terminal::output::{
     self, print_labeled_error, print_note, report_change, with_warnings,
 };
 use crate::terminal::progress::with_progress;
+use crate::unchecked::Unchecked;
 
 /// The next step for a cluster that grows from one node to three.
 pub(super) const THIRD_VOTER: &str =
@@ -170,9 +171,11 @@ pub(super) async fn remove(
     removal: &MemberRemovalArgs<'_>,
 ) -> Result<(), Failure> {
     let mut directory = OwnDirectory::find(removal.directory, client).await?;
-    // Ignore the error: a removal must not depend on the status, and reports an unreachable server
-    // itself.
-    let status = client.cluster_status().await.unwrap_or_default();
+    // A removal must not depend on the status.
+    let (status, gap) = match client.cluster_status().await {
+        Ok(status) => (status, None),
+        Err(error) => (ClusterStatus::default(), Some(Unchecked::from(error))),
+    };
 
     // Remove the responding node last, because it accepts no further request afterwards.
     let mut names = removal.names.clone();
@@ -191,6 +194,8 @@ pub(super) async fn remove(
         }
         if let Some(member) = status.member(name) {
             warn_if_still_serving(member);
+        } else if let Some(gap) = &gap {
+            gap.report(&format!("whether {} stops serving", quote(name)));
         }
 
         let line = match is_removed {

@@ -20,6 +20,7 @@ use crate::identity::IdentityError;
 use crate::loaded_directory;
 use crate::terminal::output::{Output, Style, print_labeled_error, print_note, print_warnings};
 use crate::terminal::progress::with_progress;
+use crate::unchecked::{OrReport as _, Unchecked};
 
 /// Runs `kes cluster root-key new`.
 pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {
@@ -216,7 +217,10 @@ pub(super) async fn rotate(
     .or_failure("failed to rotate the root key: ")?;
 
     if let Some(directory) = directory
-        && let Some(comparison) = Comparison::with_client(&directory, client).await
+        && let Some(Some(comparison)) = Comparison::with_client(&directory, client)
+            .await
+            .map_err(Unchecked::Unfinished)
+            .or_report("whether the directory has the new root key")
     {
         print_warnings(comparison.warnings(&[Subject::Secret]));
     }

@@ -2,38 +2,56 @@
 //! denied requests cause alerts.
 
 use keswick_access::authz::policy::Policy;
-use keswick_client::Client;
+use keswick_client::{Client, ClientError};
+use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
 use keswick_wire::policy::PolicyResponse;
 use keswick_wire::routes;
 
-/// What the user of a command may request.
+use crate::unchecked::Unchecked;
+
+/// What the user of a command may request. The default allows nothing.
+#[derive(Default)]
 pub(crate) struct Rights {
     is_admin: bool,
-    /// Rules of the user, or `None` if they are unknown.
-    policy: Option<Policy>,
+    policy: Policy,
 }
 
 impl Rights {
-    /// Queries the rights of the identity of `client`. If the query fails, they allow nothing.
-    pub(crate) async fn of(client: &Client) -> Self {
-        let user = client.describe_self().await.ok();
-        Self {
-            is_admin: user.as_ref().is_some_and(|user| user.admin),
-            policy: user.map(|user| Policy::new(user.allow.0, user.deny.0)),
+    /// Queries the rights of the identity of `client`.
+    pub(crate) async fn of(client: &Client) -> Result<Self, ClientError> {
+        match client.describe_self().await {
+            Ok(user) => Ok(Self {
+                is_admin: user.admin,
+                policy: Policy::new(user.allow.0, user.deny.0),
+            }),
+            Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => Ok(Self::default()),
+            Err(error) => Err(error),
         }
     }
 
-    /// Returns whether the user may request `route` for the key or policy `name`.
-    pub(crate) fn allow(&self, route: &str, name: &str) -> bool {
+    /// Checks that the user may request `route` for the key or policy `name`.
+    pub(crate) fn require(&self, route: &str, name: &str) -> Result<(), Unchecked> {
         let path = [route, name].concat();
-        self.is_admin || self.policy.iter().any(|policy| policy.allows(&path))
+        if self.is_admin || self.policy.allows(&path) {
+            Ok(())
+        } else {
+            Err(Unchecked::Unavailable(format!(
+                "your identity lacks the right '{path}'"
+            )))
+        }
     }
 }
 
-/// Returns the policy `name`, or `None` if it doesn't exist or the user can't read it.
-pub(crate) async fn readable_policy(client: &Client, name: &str) -> Option<PolicyResponse> {
-    match Rights::of(client).await.allow(routes::POLICY_READ, name) {
-        true => client.get_policy(name).await.ok(),
-        false => None,
+/// Returns the policy `name`, or `None` if it doesn't exist.
+pub(crate) async fn existing_policy(
+    client: &Client,
+    name: &str,
+) -> Result<Option<PolicyResponse>, Unchecked> {
+    Rights::of(client)
+        .await?
+        .require(routes::POLICY_READ, name)?;
+    match client.get_policy(name).await {
+        Err(error) if error.is_api(404, POLICY_NOT_FOUND) => Ok(None),
+        policy => Ok(Some(policy?)),
     }
 }

@@ -19,7 +19,6 @@ use keswick_deployment::directory::comparison::Comparison;
 use keswick_diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
 use keswick_wire::diagnosis::CertificateFacts;
 use serde::Serialize;
-use tokio::time::timeout;
 
 #[cfg(feature = "aws")]
 use self::store::run as diagnose_store;
@@ -30,8 +29,9 @@ use super::failure::Failure;
 use super::terminal::output::{Output, Style, json, print_note};
 use super::{access, connect};
 use crate::loaded_directory;
+use crate::unchecked::Unchecked;
 
-/// Time after which the note about default keys is left out, so that it doesn't delay the rest.
+/// Time limit of the check of the default keys, so that it doesn't delay the rest.
 const DEFAULT_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Result of a diagnosis, in the form of the JSON output.
@@ -74,20 +74,15 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         ))
     });
 
+    let mut gap = None;
     if observed.is_ready_cluster_with_keys() {
-        let client = &connection.client;
-        let search = async {
-            DefaultKeys::find(client)
-                .await
-                .unprotected_stores(client)
-                .await
-        };
-        observed.unprotected_object_stores = timeout(DEFAULT_KEYS_TIMEOUT, search)
-            .await
-            .unwrap_or_default();
+        (observed.unprotected_object_stores, gap) =
+            DefaultKeys::unprotected_stores(&connection.client, DEFAULT_KEYS_TIMEOUT).await;
     }
 
     let mut findings = diagnose(&observed);
+    let question = "whether the default keys of all object stores are protected";
+    findings.extend(gap.map(|gap| incomplete_check(&gap, question)));
     if let Some(directory) = &args.sidecar {
         findings.iter_mut().for_each(sidecar::adapt_advice);
         let surveys = responses.iter().flat_map(|(_, survey)| survey);
@@ -96,10 +91,14 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     }
 
     // Don't delay the findings about an outage.
-    if let Some(directory) = directory.filter(|_| observed.has_ready_member())
-        && let Some(comparison) = Comparison::with_client(&directory, &connection.client).await
-    {
-        findings.extend(comparison.findings());
+    if let Some(directory) = directory.filter(|_| observed.has_ready_member()) {
+        match Comparison::with_client(&directory, &connection.client).await {
+            Ok(comparison) => findings.extend(comparison.iter().flat_map(Comparison::findings)),
+            Err(reason) => {
+                let question = format!("whether '{}' fits the cluster", directory.display());
+                findings.push(incomplete_check(&Unchecked::Unfinished(reason), &question));
+            }
+        }
     }
 
     let diagnosis = Diagnosis::new(findings);
@@ -123,6 +122,21 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     }
 
     diagnosis.result()
+}
+
+/// Returns the note about a check without a complete result.
+fn incomplete_check(gap: &Unchecked, question: &str) -> Finding {
+    let action = if gap.is_unfinished() {
+        "repeat the command as an admin, on a machine near the servers"
+    } else {
+        "repeat the command as an admin"
+    };
+    Finding::new(
+        Severity::Note,
+        "check_incomplete",
+        gap.message(question),
+        action,
+    )
 }
 
 #[cfg(not(feature = "aws"))]

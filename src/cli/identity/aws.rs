@@ -13,6 +13,9 @@ use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, print_stderr};
 use crate::terminal::time;
 
+/// Default of the setting `aws_kms.clients_key`.
+pub(crate) const DEFAULT_CLIENTS_KEY: &str = "aws-kms-clients";
+
 /// Time for which replaced secrets still work by default.
 const KEEP_OLD_SECONDS: u32 = 24 * 3600;
 
@@ -37,7 +40,7 @@ pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.connection)?.client;
     let message = message_for(identity.as_str());
-    let clients_key = args.clients_key.as_deref().unwrap_or("aws-kms-clients");
+    let clients_key = args.clients_key.as_deref().unwrap_or(DEFAULT_CLIENTS_KEY);
     let secret = client.hmac(clients_key, message.as_bytes()).await;
     let secret = secret.or_failure("failed to derive the secret access key: ")?;
     let secret = secret_of(&secret);

@@ -7,6 +7,7 @@ use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_wire::diagnosis::NodeReport;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, RestoreOrPurgeRequest};
 use keswick_wire::routes;
@@ -29,6 +30,8 @@ use crate::terminal::output::{
 use crate::terminal::progress::with_progress;
 use crate::terminal::question::prompt_yes_no;
 use crate::terminal::time;
+use crate::unchecked::{OrReport as _, Unchecked};
+use crate::unconfirmed::{self, change_each};
 
 /// Number of days for which a key counts as recently used. Removing such a key interactively
 /// requires confirmation.
@@ -84,7 +87,7 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
     Arguments::new(&format!("kes key {verb}"), &args.rest).required("key name")?;
     let client = connect::connect(&args.connection)?.client;
 
-    for name in &args.rest {
+    let change = async |name: &String| {
         let changed = match is_enabled {
             true => client.enable_key(name, None).await,
             false => client.disable_key(name, None).await,
@@ -99,17 +102,22 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
             args.json,
             &line,
             &json!({ "name": name, "state": format!("{verb}d") }),
-        )?;
+        )
+    };
+
+    if is_enabled {
+        for name in &args.rest {
+            change(name).await?;
+        }
+        return Ok(());
     }
+    change_each(&client, &args.rest, change).await?;
 
     // Search for the default keys last, so that it doesn't delay the disabling of a leaked key.
-    if !is_enabled {
-        let default_keys = DefaultKeys::find(&client).await;
-        for name in &args.rest {
-            default_keys.warn_if_needed(&client, name).await;
-        }
+    let default_keys = DefaultKeys::find(&client).await;
+    for name in &args.rest {
+        default_keys.warn_if_needed(&client, name).await;
     }
-
     Ok(())
 }
 
@@ -151,7 +159,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
     };
 
     let what = format!("version {number} of key {}", quote(name));
-    let is_default_key = match command {
+    let may_be_default_key = match command {
         KeyVersionCommand::Enable(_) | KeyVersionCommand::Restore(_) => false,
         _ => {
             let default_keys = DefaultKeys::find(&client).await;
@@ -161,7 +169,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
 
     let changed = match command {
         KeyVersionCommand::Disable(args) => {
-            let asks = is_default_key && !args.question.yes && is_interactive_session();
+            let asks = may_be_default_key && !args.question.yes && is_interactive_session();
             if asks && !confirm_or_keep(&format!("Disable {what}?"), &what).await? {
                 return Ok(());
             }
@@ -170,7 +178,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         KeyVersionCommand::Enable(_) => client.enable_key(name, Some(number)).await,
         KeyVersionCommand::Rm(args) => {
             if !args.question.yes
-                && !confirm_version_removal(&client, name, &what, is_default_key).await?
+                && !confirm_version_removal(&client, name, &what, may_be_default_key).await?
             {
                 return Ok(());
             }
@@ -197,6 +205,9 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         }
     };
 
+    if verb == "disable" && changed.is_ok() {
+        unconfirmed::warn_of_members(&client).await;
+    }
     if verb == "disable"
         && number == FIRST_VERSION
         && changed.is_ok()
@@ -209,9 +220,11 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
     }
 
     match changed {
-        Err(error) if error.is_api(404, KEY_NOT_FOUND) => Err(Failure::Refused(format!(
-            "{context}there is no such key, or it has no such version"
-        ))),
+        Err(error) if error.is_api(404, KEY_NOT_FOUND) && !error.is_result_unknown() => {
+            Err(Failure::Refused(format!(
+                "{context}there is no such key, or it has no such version"
+            )))
+        }
         changed => {
             changed.or_failure(&context)?;
             let (state, line) = version_outcome(command, &what);
@@ -224,19 +237,47 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
     }
 }
 
-/// Prints a warning if a node has rejected requests for version `number` of the key `name` in the
-/// last hour. Prints nothing if the user may not run a diagnosis, or if the nodes don't respond.
-async fn warn_of_recent_requests(client: &Client, name: &str, number: u32) {
-    if !Rights::of(client).await.allow(routes::DIAGNOSE, "") {
-        return;
+/// Returns the reports of the nodes, and why some are missing, if any are.
+async fn node_reports(client: &Client) -> Result<(Vec<NodeReport>, Option<Unchecked>), Unchecked> {
+    Rights::of(client).await?.require(routes::DIAGNOSE, "")?;
+
+    let mut reports = Vec::new();
+    let mut silent = BTreeSet::new();
+    let mut error = None;
+    for survey in client.survey_all(false).await {
+        match survey {
+            Ok(survey) => {
+                reports.push(survey.server);
+                for member in survey.members {
+                    silent.insert(member.name);
+                    reports.extend(member.report.filter(|report| !report.is_partial()));
+                }
+            }
+            Err(failure) => error = Some(failure.into()),
+        }
     }
 
-    let surveys = client.survey_all(false).await;
-    let reports = surveys.iter().flatten().flat_map(|survey| {
-        let members = survey.members.iter().flat_map(|member| &member.report);
-        members.chain([&survey.server])
-    });
+    silent.retain(|name| reports.iter().all(|report| report.name != *name));
+    let silent = silent
+        .first()
+        .map(|name| Unchecked::Unfinished(format!("{name} has not responded")));
+    Ok((reports, silent.or(error)))
+}
+
+/// Prints a warning if a node has rejected requests for version `number` of the key `name` in the
+/// last hour.
+async fn warn_of_recent_requests(client: &Client, name: &str, number: u32) {
+    const QUESTION: &str = "whether clients still request this version";
+
+    let Some((reports, gap)) = node_reports(client).await.or_report(QUESTION) else {
+        return;
+    };
+    if let Some(gap) = gap {
+        gap.report(QUESTION);
+    }
+
     let clients = reports
+        .iter()
         .flat_map(|report| &report.clients)
         .filter(|problem| problem.version == Some(number) && problem.keys.contains(name))
         .map(|problem| escape_for_display(&problem.client))
@@ -280,10 +321,10 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
 
     for name in names {
         let context = format!("failed to remove key {}: ", quote(name));
-        let is_default_key = default_keys.warn_if_needed(&client, name).await;
+        let may_be_default_key = default_keys.warn_if_needed(&client, name).await;
         if is_by_hand
             && !args.question.yes
-            && !confirm_removal(&client, name, is_default_key).await?
+            && !confirm_removal(&client, name, may_be_default_key).await?
         {
             print_stderr(&format!("Kept key {}\n", quote(name)));
             continue;
@@ -308,22 +349,26 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
 }
 
 /// Returns whether the key `name` may be removed. Prompts the user if the key was used recently or
-/// is the default key of an object store, or if the removal may be final.
+/// may be the default key of an object store, if the removal may be final, or if a check failed.
 async fn confirm_removal(
     client: &Client,
     name: &str,
-    is_default_key: bool,
+    may_be_default_key: bool,
 ) -> Result<bool, Failure> {
+    let mut asks = may_be_default_key;
     let last_use = match client.describe_key_with_versions(name).await {
         // The server will reject the removal, so a question would be pointless.
         Ok(key) if key.deletion_protected => return Ok(true),
         Ok(key) => key.last_use.filter(|last| is_recent(&last.at)),
-        // The user may lack only the permission to describe the key.
-        Err(error) if error.status() == Some(403) => None,
         // The removal will report the same error.
         Err(error) if matches!(error.status(), Some(400 | 404)) => return Ok(true),
-        // Don't skip the prompt after a connection error, because the removal may still succeed.
-        Err(_) => None,
+        // The removal may still succeed.
+        Err(error) => {
+            let gap = Unchecked::from(error);
+            gap.report("when the key was last used");
+            asks |= gap.is_unfinished();
+            None
+        }
     };
     let used = last_use.map(|last| format!("was last used {}", last_use_text(Some(&last))));
 
@@ -338,7 +383,7 @@ async fn confirm_removal(
 
     let reasons = Vec::from_iter(used.as_deref().into_iter().chain(is_final));
     match reasons.is_empty() {
-        true if is_default_key => prompt_yes_no(&format!("Remove key {}?", quote(name))).await,
+        true if asks => prompt_yes_no(&format!("Remove key {}?", quote(name))).await,
         true => Ok(true),
         false => {
             prompt_yes_no(&format!(
@@ -352,12 +397,12 @@ async fn confirm_removal(
 }
 
 /// Returns whether a version of the key `name` may be removed. Prompts the user if the removal may
-/// be final, or if the key is the default key of an object store.
+/// be final, or if the key may be the default key of an object store.
 async fn confirm_version_removal(
     client: &Client,
     name: &str,
     what: &str,
-    is_default_key: bool,
+    may_be_default_key: bool,
 ) -> Result<bool, Failure> {
     if !is_interactive_session() {
         return Ok(true);
@@ -365,7 +410,7 @@ async fn confirm_version_removal(
 
     match client.deleted_keys_page(name).await {
         Ok(page) if page.keep_hours == Some(0) => confirm_purge(what).await,
-        Ok(_) if is_default_key => confirm_or_keep(&format!("Remove {what}?"), what).await,
+        Ok(_) if may_be_default_key => confirm_or_keep(&format!("Remove {what}?"), what).await,
         Ok(_) => Ok(true),
         // The name is invalid, or the server has no key versions. The removal will report that.
         Err(error) if matches!(error.status(), Some(400 | 404 | 501)) => Ok(true),

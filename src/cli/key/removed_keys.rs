@@ -17,6 +17,7 @@ use crate::terminal::output::{
 };
 use crate::terminal::question::prompt_yes_no;
 use crate::terminal::time;
+use crate::unchecked::OrReport as _;
 use crate::{connect, ls};
 
 /// Minimum number of digits to show when abbreviating a removed key's ID.
@@ -45,6 +46,8 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
     };
 
     match client.restore_key(name, &request).await {
+        // An earlier attempt may have caused the errors below.
+        Err(error) if error.is_result_unknown() => Err(error).or_failure(&context),
         Err(error) if error.is_api(400, KEY_EXISTS) && args.to.is_none() => {
             let advice = match is_signing_key(&client, name).await {
                 true => "Remove that one, and restore the other with --id, or use",
@@ -83,7 +86,8 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
                 && client
                     .describe_key_with_versions(name)
                     .await
-                    .is_ok_and(|key| key.imported.is_some())
+                    .or_report("whether the key is from Vault")
+                    .is_some_and(|key| key.imported.is_some())
             {
                 print_note(
                     "the imported key alone decides whether 'context' is required or ignored, and \

@@ -19,6 +19,7 @@ use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
 use crate::terminal::output::{print_labeled_error, print_note};
+use crate::unchecked::Unchecked;
 use crate::vault_source::{CopyError, CopyResult, SKIPPED, copy_all, note_only_in_cluster};
 
 const COMMAND: &str = "kes kv import-vault";
@@ -44,9 +45,10 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
         print_labeled_error("WARNING:", &warning);
     }
 
-    // Ignore the error: the token may lack the right, and the settings are never copied.
-    if let Ok(settings) = source.settings().await {
-        warn_of_settings(mount, &settings);
+    // The token may lack the right, which the copy doesn't need.
+    match source.settings().await {
+        Ok(settings) => warn_of_settings(mount, &settings),
+        Err(error) => Unchecked::Unavailable(error.to_string()).report("the mount's settings"),
     }
 
     let copier = Copier {

@@ -23,9 +23,11 @@ use serde_json::{Value, json};
 
 use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
-use crate::connect::{self, rights::readable_policy};
+use crate::connect::{self, rights::existing_policy};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{print_labeled_error, report_change};
+use crate::unchecked::OrReport as _;
+use crate::unconfirmed::{self, change_each};
 
 /// JSON fields allowed in a policy file: the rules, plus the metadata that `kes policy show` and
 /// older clients write.
@@ -77,14 +79,15 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.connection)?.client;
     let context = format!("failed to create policy {}: ", quote(name));
-    let replaced = readable_policy(&client, name).await;
+    let replaced = existing_policy(&client, name).await;
     client
         .write_policy(name, &policy)
         .await
         .or_failure(&context)?;
 
-    if let Some(replaced) = &replaced {
-        warn_of_removed_rules(replaced, &policy);
+    unconfirmed::warn_of_members(&client).await;
+    if let Some(Some(replaced)) = replaced.or_report("which rules this has replaced") {
+        warn_of_removed_rules(&replaced, &policy);
     }
 
     let policy = Policy::new(policy.allow.0, policy.deny.0);
@@ -93,7 +96,10 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     }
 
     if policy.has_secret_rules()
-        && let Ok(stored) = client.get_policy(name).await
+        && let Some(stored) = client
+            .get_policy(name)
+            .await
+            .or_report("whether the KV rules are active")
         && stored.kv_rules_inactive
     {
         let warning = "the KV rules grant nothing; repeat this command after 'kes cluster upgrade'";
@@ -101,7 +107,8 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     }
 
     let names = client.roles_and_admins(name).await;
-    if names.is_ok_and(|names| names.admins.contains_key(name)) {
+    let names = names.or_report("whether an admin has the same name");
+    if names.is_some_and(|names| names.admins.contains_key(name)) {
         let warning = format!(
             "{} is also the name of an admin, whom this policy does not restrict",
             quote(name)
@@ -136,7 +143,8 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.connection)?.client;
     let others = std::iter::from_fn(|| arguments.optional());
-    for identity in std::iter::once(first).chain(others) {
+    let identities = std::iter::once(first).chain(others);
+    change_each(&client, identities, async |identity| {
         let identity = user_input::trim_input(identity);
         let context = format!(
             "failed to assign policy {} to {}: ",
@@ -163,9 +171,9 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
             );
             print_labeled_error("WARNING:", &warning);
         }
-    }
-
-    Ok(())
+        Ok(())
+    })
+    .await
 }
 
 /// Runs `kes policy rm`. With `only_unused`, a policy that is still assigned to identities is kept.
@@ -173,7 +181,7 @@ pub(crate) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Fa
     Arguments::new("kes policy rm", &args.rest).required("policy name")?;
     let client = connect::connect(&args.connection)?.client;
 
-    for name in &args.rest {
+    change_each(&client, &args.rest, async |name| {
         let context = format!("failed to remove policy {}: ", quote(name));
         let removed = match only_unused {
             true => client.delete_unused_policy(name).await,
@@ -192,9 +200,9 @@ pub(crate) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Fa
         }
 
         let line = format!("Removed policy {}", quote(name));
-        report_change(args.json, &line, &json!({ "name": name }))?;
-    }
-    Ok(())
+        report_change(args.json, &line, &json!({ "name": name }))
+    })
+    .await
 }
 
 /// Runs `kes identity rm`.
@@ -202,7 +210,7 @@ pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
     Arguments::new("kes identity rm", &args.rest).required("identity")?;
     let client = connect::connect(&args.connection)?.client;
 
-    for identity in &args.rest {
+    change_each(&client, &args.rest, async |identity| {
         let identity = user_input::trim_input(identity);
         let context = format!("failed to remove identity {}: ", quote(identity));
         client
@@ -211,9 +219,9 @@ pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
             .or_failure(&context)?;
 
         let line = format!("Removed identity {}", quote(identity));
-        report_change(args.json, &line, &json!({ "identity": identity }))?;
-    }
-    Ok(())
+        report_change(args.json, &line, &json!({ "identity": identity }))
+    })
+    .await
 }
 
 /// Parses a policy file strictly, because the server would silently ignore the parts that it

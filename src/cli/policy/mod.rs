@@ -16,8 +16,9 @@ use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::identity::assignments;
 use super::ls;
-use super::terminal::output::{Output, Style};
+use super::terminal::output::{Output, Style, print_note};
 use super::terminal::time;
+use super::unchecked::OrReport as _;
 
 const ALLOW: Style = Style::rgb(0x0000_a700).bold();
 const DENY: Style = Style::rgb(0x00d7_0000).bold();
@@ -124,15 +125,21 @@ async fn identities_with(
     is_required: bool,
 ) -> Result<Option<Vec<String>>, Failure> {
     let described = match client.list_identities("").await {
-        Ok(names) if !is_required && names.len() > QUICK_IDENTITIES_MAX => return Ok(None),
+        Ok(names) if !is_required && names.len() > QUICK_IDENTITIES_MAX => {
+            print_note("'--identities' shows who has the policy, which takes a while");
+            return Ok(None);
+        }
         Ok(names) => assignments::describe(client, &names).await,
         Err(error) => Err(error),
     };
-    if described.is_err() && !is_required {
+    let all = if is_required {
+        described.or_failure("failed to list identities: ")?
+    } else if let Some(all) = described.or_report("which identities have the policy") {
+        all
+    } else {
         return Ok(None);
-    }
+    };
 
-    let all = described.or_failure("failed to list identities: ")?;
     let members = all
         .into_iter()
         .filter(|one| one.description.policy == policy);

@@ -4,6 +4,7 @@
 //! certificates.
 
 mod execution;
+mod overlap;
 mod plan;
 mod report;
 mod wanted;

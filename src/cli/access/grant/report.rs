@@ -15,16 +15,23 @@ use super::execution::Outcome;
 use super::plan::Plan;
 use super::wanted::Wanted;
 use super::{Grant, indented, usual_directory};
-use crate::access::preset::Preset;
+use crate::access::preset::{Preset, RUSTFS_PROBE_KEY};
 use crate::access::{default_keys, login_roles_of, sidecar};
 use crate::connect::dev_trust;
 use crate::failure::Failure;
 use crate::terminal::output::{Output, print_labeled_error, print_note};
+use crate::unchecked::OrReport as _;
+use crate::unconfirmed;
 
 impl Grant<'_> {
     /// Prints the warnings and the result. Fails if the identity has no access yet.
     pub(super) async fn report(&self, plan: &Plan, outcome: &Outcome) -> Result<(), Failure> {
+        // A member that lacks new rights catches up before it denies them.
+        if outcome.is_granted && plan.has_policy && !plan.rule_changes.is_empty() {
+            unconfirmed::warn_of_members(self.client).await;
+        }
         self.warn_of_keys(&plan.wanted).await;
+        let overlaps = self.warn_of_overlaps(&plan.wanted).await;
         self.warn_of_guesses(plan);
         let roles = self.name_login_roles(plan).await;
 
@@ -39,6 +46,7 @@ impl Grant<'_> {
                 "granted": outcome.is_granted,
                 "changes": outcome.changes,
                 "login_roles": roles,
+                "overlaps": overlaps,
             });
             output.print_json(&report, true)?;
         } else if outcome.is_granted {
@@ -219,9 +227,9 @@ impl Wanted {
             current.allows(&path) && !self.allows(&path)
         };
 
-        // Ignore the error: this user may lack the right to list keys.
-        let names = client.list_keys("*").await.unwrap_or_default();
-        if let Some(name) = names.iter().find(is_withdrawn) {
+        let names = client.list_keys("*").await;
+        let names = names.or_report("whether MinIO loses existing keys");
+        if let Some(name) = names.iter().flatten().find(is_withdrawn) {
             let warning = format!(
                 "with these rules, MinIO cannot read the objects of existing keys such as \
                  '{name}'. If one was ever its default key, MinIO also loses its settings, and may \
@@ -248,10 +256,11 @@ impl Wanted {
     }
 
     fn warn_if_probe_key_is_denied(&self) {
-        const KEY: &str = "rustfs-internal-kms-probe";
-
-        if self.preset == Preset::RustFs && !self.allows(&format!("{}{KEY}", routes::KEY_CREATE)) {
-            let warning = format!("the health check of RustFS needs '{KEY}'; add it to '--keys'");
+        let create = [routes::KEY_CREATE, RUSTFS_PROBE_KEY].concat();
+        if self.preset == Preset::RustFs && !self.allows(&create) {
+            let warning = format!(
+                "the health check of RustFS needs '{RUSTFS_PROBE_KEY}'; add it to '--keys'"
+            );
             print_labeled_error("WARNING:", &warning);
         }
     }
@@ -298,7 +307,9 @@ impl Wanted {
                 .iter()
                 .filter_map(|rule| rule.strip_prefix(route));
             for name in names.filter(|name| !name.contains('*')) {
-                if let Ok(key) = client.describe_key_with_versions(name).await
+                let key = default_keys::existing_key(client, name).await;
+                if let Some(Some(key)) =
+                    key.or_report(&format!("the type of the key {}", quote(name)))
                     && SigningKeyType::parse(&key.algorithm).is_some() != signs
                 {
                     print_labeled_error("WARNING:", &format!("{} is {problem}", quote(name)));

@@ -22,6 +22,7 @@ use self::args::{PlanFlags, SiteCommand};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, is_interactive_session, print_stderr};
 use crate::terminal::question::prompt_yes_no;
+use crate::unchecked::OrReport as _;
 
 tokio::task_local! {
     /// Lines that the command has printed so far. Only set with `--json`.
@@ -113,12 +114,13 @@ async fn current_status(client: &Client) -> Result<ClusterStatus, Failure> {
     }
 }
 
-/// Returns the members, or none after an error. Waits briefly for the site of a new voter, which
-/// the leader records with a delay.
+/// Returns the members, or none after reporting an error. Waits briefly for the site of a new
+/// voter, which the leader records with a delay.
 pub(super) async fn members_with_sites(client: &Client) -> Vec<MemberStatus> {
     let deadline = Instant::now() + Duration::from_secs(5);
     loop {
-        let members = client.cluster_status().await.unwrap_or_default().members;
+        let status = client.cluster_status().await;
+        let members = status.or_report("the voters").unwrap_or_default().members;
         let has_sites = members.iter().any(|member| !member.site.is_empty());
         if !has_sites
             || Instant::now() > deadline

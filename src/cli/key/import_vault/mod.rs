@@ -20,6 +20,7 @@ use crate::connect;
 use crate::failure::Failure;
 use crate::glob::Glob;
 use crate::terminal::output::print_note;
+use crate::unchecked::OrReport as _;
 use crate::vault_source::{CONCURRENT_COPIES, copy_all, note_only_in_cluster};
 
 const COMMAND: &str = "kes key import-vault";
@@ -130,8 +131,16 @@ async fn note_keys_deleted_at_source(
 
 /// Warns of mounts that only the command or only the cluster names.
 async fn compare_mounts(cluster: &Client, copied: &BTreeSet<&str>) {
-    // The transit API may be disabled, or have another address.
-    let Ok(served) = cluster.transit_mounts().await else {
+    let served = match cluster.transit_mounts().await {
+        // The transit API is disabled, or has another address.
+        Err(error) if matches!(error.status(), Some(404 | 421)) => {
+            return print_note(
+                "could not check the cluster's mounts: it serves no transit API here",
+            );
+        }
+        served => served.or_report("the cluster's mounts"),
+    };
+    let Some(served) = served else {
         return;
     };
 

@@ -1,0 +1,108 @@
+//! Reads the rules of all policies. The API needs one request per policy for that.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use keswick_access::authz::policy::Policy;
+use keswick_client::{Client, ClientError};
+use keswick_wire::error::POLICY_NOT_FOUND;
+use keswick_wire::policy::PolicyResponse;
+use keswick_wire::routes;
+use tokio::time::timeout;
+
+use crate::connect::rights::Rights;
+use crate::identity::assignments::CONCURRENT_REQUESTS;
+use crate::unchecked::Unchecked;
+
+/// Time after which a check continues with the policies that it has read so far.
+pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The policies that a command could read.
+#[derive(Default)]
+pub(super) struct Policies {
+    /// The policies, sorted by name.
+    pub(super) found: Vec<PolicyResponse>,
+    /// Why policies may be missing, or `None` if all were read.
+    pub(super) gap: Option<Unchecked>,
+    /// Rights of the user. They allow nothing if they could not be queried.
+    pub(super) rights: Rights,
+}
+
+impl Policies {
+    /// Reads the policies that the user may read, for at most `limit`.
+    pub(super) async fn within(client: &Client, limit: Duration) -> Self {
+        let mut policies = Self::default();
+        match timeout(limit, policies.add_readable(client)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => policies.gap = Some(error),
+            Err(_elapsed) => policies.gap = Some(Unchecked::timed_out(limit)),
+        }
+        policies
+    }
+
+    /// Reads those of the policies `names` that the user may read.
+    pub(super) async fn named(client: &Client, names: Vec<String>) -> Result<Self, ClientError> {
+        let mut policies = Self {
+            rights: Rights::of(client).await?,
+            ..Self::default()
+        };
+        policies.add_named(client, names).await?;
+        Ok(policies)
+    }
+
+    async fn add_readable(&mut self, client: &Client) -> Result<(), Unchecked> {
+        self.rights = Rights::of(client).await?;
+        self.rights.require(routes::POLICY_LIST, "*")?;
+
+        let names = client.list_policies("*").await?;
+        Ok(self.add_named(client, names).await?)
+    }
+
+    async fn add_named(
+        &mut self,
+        client: &Client,
+        mut names: Vec<String>,
+    ) -> Result<(), ClientError> {
+        let right = |name: &String| self.rights.require(routes::POLICY_READ, name);
+        self.gap = names.iter().find_map(|name| right(name).err());
+        names.retain(|name| right(name).is_ok());
+
+        read_into(client, &names, &mut self.found).await
+    }
+}
+
+/// Reads all policies. Fails if the user may not read one of them.
+pub(super) async fn all(client: &Client) -> Result<Vec<PolicyResponse>, ClientError> {
+    let mut policies = Vec::new();
+    read_into(client, &client.list_policies("*").await?, &mut policies).await?;
+    Ok(policies)
+}
+
+/// Returns the rules of `policy` as the server applies them.
+pub(super) fn rules_of(policy: &PolicyResponse) -> Policy {
+    let rules = Policy::new(policy.allow.0.clone(), policy.deny.0.clone());
+    if policy.kv_rules_inactive {
+        rules.with_inactive_secret_rules()
+    } else {
+        rules
+    }
+}
+
+/// Appends the policies `names` to `policies`, which keeps them if this call is cancelled.
+async fn read_into(
+    client: &Client,
+    names: &[String],
+    policies: &mut Vec<PolicyResponse>,
+) -> Result<(), ClientError> {
+    let requests = stream::iter(names.iter().map(|name| client.get_policy(name)));
+    let mut responses = requests.buffered(CONCURRENT_REQUESTS);
+
+    while let Some(response) = responses.next().await {
+        match response {
+            // The policy was deleted after it was listed.
+            Err(error) if error.is_api(404, POLICY_NOT_FOUND) => {}
+            response => policies.push(response?),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,459 @@
+//! `kes access ls --key` and `--kv`: shows who can use one key or secret, and for what.
+//!
+//! All requests go to one node, because the admin, login roles and some policies come from its
+//! configuration.
+
+use futures_util::future::select_ok;
+use keswick_access::authz::policy::Policy;
+use keswick_api::kes_routes;
+use keswick_base::name::is_valid_key_name;
+use keswick_base::secret_path::SecretPath;
+use keswick_base::text::quoting::quote;
+use keswick_client::{Client, ClientError};
+use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
+use keswick_wire::audit_search::{ADMIN_POLICY, policy_of_admin};
+use keswick_wire::diagnosis::{NodeReport, Survey};
+use keswick_wire::error::KEY_NOT_FOUND;
+use keswick_wire::kv::SecretRight;
+use keswick_wire::policy::PolicyList;
+use keswick_wire::routes;
+use serde::Serialize;
+
+use super::policies::{Policies, rules_of};
+use crate::connect::rights::Rights;
+use crate::failure::{Failure, OrFailure as _};
+use crate::identity::assignments::{self, Assignment};
+use crate::identity::aws::DEFAULT_CLIENTS_KEY;
+use crate::terminal::output::{Output, print_note};
+use crate::unchecked::Unchecked;
+
+/// Start of an alias of the AWS KMS API.
+const ALIAS_PREFIX: &str = "alias/";
+
+/// The settings that decide who can use a key or secret at a node.
+const ACCESS_SETTINGS: [&str; 5] = [
+    "admin.identity",
+    "aws_kms.clients_key",
+    "policy",
+    "transit.kv_mount",
+    "transit.login",
+];
+
+/// The key or secret that the user asks about.
+#[derive(Clone, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Target {
+    Key(String),
+    Kv(String),
+}
+
+/// The result, in the form of the JSON output.
+#[derive(Serialize)]
+struct Report {
+    #[serde(flatten)]
+    target: Target,
+    /// Name of the node whose configuration is shown, or else its address.
+    node: String,
+    users: Vec<User>,
+    /// Whether no right or response was missing.
+    complete: bool,
+    notes: Vec<String>,
+}
+
+/// An admin or a policy that can use the target.
+#[derive(Serialize)]
+struct User {
+    /// Name of the policy, `(admin)` or `(admin:NAME)`, as in the audit log.
+    name: String,
+    admin: bool,
+    operations: Vec<&'static str>,
+    identities: Vec<String>,
+    login_roles: Vec<String>,
+}
+
+/// Parses the value of `--key`.
+pub(super) fn parse_key(text: &str) -> Result<Target, &'static str> {
+    is_valid_key_name(text.strip_prefix(ALIAS_PREFIX).unwrap_or(text))
+        .then(|| Target::Key(text.to_owned()))
+        .ok_or("must be the name of one key, or alias/NAME with no further '/'")
+}
+
+/// Parses the value of `--kv`.
+pub(super) fn parse_secret(text: &str) -> Result<Target, &'static str> {
+    let path = SecretPath::parse(text.trim_start_matches('/'));
+    path.map(|path| Target::Kv(path.to_string()))
+        .map_err(|_| "must be MOUNT/PATH of one secret")
+}
+
+impl Target {
+    /// Returns the name and the path of each operation on this target.
+    fn operations(&self) -> Vec<(&'static str, String)> {
+        let (routes, name) = match self {
+            Self::Key(name) => (key_routes(), name),
+            Self::Kv(path) => (SecretRight::ALL.map(SecretRight::path).to_vec(), path),
+        };
+
+        // A listing names the folder of a secret.
+        let folder = name.trim_end_matches(|letter| letter != '/');
+        let operations = routes.into_iter().map(|route| {
+            let is_listing = route == SecretRight::List.path();
+            let path = [route, if is_listing { folder } else { name }].concat();
+            (route.rsplit('/').nth(1).unwrap_or(route), path)
+        });
+        operations.collect()
+    }
+}
+
+/// Returns the routes that name one key, as policies see them.
+fn key_routes() -> Vec<&'static str> {
+    kes_routes()
+        .iter()
+        .filter(|route| route.path == route.policy_path)
+        .map(|route| route.path)
+        .filter(|path| path.starts_with(routes::KEY_PREFIX))
+        .filter(|path| ![routes::KEY_LIST, routes::KEY_DELETED].contains(path))
+        .collect()
+}
+
+/// Prints who can use `target`.
+pub(super) async fn run(client: &Client, target: Target, json: bool) -> Result<(), Failure> {
+    let context = "failed to list the applications: ";
+    let servers = client.servers();
+    let listings = servers
+        .iter()
+        .map(|server| Box::pin(async move { Ok((server, server.roles_and_admins("").await?)) }));
+    let ((server, list), _) = select_ok(listings).await.or_failure(context)?;
+
+    let target = resolve_alias(server, target).await?;
+    let report = Report::new(server, target, list)
+        .await
+        .or_failure(context)?;
+
+    let output = Output::detect();
+    if json {
+        return output.print_json(&report, true);
+    }
+    output.print(&report.table(&output))?;
+    report.notes.iter().for_each(|note| print_note(note));
+    Ok(())
+}
+
+/// Replaces an alias with its key. Policies see only the name of the key.
+async fn resolve_alias(server: &Client, target: Target) -> Result<Target, Failure> {
+    let Target::Key(name) = &target else {
+        return Ok(target);
+    };
+    let Some(alias) = name.strip_prefix(ALIAS_PREFIX) else {
+        return Ok(target);
+    };
+
+    let context = format!("failed to resolve {}: ", quote(name));
+    let key = server.resolve_alias(alias).await.or_failure(&context)?;
+    key.map(Target::Key)
+        .ok_or_else(|| Failure::Refused(format!("{context}it refers to no key")))
+}
+
+impl Report {
+    async fn new(
+        server: &Client,
+        target: Target,
+        mut list: PolicyList,
+    ) -> Result<Self, ClientError> {
+        let mut report = Self {
+            target,
+            node: server.endpoints().concat(),
+            users: Vec::new(),
+            complete: true,
+            notes: Vec::new(),
+        };
+
+        let policies = Policies::named(server, std::mem::take(&mut list.names)).await?;
+        if let Some(gap) = &policies.gap {
+            report.add_gap(gap, "all policies");
+        }
+        let rights = &policies.rights;
+
+        let survey = survey(server, rights).await;
+        let survey = report.checked(survey, "the settings of the nodes");
+        let assignments = assignments(server, rights).await;
+        let assignments = report.checked(assignments, "which identities have the policies");
+
+        let node = survey.as_ref().map(|survey| &survey.server);
+        let is_reserved = match report.target.clone() {
+            Target::Key(name) => report.inspect_key(server, rights, node, &name).await,
+            Target::Kv(_) => false,
+        };
+
+        report.add_admins(&list, is_reserved);
+        if !is_reserved {
+            report.add_policies(&policies, &list, node.is_some_and(|node| node.ignores_case));
+        }
+        report.add_identities(assignments.unwrap_or_default());
+
+        if let Some(survey) = &survey {
+            report.add_nodes(survey);
+        }
+        report.notes.push(
+            "not shown are the clients of edge servers, which use the identity of their server, \
+             and anybody who has a root key or can read an external keystore"
+                .to_owned(),
+        );
+        Ok(report)
+    }
+
+    /// Returns the `result` of a check, or `None` after noting its error.
+    fn checked<T>(&mut self, result: Result<T, Unchecked>, question: &str) -> Option<T> {
+        result.map_err(|gap| self.add_gap(&gap, question)).ok()
+    }
+
+    fn add_gap(&mut self, gap: &Unchecked, question: &str) {
+        self.complete = false;
+        self.notes.push(gap.message(question));
+    }
+
+    /// Notes the state of the key `name`, and returns whether only the configured admin may use it.
+    async fn inspect_key(
+        &mut self,
+        server: &Client,
+        rights: &Rights,
+        node: Option<&NodeReport>,
+        name: &str,
+    ) -> bool {
+        const QUESTION: &str = "the key itself";
+
+        let mut is_reserved = is_clients_key(node, name);
+        let right = rights.require(routes::KEY_DESCRIBE, name);
+        if !is_reserved && self.checked(right, QUESTION).is_some() {
+            match server.describe_key_with_versions(name).await {
+                Ok(key) => {
+                    is_reserved = key.created_by == CLIENTS_KEY_CREATOR;
+                    if !key.state.is_empty() {
+                        self.notes.push(format!("the key is {}", key.state));
+                    }
+                }
+                // The rules allow this request, so the key is one that no rule can grant.
+                Err(error) if error.status() == Some(403) => is_reserved = true,
+                Err(error) if error.is_api(404, KEY_NOT_FOUND) => self.notes.push(format!(
+                    "there is no key {} now; for an alias, write {ALIAS_PREFIX}NAME",
+                    quote(name)
+                )),
+                Err(error) => self.add_gap(&error.into(), QUESTION),
+            }
+        }
+
+        if is_reserved {
+            let note = "no rule grants this key, because it gives the secrets of AWS KMS clients";
+            self.notes.push(note.to_owned());
+        }
+        is_reserved
+    }
+
+    fn add_admins(&mut self, list: &PolicyList, is_reserved: bool) {
+        let operations = self.target.operations();
+        let named = list.admins.keys().filter(|_| !is_reserved);
+        let names = [ADMIN_POLICY.to_owned()]
+            .into_iter()
+            .chain(named.map(|name| policy_of_admin(name)));
+
+        self.users.extend(names.map(|name| User {
+            name,
+            admin: true,
+            operations: operations.iter().map(|(name, _)| *name).collect(),
+            identities: Vec::new(),
+            login_roles: Vec::new(),
+        }));
+    }
+
+    fn add_policies(&mut self, policies: &Policies, list: &PolicyList, ignores_case: bool) {
+        let all_operations = self.target.operations();
+        let allowed_by = |rules: &Policy| {
+            all_operations
+                .iter()
+                .filter(|(_, path)| {
+                    if ignores_case {
+                        rules.allows_any_spelling(path)
+                    } else {
+                        rules.allows(path)
+                    }
+                })
+                .map(|(name, _)| *name)
+                .collect::<Vec<_>>()
+        };
+
+        let mut inactive = Vec::new();
+        let mut granting = Vec::new();
+        for policy in &policies.found {
+            let rules = rules_of(policy);
+            let operations = allowed_by(&rules);
+            if policy.kv_rules_inactive
+                && allowed_by(&Policy::new(policy.allow.0.clone(), policy.deny.0.clone()))
+                    != operations
+            {
+                inactive.push(&*policy.name);
+            }
+            if changes_policies(&rules) {
+                granting.push(&*policy.name);
+            }
+
+            if !operations.is_empty() {
+                self.users.push(User {
+                    name: policy.name.clone(),
+                    admin: false,
+                    operations,
+                    identities: Vec::new(),
+                    login_roles: list
+                        .login_roles
+                        .get(&policy.name)
+                        .cloned()
+                        .unwrap_or_default(),
+                });
+            }
+        }
+
+        self.note_names(
+            "these policies have KV rules for it that are inactive",
+            &inactive,
+        );
+        // Only admins can give access to secrets.
+        if matches!(self.target, Target::Key(_)) {
+            self.note_names(
+                "in a cluster, these policies can also give access",
+                &granting,
+            );
+        }
+    }
+
+    fn add_identities(&mut self, assignments: Vec<Assignment>) {
+        for Assignment {
+            identity,
+            description,
+        } in assignments
+        {
+            let name = match &*description.policy {
+                "" if description.admin => ADMIN_POLICY,
+                policy => policy,
+            };
+            if let Some(user) = self.users.iter_mut().find(|user| user.name == name) {
+                user.identities.push(identity);
+            }
+        }
+    }
+
+    /// Names the node, and notes where the result may be different.
+    fn add_nodes(&mut self, survey: &Survey) {
+        let node = &survey.server;
+        if node.name.is_empty() {
+            let note = "other servers with the same keys, such as a central one, have own policies";
+            self.notes.push(note.to_owned());
+        } else {
+            self.node.clone_from(&node.name);
+        }
+
+        let mut differing = Vec::new();
+        for member in &survey.members {
+            match member
+                .report
+                .as_ref()
+                .filter(|report| !report.settings.is_empty())
+            {
+                Some(report) => {
+                    let differs =
+                        |name: &&str| report.settings.get(*name) != node.settings.get(*name);
+                    differing.extend(ACCESS_SETTINGS.iter().any(differs).then_some(&*member.name));
+                }
+                None => self.add_gap(
+                    &Unchecked::Unfinished("it has not reported them".to_owned()),
+                    &format!("the settings of {}", member.name),
+                ),
+            }
+        }
+        self.note_names(
+            "the configuration of these nodes gives other access",
+            &differing,
+        );
+
+        if let Target::Kv(path) = &self.target {
+            let mounts = node
+                .settings
+                .get("transit.kv_mount")
+                .map_or("", String::as_str);
+            if !mounts
+                .split(',')
+                .any(|mount| path.starts_with(&format!("{mount}/")))
+            {
+                let note = "the secret is below no mount in 'transit.kv_mount' of this node";
+                self.notes.push(note.to_owned());
+            }
+        }
+    }
+
+    fn note_names(&mut self, statement: &str, names: &[&str]) {
+        if !names.is_empty() {
+            self.notes
+                .push(format!("{statement}: {}", names.join(", ")));
+        }
+    }
+
+    /// Formats one row for each identity and login role.
+    fn table(&self, output: &Output) -> String {
+        let rows = self.users.iter().flat_map(|user| {
+            let operations = if user.admin {
+                "all".to_owned()
+            } else {
+                user.operations.join(",")
+            };
+            let mut clients = [&user.identities[..], &user.login_roles].concat();
+            if clients.is_empty() {
+                clients.push(String::new());
+            }
+            clients
+                .into_iter()
+                .map(move |client| [user.name.clone(), client, operations.clone()])
+        });
+
+        let target = match &self.target {
+            Target::Key(name) => format!("key {}", quote(name)),
+            Target::Kv(path) => format!("secret {}", quote(path)),
+        };
+        format!(
+            "Access to the {target}, with the configuration of {}:\n\n{}",
+            quote(&self.node),
+            output.table(["Application", "Client", "Operations"], rows)
+        )
+    }
+}
+
+async fn survey(server: &Client, rights: &Rights) -> Result<Survey, Unchecked> {
+    rights.require(routes::DIAGNOSE, "")?;
+    Ok(server.survey_any().await?)
+}
+
+async fn assignments(server: &Client, rights: &Rights) -> Result<Vec<Assignment>, Unchecked> {
+    rights.require(routes::IDENTITY_LIST, "*")?;
+    rights.require(routes::IDENTITY_DESCRIBE, "*")?;
+    Ok(assignments::describe(server, &server.list_identities("*").await?).await?)
+}
+
+/// Returns whether `name` is the `aws_kms.clients_key` of `node`, or the default of that setting if
+/// it is unknown.
+fn is_clients_key(node: Option<&NodeReport>, name: &str) -> bool {
+    let reported = node.and_then(|node| {
+        let own = Some(&node.clients_key).filter(|key| !key.is_empty());
+        own.or(node.settings.get("aws_kms.clients_key"))
+    });
+    let key = reported.map_or(DEFAULT_CLIENTS_KEY, String::as_str);
+    key == name || (node.is_some_and(|node| node.ignores_case) && key.eq_ignore_ascii_case(name))
+}
+
+/// Returns whether `rules` allow writing or assigning any policy.
+fn changes_policies(rules: &Policy) -> bool {
+    [routes::POLICY_WRITE, routes::POLICY_ASSIGN]
+        .into_iter()
+        .any(|route| {
+            let mut named = rules
+                .allow()
+                .iter()
+                .filter(|rule| rule.as_str().starts_with(route));
+            rules.allows([route, "*"].concat()) || named.any(|rule| rules.allows(rule.as_str()))
+        })
+}

@@ -1,0 +1,238 @@
+//! Warns of the members that have not confirmed a change of access.
+//!
+//! A change succeeds once a quorum has it. Another member serves by its old state until it applies
+//! the change. No time is certain to end that: the member may decrypt without a quorum.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use keswick_client::Client;
+use keswick_wire::cluster::{ClusterStatus, MemberStatus};
+use keswick_wire::routes;
+use tokio::time::{sleep, timeout};
+
+use crate::connect::rights::Rights;
+use crate::failure::Failure;
+use crate::terminal::output::print_labeled_error;
+use crate::unchecked::{OrReport as _, Unchecked};
+
+/// Time limit of the check. A server itself waits 2 s for a silent member.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(2700);
+
+/// Milliseconds after which the status is requested, each time from the next server. A request
+/// doesn't wait for the earlier ones, which a silent node may delay.
+const REQUEST_TIMES: [u64; 7] = [0, 50, 150, 400, 900, 1500, 2200];
+
+/// What the responses so far prove.
+#[derive(Default)]
+struct Confirmations {
+    /// The lowest log index that is known to cover the change, and the latest status with one.
+    known: Option<(u64, ClusterStatus)>,
+    /// The highest index that each member has reported as applied, by the member's ID.
+    applied: BTreeMap<String, u64>,
+}
+
+impl Confirmations {
+    fn add(&mut self, status: ClusterStatus) {
+        // The index of an unreachable member shows only what it has received.
+        let reporting = status
+            .members
+            .iter()
+            .filter(|member| member.reachable && !member.rejects_leader);
+        for member in reporting.clone() {
+            let applied = self.applied.entry(member.id.clone()).or_default();
+            *applied = member.applied.unwrap_or(0).max(*applied);
+        }
+
+        // Older releases report no `read_index`, and neither does a node that can't catch up.
+        let has_leader = reporting.clone().any(|member| member.name == status.leader);
+        let highest = reporting.filter_map(|member| member.applied).max();
+        let fallback = highest.filter(|_| has_leader && status.has_quorum());
+        if let Some(index) = status.read_index.or(fallback) {
+            let lowest = self
+                .known
+                .as_ref()
+                .map_or(index, |(known, _)| index.min(*known));
+            self.known = Some((lowest, status));
+        }
+    }
+
+    /// Returns the members that have not confirmed the change, or `None` if that is unknown.
+    fn missing(&self) -> Option<Vec<&MemberStatus>> {
+        let (index, status) = self.known.as_ref()?;
+        let is_behind = |member: &&MemberStatus| self.applied.get(&member.id) < Some(index);
+        Some(status.members.iter().filter(is_behind).collect())
+    }
+
+    /// Returns the name and the condition of each current or former member that may not have the
+    /// change, or `None` if they are unknown.
+    fn unconfirmed(&self) -> Option<Vec<(String, &'static str)>> {
+        let current = self.missing()?.into_iter().map(|member| {
+            let condition = match (member.reachable, member.disk_full) {
+                (false, _) => "not responding",
+                (true, true) => "disk full",
+                (true, false) => "behind",
+            };
+            (member.name.clone(), condition)
+        });
+
+        let (_, status) = self.known.as_ref()?;
+        let former = status.former_members.iter();
+        let former = former.map(|name| (name.clone(), "a former member"));
+        Some(current.chain(former).collect())
+    }
+}
+
+/// Warns of the members that don't confirm the changes that `client` has made. Returns their names,
+/// or `None` if they are unknown.
+pub(crate) async fn warn_of_members(client: &Client) -> Option<Vec<String>> {
+    let members = find(client)
+        .await
+        .or_report("whether all members have the change")?;
+    if !members.is_empty() {
+        let described = members
+            .iter()
+            .map(|(name, condition)| format!("{name} ({condition})"))
+            .collect::<Vec<_>>();
+        let warning = format!(
+            "these members have not confirmed the change, and may serve clients as before: {}. \
+             Repair or stop them; see 'kes cluster status'",
+            described.join(", ")
+        );
+        print_labeled_error("WARNING:", &warning);
+    }
+    Some(members.into_iter().map(|(name, _)| name).collect())
+}
+
+/// Makes a `change` for each of `items` until one fails. Then [warns of members](warn_of_members)
+/// if any has succeeded.
+pub(crate) async fn change_each<T>(
+    client: &Client,
+    items: impl IntoIterator<Item = T>,
+    change: impl AsyncFn(T) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut has_changed = false;
+    let mut result = Ok(());
+    for item in items {
+        result = change(item).await;
+        if result.is_err() {
+            break;
+        }
+        has_changed = true;
+    }
+
+    if has_changed {
+        warn_of_members(client).await;
+    }
+    result
+}
+
+async fn find(client: &Client) -> Result<Vec<(String, &'static str)>, Unchecked> {
+    let has_right = Cell::new(false);
+    let request = async |(delay, server): (u64, &Client)| {
+        sleep(Duration::from_millis(delay)).await;
+        if !has_right.get() {
+            Rights::of(server)
+                .await?
+                .require(routes::CLUSTER_STATUS, "")?;
+            has_right.set(true);
+        }
+        Ok::<_, Unchecked>(server.cluster_status().await?)
+    };
+    let servers = client.servers();
+    let schedule = REQUEST_TIMES.into_iter().zip(servers.iter().cycle());
+    let mut responses = schedule.map(request).collect::<FuturesUnordered<_>>();
+
+    let mut confirmations = Confirmations::default();
+    let mut problem = Unchecked::timed_out(CHECK_TIMEOUT);
+    let collect = async {
+        while let Some(response) = responses.next().await {
+            match response {
+                Ok(status) => confirmations.add(status),
+                Err(error) => problem = error,
+            }
+
+            // Only a member that responds is worth waiting for.
+            let missing = confirmations.missing();
+            let is_final = missing.is_some_and(|missing| missing.iter().all(|one| !one.reachable));
+            if is_final || !problem.is_unfinished() {
+                return;
+            }
+        }
+    };
+    // Ignore a timeout: the responses so far decide.
+    let _ = timeout(CHECK_TIMEOUT, collect).await;
+
+    confirmations.unconfirmed().ok_or(problem)
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_wire::cluster::ClusterHealth;
+
+    use super::*;
+
+    /// Returns a status in which the leader `a`, `b` and `c` have applied these indexes.
+    fn status(read_index: Option<u64>, applied: [u64; 3]) -> ClusterStatus {
+        let member = |(name, applied): (&str, u64)| MemberStatus {
+            name: name.to_owned(),
+            id: name.to_owned(),
+            applied: Some(applied),
+            reachable: true,
+            ..MemberStatus::default()
+        };
+        ClusterStatus {
+            cluster_id: "1".to_owned(),
+            leader: "a".to_owned(),
+            health: ClusterHealth::Degraded,
+            members: ["a", "b", "c"]
+                .into_iter()
+                .zip(applied)
+                .map(member)
+                .collect(),
+            read_index,
+            ..ClusterStatus::default()
+        }
+    }
+
+    fn unconfirmed(responses: impl IntoIterator<Item = ClusterStatus>) -> Option<String> {
+        let mut confirmations = Confirmations::default();
+        for status in responses {
+            confirmations.add(status);
+        }
+        Some(
+            confirmations
+                .unconfirmed()?
+                .into_iter()
+                .map(|(name, _)| name)
+                .collect(),
+        )
+    }
+
+    #[test]
+    fn later_changes_do_not_keep_a_member_from_confirming() {
+        let responses = [status(Some(5), [9, 4, 4]), status(Some(12), [12, 11, 4])];
+        assert_eq!(unconfirmed(responses).as_deref(), Some("c"));
+    }
+
+    #[test]
+    fn only_a_current_member_that_responds_can_confirm() {
+        let mut response = status(Some(5), [5, 5, 5]);
+        response.members[1].reachable = false;
+        response.members[2].rejects_leader = true;
+        response.former_members = vec!["d".to_owned()];
+        assert_eq!(unconfirmed([response]).as_deref(), Some("bcd"));
+    }
+
+    #[test]
+    fn without_a_read_index_the_leader_must_have_responded() {
+        let mut response = status(None, [5, 4, 4]);
+        assert_eq!(unconfirmed([response.clone()]).as_deref(), Some("bc"));
+
+        response.members[0].reachable = false;
+        assert_eq!(unconfirmed([response]), None);
+    }
+}
