@@ -170,9 +170,10 @@ fn missing_rights_for_a_check_give_a_note_and_no_question() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: .ci/run runs it"]
 async fn a_check_that_runs_out_of_time_says_so_and_asks_at_a_terminal() {
-    let (cluster, _server) = NewCluster::running();
+    let cluster = NewCluster::init(1);
+    cluster.succeeds(r#"{ echo policy:; printf '  app-%s: {allow: [/v1/status]}\n' {1..150}; } >>"$1/node1/config.yml""#);
+    let (cluster, _server) = cluster.start_single_node();
     cluster.succeeds(&format!("{GRANT} store --keys 'store*'; kes key create store-default a b; kes key rotate store-default"));
-    cluster.succeeds(r#"echo '{"allow": ["/v1/status"]}' >rules; for n in {1..150}; do kes policy create app-$n rules; done"#);
 
     // Reading the policies over this link takes more than 11 s, and the store's comes last.
     let network = Network::start(&[cluster.port_of(1)], &mut Rng::new(1));

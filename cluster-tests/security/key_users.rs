@@ -252,6 +252,9 @@ async fn the_users_of_a_key_or_secret_are_those_whose_requests_are_allowed() {
     let of_keys = KEYS.map(|key| shown(node, &format!("--key {key}")));
     let of_secrets = SECRETS.map(|secret| shown(node, &format!("--kv secret/{secret}")));
 
+    let notes = report(node, "--kv secret/data/a")["notes"].to_string();
+    assert!(notes.contains("leave out 'data/'"), "{notes}");
+
     let [mut aliases, mut secrets, mut keys] = [(); 3].map(|()| Comparison::default());
     for user in &users {
         become_user(node, user).await;

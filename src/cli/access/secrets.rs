@@ -50,22 +50,30 @@ pub(super) fn patterns_of(policy: &PolicyResponse) -> Vec<&str> {
 
 /// Warns of `patterns` that probably match no request for one of the KV `mounts`.
 pub(super) fn warn_of_mistakes(patterns: &[&str], mounts: &[String]) {
-    for pattern in patterns {
-        let is_above = |mount: &String| {
-            let start = pattern.strip_suffix('*');
-            start.is_some_and(|start| mount.starts_with(start))
-        };
-        let below = mounts
-            .iter()
-            .find_map(|mount| pattern.strip_prefix(mount)?.strip_prefix('/'));
-
-        let problem = match below {
-            None if !mounts.iter().any(is_above) => "is not below a mount in 'transit.kv_mount'",
-            Some(path) if path.starts_with("data/") || path.starts_with("metadata/") => {
-                "looks like a rule of Vault; leave out 'data/' and 'metadata/' after the mount"
-            }
-            _ => continue,
-        };
-        print_labeled_error("WARNING:", &format!("{} {problem}", quote(pattern)));
+    for mistake in patterns
+        .iter()
+        .filter_map(|pattern| mistake(pattern, mounts))
+    {
+        print_labeled_error("WARNING:", &mistake);
     }
+}
+
+/// Says why `pattern` probably matches no request for one of the KV `mounts`, if that is so.
+pub(super) fn mistake(pattern: &str, mounts: &[String]) -> Option<String> {
+    let is_above = |mount: &String| {
+        let start = pattern.strip_suffix('*');
+        start.is_some_and(|start| mount.starts_with(start))
+    };
+    let below = mounts
+        .iter()
+        .find_map(|mount| pattern.strip_prefix(mount)?.strip_prefix('/'));
+
+    let problem = match below {
+        None if !mounts.iter().any(is_above) => "is not below a mount in 'transit.kv_mount'",
+        Some(path) if path.starts_with("data/") || path.starts_with("metadata/") => {
+            "looks like a rule of Vault; leave out 'data/' and 'metadata/' after the mount"
+        }
+        _ => return None,
+    };
+    Some(format!("{} {problem}", quote(pattern)))
 }

@@ -20,6 +20,7 @@ use keswick_wire::routes;
 use serde::Serialize;
 
 use super::policies::{Policies, rules_of};
+use super::secrets;
 use crate::connect::rights::Rights;
 use crate::failure::{Failure, OrFailure as _};
 use crate::identity::assignments::{self, Assignment};
@@ -104,15 +105,17 @@ impl Target {
     }
 }
 
-/// Returns the routes that name one key, as policies see them.
+/// Returns the routes that name one key, as policies see them, in alphabetical order.
 fn key_routes() -> Vec<&'static str> {
-    kes_routes()
+    let mut paths = kes_routes()
         .iter()
         .filter(|route| route.path == route.policy_path)
         .map(|route| route.path)
         .filter(|path| path.starts_with(routes::KEY_PREFIX))
         .filter(|path| ![routes::KEY_LIST, routes::KEY_DELETED].contains(path))
-        .collect()
+        .collect::<Vec<_>>();
+    paths.sort_unstable();
+    paths
 }
 
 /// Prints who can use `target`.
@@ -134,7 +137,9 @@ pub(super) async fn run(client: &Client, target: Target, json: bool) -> Result<(
         return output.print_json(&report, true);
     }
     output.print(&report.table(&output))?;
-    report.notes.iter().for_each(|note| print_note(note));
+    for note in &report.notes {
+        print_note(note);
+    }
     Ok(())
 }
 
@@ -234,7 +239,8 @@ impl Report {
                 // The rules allow this request, so the key is one that no rule can grant.
                 Err(error) if error.status() == Some(403) => is_reserved = true,
                 Err(error) if error.is_api(404, KEY_NOT_FOUND) => self.notes.push(format!(
-                    "there is no key {} now; for an alias, write {ALIAS_PREFIX}NAME",
+                    "there is no key {} now, and only a name with '{ALIAS_PREFIX}' is looked up \
+                     among the aliases",
                     quote(name)
                 )),
                 Err(error) => self.add_gap(&error.into(), QUESTION),
@@ -373,17 +379,10 @@ impl Report {
         );
 
         if let Target::Kv(path) = &self.target {
-            let mounts = node
-                .settings
-                .get("transit.kv_mount")
-                .map_or("", String::as_str);
-            if !mounts
-                .split(',')
-                .any(|mount| path.starts_with(&format!("{mount}/")))
-            {
-                let note = "the secret is below no mount in 'transit.kv_mount' of this node";
-                self.notes.push(note.to_owned());
-            }
+            let setting = node.settings.get("transit.kv_mount");
+            let mounts = setting.iter().flat_map(|mounts| mounts.split(','));
+            let mounts = mounts.map(str::to_owned).collect::<Vec<_>>();
+            self.notes.extend(secrets::mistake(path, &mounts));
         }
     }
 
