@@ -61,7 +61,7 @@ pub(crate) fn all_obstacles(api: &Api) -> Vec<Phase> {
     if api.cluster.as_ref().is_some_and(ClusterAdmin::is_disk_full) {
         phases.push(Phase::DiskFull);
     }
-    if disk_hung_for(api).is_some() && !phases.contains(&Phase::DiskHung) {
+    if is_disk_hung(api) && !phases.contains(&Phase::DiskHung) {
         phases.push(Phase::DiskHung);
     }
 
@@ -91,10 +91,9 @@ pub(crate) fn still_decrypts(phase: Phase) -> bool {
     )
 }
 
-/// Returns for how long this node has been rejecting changes because its disk hangs, or `None` if
-/// the disk responds or the server has no cluster.
-pub(crate) fn disk_hung_for(api: &Api) -> Option<Duration> {
-    api.cluster.as_ref()?.disk_hung_for()
+/// Returns whether this server is a node that rejects changes because its disk hangs.
+pub(crate) fn is_disk_hung(api: &Api) -> bool {
+    api.cluster.as_ref().is_some_and(ClusterAdmin::is_disk_hung)
 }
 
 fn is_audit_log_unwritable(api: &Api) -> bool {

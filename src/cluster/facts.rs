@@ -130,10 +130,9 @@ impl ClusterAdmin {
         self.raft().local().is_disk_full()
     }
 
-    /// Returns for how long this node has been rejecting changes because its disk hangs, or `None`
-    /// if the disk responds.
-    pub fn disk_hung_for(&self) -> Option<Duration> {
-        self.raft().local().disk_hung_for()
+    /// Returns whether this node rejects changes because its disk hangs.
+    pub fn is_disk_hung(&self) -> bool {
+        self.raft().local().is_disk_hung()
     }
 
     /// Returns whether this node's state has a current key `name`.

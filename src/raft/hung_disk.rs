@@ -15,15 +15,9 @@ use crate::local_node::LocalNode;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LocalNode {
-    /// Returns for how long this node has been rejecting changes because its disk hangs, or `None`
-    /// if the disk responds.
-    pub fn disk_hung_for(&self) -> Option<Duration> {
-        self.storage.pending_write_age().checked_sub(HUNG_DISK_TIME)
-    }
-
     /// Returns whether a write to this node's disk has taken [`HUNG_DISK_TIME`] without ending.
     pub fn is_disk_hung(&self) -> bool {
-        self.disk_hung_for().is_some()
+        self.storage.pending_write_age() >= HUNG_DISK_TIME
     }
 
     /// Checks that this node's disk responds.

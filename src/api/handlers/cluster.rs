@@ -33,7 +33,7 @@ use crate::request::routed_request::RoutedRequest;
 
 pub(crate) async fn status(api: &Api) -> Result<Reply, ApiError> {
     // This node's view has not changed since its disk stopped. Let the client query another node.
-    if phase::disk_hung_for(api).is_some() {
+    if phase::is_disk_hung(api) {
         return Err(ApiError::NotReady(Phase::DiskHung));
     }
 
