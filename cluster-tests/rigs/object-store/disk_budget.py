@@ -90,7 +90,7 @@ def until_full(count: int) -> None:
 def assert_refused(leader: Machine, command: str) -> None:
     """Checks that the revocation `command` fails, and names the way through the configuration."""
     refused = attempt(f"{command} --server {leader.url}")
-    assert refused.returncode and "kes reload" in refused.stderr, refused
+    assert refused.returncode and "kes reload" in refused.stderr and "unknown" not in refused.stderr, refused
 
 
 def order(programs: list[str]) -> None:

@@ -187,8 +187,14 @@ impl Writes {
                 Err(other) => return Err(other),
             };
 
+            // After a timeout, a full disk is only the likely reason, and no refusal.
+            let lacks_space = Instant::now() < deadline
+                && matches!(
+                    error,
+                    ClusterError::DiskFull(_) | ClusterError::DirectoryLost(_)
+                );
             match attempt {
-                Some(attempt) if is_refusal(&error) => attempt.settle(false),
+                Some(attempt) if lacks_space || is_refusal(&error) => attempt.settle(false),
                 attempt => attempts.extend(attempt),
             }
             self.retry_policy.wait_before_retry(error, deadline).await?;
@@ -242,8 +248,9 @@ impl Writes {
         }
 
         let committed = self.write(proposals, None, timeout).await?;
-        // The fsync of this entry may have been the first to notice the loss.
-        self.check_directory()?;
+        // The fsync of this entry may have been the first to notice the loss. The result is unknown
+        // then, and the next attempt reports the reason.
+        self.check_directory().map_err(|_| ClusterError::TimedOut)?;
         Ok(committed)
     }
 
