@@ -75,7 +75,7 @@ impl TlsConfigs {
                 TrustedServerCertificates::File(path) => {
                     let roots = TrustedRoots {
                         system: false,
-                        others: Some(path),
+                        others: vec![path],
                     };
                     let verifier = server_verifier(roots, Vec::new(), &provider)?;
                     (Arc::clone(&verifier), verifier)
@@ -83,7 +83,7 @@ impl TlsConfigs {
                 TrustedServerCertificates::Pinned(pinned) => {
                     let roots = TrustedRoots {
                         system: true,
-                        others: None,
+                        others: Vec::new(),
                     };
                     let remote = server_verifier(roots.clone(), Vec::new(), &provider)?;
                     match pinned.is_empty() {
@@ -105,27 +105,27 @@ impl TlsConfigs {
 struct TrustedRoots {
     /// Whether to trust the system's root certificates.
     system: bool,
-    /// File or directory with additional root certificates.
-    others: Option<PathBuf>,
+    /// Files or directories with additional root certificates.
+    others: Vec<PathBuf>,
 }
 
 /// Builds the TLS configuration for a third-party service, with `credentials` as the client
-/// certificate. The caller chooses the ALPN protocols.
+/// certificate. Without `roots`, any server is accepted. The caller chooses the ALPN protocols.
 ///
 /// # Errors
 ///
 /// [`TlsError`] if the credentials are invalid, or the private key doesn't match the certificate.
 fn config_for_service(
-    roots: TrustedRoots,
+    roots: Option<TrustedRoots>,
     credentials: Credentials,
 ) -> Result<rustls::ClientConfig, TlsError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let certificate = client_certificate(credentials, &provider)?;
-    config(
-        server_verifier(roots, Vec::new(), &provider)?,
-        certificate,
-        &provider,
-    )
+    let verifier = match roots {
+        Some(roots) => server_verifier(roots, Vec::new(), &provider)?,
+        None => Arc::new(AcceptAnyServer),
+    };
+    config(verifier, certificate, &provider)
 }
 
 /// Returns the chain of at least one certificate that the server at `host` and `port` presents,
@@ -168,17 +168,17 @@ fn server_verifier(
     pinned: Vec<CertificateDer<'static>>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
-    let mut paths = Vec::from_iter(roots.others.clone());
+    let mut paths = roots.others.clone();
     if roots.system {
         paths.extend(system_root_paths());
     }
 
     let own_provider = Arc::clone(provider);
     let read = move || {
-        let mut trusted = roots
-            .others
-            .as_deref()
-            .map_or(Ok(Vec::new()), files::load_ca_certificates)?;
+        let mut trusted = Vec::new();
+        for path in &roots.others {
+            trusted.extend(files::load_ca_certificates(path)?);
+        }
         if roots.system {
             trusted.extend(system_roots());
         }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::tls::{self, Credentials, TrustedRoots};
 
-/// CAs that are trusted to verify the service. Verification can't be disabled.
+/// CAs that are trusted to verify the service.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Roots {
     /// The system's CAs.
@@ -14,6 +14,10 @@ pub enum Roots {
     Only(PathBuf),
     /// The system's CAs, plus those in this file or directory.
     SystemAnd(PathBuf),
+    /// The system's CAs, plus those in each of these files.
+    SystemAndFiles(Vec<PathBuf>),
+    /// The service is not verified. Never use this for a service that stores or receives keys.
+    Unverified,
 }
 
 /// TLS settings of a service.
@@ -56,12 +60,14 @@ impl TlsOptions {
         &self,
         credentials: Credentials,
     ) -> Result<rustls::ClientConfig, SetUpError> {
-        let (system, others) = match &self.roots {
-            Roots::System => (true, None),
-            Roots::Only(path) => (false, Some(path.clone())),
-            Roots::SystemAnd(path) => (true, Some(path.clone())),
+        let trusted = |system, others| Some(TrustedRoots { system, others });
+        let roots = match &self.roots {
+            Roots::System => trusted(true, Vec::new()),
+            Roots::Only(path) => trusted(false, vec![path.clone()]),
+            Roots::SystemAnd(path) => trusted(true, vec![path.clone()]),
+            Roots::SystemAndFiles(paths) => trusted(true, paths.clone()),
+            Roots::Unverified => None,
         };
-        let roots = TrustedRoots { system, others };
 
         let config = tls::config_for_service(roots, credentials);
         let mut config = config.map_err(|error| SetUpError(error.to_string()))?;
