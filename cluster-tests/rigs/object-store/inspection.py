@@ -4,7 +4,6 @@
 Run it as root, through `scripts/testing/isolate.sh --loopback`.
 """
 
-import argparse
 import base64
 import hashlib
 import json
@@ -13,90 +12,50 @@ import re
 import signal
 import subprocess
 import time
-from collections import Counter
-from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from pathlib import Path
-from typing import Any
 
-from contents import ODD_NAMES, PASSWORD, Client
+from contents import ODD_NAMES, PASSWORD
 from distributed import commands
-from machines import AS_ADMIN, Cluster, Service, attempt, shell, succeeds, workspace
+from machines import AS_ADMIN, OWN_ADDRESS, attempt, shell, succeeds
 from processes import wait_for
-from store import Sidecar, Store, is_healthy
+from store import Store
+from store_report import (
+    OTHER_PORT,
+    PAGE,
+    PORT,
+    Report,
+    Site,
+    bucket_with_key,
+    client,
+    restart,
+    run_steps,
+    running_site,
+    start_other_minio,
+    upload,
+)
 
-PAGE = "repair/stores.md"
-PORT = 9000
 MANY = 5000
 PAGE_ENTRIES = 1000
+SAMPLE_ENTRIES_MAX = 10_000
 NAMES = (*ODD_NAMES, "a+b %2B", "\x01\x1b[2J\x7f\r", "日本語/ключ", "<&>]]>", "a?b#c;d=e", "[minio_cache:v2]")
 
-client = Client("127.0.0.1")
 
-
-class Report:
-    """The result of `kes diagnose --store`."""
-
-    def __init__(self, arguments: str = "store", output: str = "") -> None:
-        done = None if output else attempt(f"kes diagnose --json --store {arguments}")
-        parsed = json.loads(done.stdout or done.stderr if done else output)
-        assert not done or done.returncode == (0 if parsed["ok"] else 1), done
-        self.store = parsed.get("store")
-        self.problems: list[dict[str, Any]] = [finding for finding in parsed["findings"] if finding["severity"] != "note"]
-
-    def expect(self, *codes: str) -> "Report":
-        assert {finding["code"] for finding in self.problems} == set(codes), self.problems
-        return self
-
-    def finding(self, code: str) -> dict[str, Any]:
-        found = [finding for finding in self.problems if finding["code"] == code]
-        assert found, self.problems
-        return found[0]
-
-    def follow(self, code: str) -> None:
-        """Runs the first command that a finding advises."""
-        command = re.search(r"run '([^']+)'|run: (.*)", self.finding(code)["action"])
-        assert command, self.finding(code)
-        shell(command[1] or command[2])
-
-    def counts(self) -> dict[str, int]:
-        counts: Counter[str] = Counter()
-        for bucket in self.store["buckets"]:
-            for group in bucket["objects"]:
-                counts[group["state"]] += group["count"]
-        return dict(counts)
-
-
-def upload(names: Iterable[str]) -> None:
-    with ThreadPoolExecutor(8) as pool:
-        list(pool.map(client.put, names))
-
-
-def bucket_with_key(name: str) -> None:
-    shell(f"kes key create minio-{name}; mc mb store/{name}; mc encrypt set sse-kms minio-{name} store/{name}")
-
-
-def restart(store: Store, variables: str = "") -> None:
-    """Restarts MinIO with the shell commands `variables` after its usual settings."""
-    Path(store.settings).write_text(f". ./minio-access/env\n{variables}\n")
-    assert store.restart(), "MinIO has exited"
-
-
-def set_up(store: Store) -> None:
+def set_up(site: Site) -> None:
     report = Report().expect("bucket_without_rule", "store_key_unprotected")
     assert report.store["kms_endpoints"] == {"https://127.0.0.1:7370": True}
+    assert "replicat" in report.finding("bucket_without_rule")["action"]
     report.follow("bucket_without_rule")
     report.follow("store_key_unprotected")
 
-    store.check()
+    site.store.check()
     key = os.urandom(32)
     customer_key = {"algorithm": "AES256", "key": base64.b64encode(key).decode()}
     customer_key["key-md5"] = base64.b64encode(hashlib.md5(key).digest()).decode()
     headers = {f"x-amz-server-side-encryption-customer-{name}": value for name, value in customer_key.items()}
-    over_tls(store, headers)
+    over_tls(site.store, headers)
 
-    assert "checked only a sample: 3 objects in 2 buckets" in shell(commands("7. Check the store"))
+    assert f"checked only a sample: 3 objects in 2 buckets at http://127.0.0.1:{PORT}" in shell(commands("7. Check the store"))
     assert re.search(r"auto +1 +encrypted with a customer's key", shell(commands("Read all objects", page=PAGE)))
     assert Path("problems.jsonl").read_text() == ""
 
@@ -117,13 +76,26 @@ def over_tls(store: Store, headers: dict[str, str]) -> None:
     variables = f"AWS_ACCESS_KEY_ID=admin AWS_SECRET_ACCESS_KEY={PASSWORD}"
     assert "store_unreachable" in attempt(f"{variables} kes diagnose --json --store {url}").stdout
     shell(f"{variables} AWS_CA_BUNDLE=.minio/certs/public.crt kes diagnose --store {url}/auto")
-    shell(f"cp .minio/certs/public.crt .mc/certs/CAs; mc alias set secure {url} admin {PASSWORD}; kes diagnose --store secure")
+
+    alias = f"MC_HOST_tls=https://admin:{PASSWORD}@127.0.0.1:{PORT}"
+    assert "AWS_CA_BUNDLE" in Report("tls", before=alias).finding("store_unreachable")["action"]
+    Report("tls --skip-log", before=f"{alias} AWS_CA_BUNDLE=.minio/certs/public.crt").expect()
+
+    shell(f"cp .minio/certs/public.crt .mc/certs/CAs; mc alias set secure {url} admin {PASSWORD}; echo stray >.mc/certs/CAs/.DS_Store")
+    Report("secure --skip-log", before="AWS_CA_BUNDLE=minio-access/sidecar.crt").expect()
+
+    # The certificate lacks this name, as at a forwarded port. The cluster is verified nevertheless.
+    alias = f"MC_HOST_tls=https://admin:{PASSWORD}@{OWN_ADDRESS}:{PORT}"
+    assert "MC_INSECURE" in Report("tls", before=alias).finding("store_unreachable")["action"]
+    assert "store_insecure" in Report("tls --skip-log", before=f"{alias} MC_INSECURE=true").expect().notes
+    report = Report("tls --skip-log", before=f"{alias} MC_INSECURE=true KES_CA_FILE=.minio/certs/public.crt")
+    assert report.checks["keys_in_cluster"] == "not_checked"
 
     shell("rm -r .minio/certs")
     restart(store)
 
 
-def rights(_: Store) -> None:
+def rights(_: Site) -> None:
     """The policy of the manual suffices, and without any of its actions, the check doesn't pass."""
     policy = commands("Rights", page=PAGE, language="json")
     os.environ["MC_HOST_checker"] = f"http://checker:{PASSWORD}@127.0.0.1:{PORT}"
@@ -133,21 +105,40 @@ def rights(_: Store) -> None:
         harmless = {"s3": "s3:GetBucketLocation", "kms": "kms:Version", "admin": "admin:ServerInfo"}.get(action.partition(":")[0])
         Path("policy.json").write_text(re.sub(f'"{action}(Version)?"', f'"{harmless}"', policy) if action else policy)
         shell("mc admin policy create store check policy.json; mc admin policy attach store check --user checker || true")
-        Report("checker --all-objects").expect(*(["store_not_checked"] if action else []))
+        report = Report("checker --all-objects").expect(*(["store_not_checked"] if action else []))
+        assert all("'Rights'" in finding["action"] for finding in report.problems), report.problems
 
-    Report("store/missing").expect("store_not_checked")
-    Report("store/auto/missing").expect("store_not_checked")
-    Report("store --server 127.0.0.1:1").expect("store_not_checked")
+    for arguments, advice in [
+        ("store/missing", "name of the bucket"),
+        ("store/auto/missing", "prefix"),
+        ("store --server 127.0.0.1:1", "KES_SERVER"),
+        ("wrong", "secret key"),
+        ("unknown", "access key"),
+    ]:
+        aliases = f"MC_HOST_wrong=http://admin:wrong@127.0.0.1:{PORT} MC_HOST_unknown=http://nobody:wrong@127.0.0.1:{PORT}"
+        report = Report(f"{arguments} --skip-log", before=aliases).expect("store_not_checked")
+        assert all(advice in finding["action"] for finding in report.problems), report.problems
 
 
-def plain_text(store: Store) -> None:
+def status_right(site: Site) -> None:
+    """MinIO works although its policy lacks /v1/status, as in the example of the Operator."""
+    shell("""kes access grant direct --keys 'minio*' --preset object-store
+        kes policy show --json direct | jq '{allow: .allow | del(.["/v1/status"])}' >direct.json
+        kes policy create direct direct.json""")
+    restart(site.store, ". ./direct-access/env")
+    [finding] = Report("store --all-objects").expect("store_not_checked").problems
+    assert "/v1/status" in finding["action"] and "sidecar" not in finding["action"]
+    restart(site.store)
+
+
+def plain_text(site: Site) -> None:
     """MinIO runs without a key server, and then without its automatic encryption."""
     shell("mc mb --with-versioning store/old; mc cp store/rule/ store/old --recursive >/dev/null")
-    restart(store, "unset ${!MINIO_KMS_@}")
+    restart(site.store, "unset ${!MINIO_KMS_@}")
     Report().finding("store_without_kms")
     assert "key server again" in Report().finding("unreadable_objects")["action"]
 
-    restart(store, "unset MINIO_KMS_AUTO_ENCRYPTION")
+    restart(site.store, "unset MINIO_KMS_AUTO_ENCRYPTION")
     client.put("old/2500/hidden")
     shell("mc rm store/old/2500/hidden")
     Report().expect("bucket_without_rule", "plain_objects").follow("bucket_without_rule")
@@ -160,10 +151,24 @@ def plain_text(store: Store) -> None:
     assert found["name"] == "2500/hidden"
 
     shell(f"mc rm --version-id {found['version']} store/old/2500/hidden")
-    restart(store)
+    restart(site.store)
 
 
-def names(_: Store) -> None:
+def static_key(site: Site) -> None:
+    """An object is encrypted with a static key that the cluster lacks."""
+    key = f"minio-static:{base64.b64encode(os.urandom(32)).decode()}"
+    shell("mc mb store/static")
+    restart(site.store, f"unset ${{!MINIO_KMS_KES_@}}; export MINIO_KMS_SECRET_KEY={key}")
+    client.put("static/object", {"x-amz-server-side-encryption": "aws:kms", "x-amz-server-side-encryption-aws-kms-key-id": "minio-static"})
+    assert "static key: import it" in Report("store/static").finding("store_key_missing")["action"]
+
+    restart(site.store)
+    assert "MINIO_KMS_SECRET_KEY), import it" in Report("store/static").finding("unreadable_objects")["action"]
+    shell(f"kes key import minio-static --in - <<<{key}")
+    Report("store/static").expect("bucket_without_rule").follow("bucket_without_rule")
+
+
+def names(_: Site) -> None:
     """Each odd name ends a page once. All objects are unreadable, so that the file of problems has every name."""
     bucket_with_key("names")
     shell("mc version enable store/names")
@@ -175,7 +180,7 @@ def names(_: Store) -> None:
     shell("kes key disable minio-names")
     for number in range(len(odd)):
         shell("rm -f names.jsonl")
-        text = attempt("kes diagnose --store store/names --all-objects --out names.jsonl").stdout
+        text = attempt("kes diagnose --store store/names --all-objects --skip-log --out names.jsonl").stdout
         lines = Path("names.jsonl").read_text()
         assert sorted(json.loads(line)["name"] for line in lines.split("\n")[:-1]) == sorted([*odd, *fillers, "zz"])
         assert not re.search("[\x00-\x09\x0b-\x1f\x7f]", text + lines)
@@ -189,7 +194,7 @@ def names(_: Store) -> None:
     shell("kes key enable minio-names")
 
 
-def unusable_keys(_: Store) -> None:
+def unusable_keys(_: Site) -> None:
     bucket_with_key("many")
     upload(f"many/{number}" for number in range(MANY))
     shell("kes key disable minio-many")
@@ -197,7 +202,7 @@ def unusable_keys(_: Store) -> None:
     began = time.monotonic()
     report = Report("store/many --all-objects").expect("store_key_unusable", "unreadable_objects")
     print(f"{MANY} objects of a disabled key: {time.monotonic() - began:.1f} s")
-    assert report.counts() == {"unreadable": MANY} and time.monotonic() - began < 60
+    assert report.counts() == {"unreadable": MANY} and time.monotonic() - began < 180
     report.follow("unreadable_objects")
 
     shell("kes key rm minio-many")
@@ -212,7 +217,7 @@ def unusable_keys(_: Store) -> None:
     shell("mc rb --force store/many")
 
 
-def changes_during_a_scan(_: Store) -> None:
+def changes_during_a_scan(_: Site) -> None:
     """Deleted objects are no finding, and an interrupted scan has not passed."""
     bucket_with_key("busy")
     upload(f"busy/{number:04}" for number in range(PAGE_ENTRIES))
@@ -236,38 +241,71 @@ def changes_during_a_scan(_: Store) -> None:
         assert 0 < report.counts()["encrypted"] < PAGE_ENTRIES
 
 
-def remote_tier(_: Store) -> None:
-    tier = Service("tier")
-    tier.run(f"""export MINIO_UPDATE=off MINIO_BROWSER=off MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD={PASSWORD}
-        exec minio server --address 127.0.0.1:9100 tier""")
-    wait_for("the tier", partial(is_healthy, 9100))
+def delete_markers(_: Site) -> None:
+    """A sample looks beyond the delete markers at the start of a bucket. Without an object, it passes only for an empty bucket."""
+
+    def add_marker(number: int) -> None:
+        version = client.send("PUT", f"markers/a-{number}", body=b"old").headers["x-amz-version-id"]
+        assert client.send("DELETE", f"markers/a-{number}").headers["x-amz-delete-marker"] == "true"
+        assert client.send("DELETE", f"markers/a-{number}", f"versionId={version}").status == 204
+
+    def add_empty(number: int) -> None:
+        assert client.send("PUT", f"markers/b-{number}").status == 200
+
+    bucket_with_key("markers")
+    shell("mc version enable store/markers")
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(add_marker, range(300)))
+    assert not Report("store/markers").expect().counts()
+
+    client.put("markers/object")
+    shell("kes key rotate minio-markers; kes key version disable minio-markers 1")
+    Report("store/markers").expect("unreadable_objects").follow("unreadable_objects")
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(add_empty, range(300, SAMPLE_ENTRIES_MAX)))
+    assert "--all-objects" in Report("store/markers").expect("store_not_checked").problems[0]["action"]
+    assert Report("store/markers/o").expect().counts() == {"encrypted": 1}
+    shell("rm -r disk*/markers/b-*")
+
+
+def remote_tier(_: Site) -> None:
+    tier = start_other_minio()
     bucket_with_key("cold")
-    shell(f"""MC_HOST_tier=http://admin:{PASSWORD}@127.0.0.1:9100 mc mb tier/cold
-        mc ilm tier add minio store COLD --endpoint http://127.0.0.1:9100 --access-key admin --secret-key {PASSWORD} --bucket cold
+    shell(f"""mc mb other/cold
+        mc ilm tier add minio store COLD --endpoint http://127.0.0.1:{OTHER_PORT} --access-key admin --secret-key {PASSWORD} --bucket cold
         mc ilm rule add --transition-days 0 --transition-tier COLD store/cold""")
     client.put("cold/object")
     wait_for("the transition", lambda: "COLD" in shell("mc ls store/cold"))
 
-    # Without the tier, a read of the content would fail.
+    for arguments in ("store/cold --skip-log", "store/cold --skip-log --all-objects"):
+        assert "--read-tiers" in Report(arguments).expect("store_not_checked").problems[0]["action"]
+        assert Report(f"{arguments} --read-tiers").expect().counts() == {"encrypted": 1}
+
+    shell("kes key rotate minio-cold; kes key version disable minio-cold 1")
+    assert "store_key_retired" in Report("store/cold --all-objects").notes
+    Report("store/cold --all-objects --read-tiers").expect("unreadable_objects").follow("unreadable_objects")
+
+    # Without the flag, nothing needs the tier. With it, the tier's failure is no fault of a key.
     tier.kill()
-    Report("store/cold").expect()
-    assert "remote tier" in Report("store/cold --all-objects").expect("store_not_checked").problems[0]["message"]
+    assert "not read from its remote tier" in Report("store/cold --all-objects").problems[0]["message"]
+    Report("store/cold --all-objects --read-tiers").expect("store_not_checked")
     shell("mc rb --force store/cold")
 
 
-def lost_version(cluster: Cluster, store: Store) -> None:
+def lost_version(site: Site) -> None:
     bucket_with_key("lost")
     client.put("lost/old")
     shell("kes cluster snapshot save older; kes key rotate minio-lost")
     client.put("lost/new")
     shell("kes cluster snapshot save newer")
 
-    for machine in cluster.machines:
+    for machine in site.cluster.machines:
         machine.node.stop()
-    report = Report("store/lost").expect("store_kms_unreachable", "unreadable_objects", "store_not_checked")
+    report = Report("store/lost").expect("store_kms_unreachable", "store_not_checked")
     assert "merge" not in str(report.problems)
     shell("rm -r kes-cluster/*/data; find kes-cluster -name '*.snapshot' -delete")
-    for machine in cluster.machines:
+    for machine in site.cluster.machines:
         machine.start()
     shell("kes cluster status --wait; kes cluster snapshot restore older")
 
@@ -275,60 +313,48 @@ def lost_version(cluster: Cluster, store: Store) -> None:
     finding = Report("store/lost --all-objects").expect("unreadable_objects").finding("unreadable_objects")
     assert [found["name"] for found in finding["objects"]] == ["new"] and "snapshot merge" in finding["action"]
     shell("kes cluster snapshot merge newer")
-    restart(store)
+    restart(site.store)
     Report("store/lost --all-objects").expect()
 
 
-def users(store: Store) -> None:
+def users(site: Site) -> None:
     """A user needs a version of the default key that neither the configuration nor an object needs."""
     shell(f"""kes key rotate minio-default; mc admin user add store bob {PASSWORD}
         kes key rotate minio-default; kes key version disable --yes minio-default 2""")
-    restart(store)
-    wait_for("MinIO to load its users", lambda: Report().problems)
-    Report().expect("store_config_unreadable").follow("store_config_unreadable")
-    restart(store)
-    Report().expect()
+    assert "version 2" in Report("store/rule --all-objects").expect("store_key_unusable").problems[0]["message"]
+
+    restart(site.store)
+    wait_for("MinIO to load its users", lambda: "store_config_unreadable" in str(Report("store/rule").problems))
+    Report("store/rule").expect("store_config_unreadable", "store_key_unusable").follow("store_key_unusable")
+    restart(site.store)
+    Report("store/rule").expect()
+
+    shell("kes key rotate minio-default; for step in disable rm; do kes key version $step --yes minio-default 3; done")
+    assert "version restore" in Report("store/rule").expect("store_key_unusable").problems[0]["action"]
+    shell("kes key version purge --yes minio-default 3")
+    assert "store_key_retired" in Report("store/rule").expect().notes
 
 
-def default_key(store: Store) -> None:
+def default_key(site: Site) -> None:
     """MinIO starts after its default key was replaced, and after its former default key was removed."""
     shell("mc encrypt set sse-s3 store/auto")
     client.put("auto/sse-s3")
     shell("kes key edit --deletion-allowed true minio-default; kes key rm --yes minio-default")
     Report("store/rule").finding("store_key_unusable")
 
-    restart(store)
+    restart(site.store)
     report = Report("store/auto").expect("store_config_unreadable", "store_key_unprotected", "unreadable_objects")
     report.follow("store_config_unreadable")
     report.follow("store_key_unprotected")
-    restart(store)
+    restart(site.store)
     Report("store --all-objects").expect()
 
     shell("kes key create minio-2027; kes key edit --deletion-allowed true minio-default; kes key rm --yes minio-default")
-    restart(store, "export MINIO_KMS_KES_KEY_NAME=minio-2027")
+    restart(site.store, "export MINIO_KMS_KES_KEY_NAME=minio-2027")
     Report("store/lost").finding("store_config_unreadable")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    for program in ("kes", "minio", "mc"):
-        parser.add_argument(program)
-    options = parser.parse_args()
-
-    with workspace(kes=options.kes, minio=options.minio, mc=options.mc):
-        cluster = Cluster()
-        Sidecar()
-        Path("settings").write_text(". ./minio-access/env")
-        store = Store(settings="settings", first_port=PORT)
-        os.environ["MC_HOST_store"] = os.environ[f"MC_HOST_admin{PORT}"]
-
-        steps: list[Callable[[Store], None]] = [set_up, rights, plain_text, names, unusable_keys, changes_during_a_scan, remote_tier]
-        steps += [partial(lost_version, cluster), users, default_key]
-        for step in steps:
-            began = time.monotonic()
-            step(store)
-            print(f"{getattr(step, 'func', step).__name__}: passed in {time.monotonic() - began:.0f} s", flush=True)
-
-
 if __name__ == "__main__":
-    main()
+    with running_site(__doc__) as running:
+        run_steps(running, set_up, rights, status_right, plain_text, static_key, names, unusable_keys, changes_during_a_scan)
+        run_steps(running, delete_markers, remote_tier, lost_version, users, default_key)

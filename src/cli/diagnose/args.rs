@@ -19,7 +19,8 @@ use crate::args::flags::{ColorFlag, ConnectionFlags, DirectoryFlag};
                   $ kes cluster diagnose --server node1:7373,node2:7373,node3:7373 --bundle \
                   support.tar\n    \
                   $ kes diagnose --store myminio\n    \
-                  $ kes diagnose --store myminio/invoices --all-objects --out problems.jsonl"
+                  $ kes diagnose --store myminio/invoices --all-objects --out problems.jsonl\n    \
+                  $ kes diagnose --store myminio --all-objects --skip-log --resume scan.progress"
 )]
 pub(crate) struct DiagnoseArgs {
     /// Also write a tar archive for a support request, without secrets
@@ -46,6 +47,15 @@ pub(crate) struct DiagnoseArgs {
     /// With '--all-objects', write each object that has a problem to this new file, as JSON lines
     #[arg(short, long, value_name = "FILE", requires = "all_objects")]
     pub(crate) out: Option<PathBuf>,
+    /// With '--all-objects', keep the progress in this file, and continue from it if it exists
+    #[arg(long, value_name = "FILE", requires = "all_objects")]
+    pub(crate) resume: Option<PathBuf>,
+    /// With '--store', also read the objects in remote tiers, which may charge for that
+    #[arg(long, requires = "store")]
+    pub(crate) read_tiers: bool,
+    /// With '--store', leave out MinIO's log, each read of which makes MinIO log more
+    #[arg(long, requires = "store")]
+    pub(crate) skip_log: bool,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,

@@ -65,7 +65,8 @@ def diagnose(weed: Weed, bucket: Bucket, objects: dict[str, bytes]) -> None:
     [found] = report["store"]["buckets"]
     counts = {group["state"]: group["count"] for group in found["objects"]}
     assert (found["name"], counts) == (bucket.name, {"encrypted": len(objects) - 1, "plain": 1}), report
-    assert {finding["code"] for finding in report["findings"]} == {"bucket_without_rule", "plain_objects", "store_coverage"}, report
+    codes = {finding["code"] for finding in report["findings"]}
+    assert codes == {"bucket_without_rule", "plain_objects", "store_coverage", "store_not_minio"}, report
 
 
 def check(weed: Weed, key: str, kms: dict[str, str]) -> None:

@@ -22,8 +22,8 @@ pub const HOME_VARIABLE: &str = "HOME";
 pub const GCLOUD_DIRECTORY: &str = ".config/gcloud";
 
 /// Where MinIO's `mc` keeps its settings, below the home directory. Some packages install that
-/// program as `mcli`.
-pub const MC_DIRECTORIES: [&str; 2] = [".mc", ".mcli"];
+/// program as `mcli` or `minio-client`.
+pub const MC_DIRECTORIES: [&str; 3] = [".mc", ".mcli", ".minio-client"];
 
 /// Error number of a failed read or write of a disk.
 pub const IO_ERROR: i32 = rustix::io::Errno::IO.raw_os_error();

@@ -41,7 +41,7 @@ pub const HOME_VARIABLE: &str = "USERPROFILE";
 
 pub const GCLOUD_DIRECTORY: &str = r"AppData\Roaming\gcloud";
 
-pub const MC_DIRECTORIES: [&str; 2] = ["mc", "mcli"];
+pub const MC_DIRECTORIES: [&str; 3] = ["mc", "mcli", "minio-client"];
 
 pub const IO_ERROR: i32 = ERROR_IO_DEVICE.cast_signed();
 

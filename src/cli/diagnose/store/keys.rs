@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use keswick_base::name::is_valid_key_name;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::KEY_NOT_FOUND;
-use keswick_wire::key::KeyDescription;
+use keswick_wire::key::{KeyDescription, KeyVersionDescription};
 
 use crate::identity::assignments::CONCURRENT_REQUESTS;
 
@@ -14,10 +14,14 @@ use crate::identity::assignments::CONCURRENT_REQUESTS;
 const RESTART: &str =
     "Then restart the store; see 'After a repair, restart MinIO' in deploy/minio.md";
 
+/// The step for a key that the cluster has never had.
+pub(super) const STATIC_KEY: &str = "If MinIO has had a static key (MINIO_KMS_SECRET_KEY), import \
+                                     it; see 'If MinIO started first' in deploy/from-static-key.md";
+
 /// What the cluster knows about a key.
 pub(super) struct ClusterKey {
     /// The current key, `None` if there is none, or why that is unknown.
-    pub(super) current: Result<Option<KeyDescription>, String>,
+    pub(super) current: Result<Option<KeyDescription>, ClientError>,
     /// Whether a removed key of this name is known to be restorable.
     has_removed_key: bool,
     /// Versions that clients have recently asked for in vain, as far as the cluster reports them.
@@ -83,11 +87,14 @@ impl ClusterKey {
         let mut removed = removed.into_iter().flatten();
         Self {
             current: match current {
-                Ok(key) => Ok(Some(key)),
+                Ok(key) => Ok(Some(KeyDescription {
+                    name: name.to_owned(),
+                    ..key
+                })),
                 Err(ClientError::Api { message, .. }) if message.starts_with(KEY_NOT_FOUND) => {
                     Ok(None)
                 }
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(error),
             },
             has_removed_key: removed.any(|key| key.name == name && key.purge_in_hours.is_some()),
             refused_versions: BTreeSet::new(),
@@ -101,11 +108,32 @@ impl ClusterKey {
             Some(key) if key.state == "disabled" => format!("run 'kes key enable {name}'"),
             Some(_) => return None,
             None if self.has_removed_key => format!("run 'kes key restore {name}'"),
-            None => "if objects were encrypted with this key, bring it back with 'kes cluster \
-                     snapshot merge', and do not create it. If none were, use 'kes key create'"
-                .to_owned(),
+            None => {
+                return Some(format!(
+                    "if objects were encrypted with this key, bring it back with 'kes cluster \
+                     snapshot merge', and do not create it. If none were, use 'kes key create'. \
+                     {STATIC_KEY}. {RESTART}"
+                ));
+            }
         };
         Some(format!("{step}. {RESTART}"))
+    }
+
+    /// Describes each version of the key, so that a rotation only adds a description, and any other
+    /// change replaces one. Returns `None` if the state of the key is unknown.
+    pub(super) fn version_states(&self) -> Option<BTreeSet<String>> {
+        let Some(key) = self.current.as_ref().ok()? else {
+            return Some(BTreeSet::from(["missing".to_owned()]));
+        };
+
+        // A key that was never rotated lists no version.
+        let first = key.versions.is_empty().then(|| "1 ".to_owned());
+        let versions = key.versions.iter().map(|version| match version.version {
+            1 => format!("1 {}", version.state),
+            number => format!("{number} {} {}", version.created_at, version.state),
+        });
+        let whole = format!("key {} {}", key.created_at, key.state);
+        Some(versions.chain(first).chain([whole]).collect())
     }
 
     /// Returns the steps that make old objects of the key `name` readable, or `None` if the cluster
@@ -120,25 +148,28 @@ impl ClusterKey {
             .versions
             .iter()
             .filter(|version| self.refused_versions.contains(&version.version));
-        let for_version = refused.find_map(|version| {
-            let number = version.version;
-            let command = |verb| format!("'kes key version {verb} {name} {number}'");
-            match &*version.state {
-                "disabled" => Some(format!("run {}. {RESTART}", command("enable"))),
-                "removed" => Some(format!(
-                    "run {} and {}. {RESTART}",
-                    command("restore"),
-                    command("enable")
-                )),
-                "erased" => Some(format!(
-                    "version {number} was purged, which no merge undoes. Keep an earlier snapshot, \
-                     and restore it into a separate cluster; see operate/restore.md"
-                )),
-                _ => None,
-            }
-        });
+        let for_version = refused.find_map(|version| repair_of_version(name, version));
 
         let for_removed_key = || format!("run 'kes key restore --add {name}'. {RESTART}");
         for_version.or_else(|| self.has_removed_key.then(for_removed_key))
+    }
+}
+
+/// Returns the steps that make `version` of the key `name` usable, or `None` if it is usable.
+pub(super) fn repair_of_version(name: &str, version: &KeyVersionDescription) -> Option<String> {
+    let number = version.version;
+    let command = |verb| format!("'kes key version {verb} {name} {number}'");
+    match &*version.state {
+        "disabled" => Some(format!("run {}. {RESTART}", command("enable"))),
+        "removed" => Some(format!(
+            "run {} and {}. {RESTART}",
+            command("restore"),
+            command("enable")
+        )),
+        "erased" => Some(format!(
+            "version {number} was purged, which no merge undoes. Keep an earlier snapshot, and \
+             restore it into a separate cluster; see operate/restore.md"
+        )),
+        _ => None,
     }
 }

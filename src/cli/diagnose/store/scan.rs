@@ -1,90 +1,67 @@
-//! Reads the objects of buckets, and counts them by their state. The memory doesn't depend on the
-//! number of objects.
+//! Lists and reads the objects of buckets. A failure counts only if it is repeated while the store
+//! works.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::io::{self, BufWriter, Write as _};
+use std::collections::VecDeque;
+use std::iter;
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use keswick_base::os::output_file::OutputFile;
-use keswick_base::text::printable::escape_json_for_display;
-use keswick_diagnosis::AffectedObject;
+use keswick_base::os::files::FileError;
 use keswick_providers::aws::inspection::{
-    InspectedStore, ListingError, ObjectState, ObjectVersion,
+    Gap, InspectedStore, ObjectReading, ObjectState, ObjectVersion, Obstacle, PageMarker,
+    VersionPage,
 };
-use serde::Serialize;
-use tokio::sync::mpsc;
+use tokio::time::Instant;
 
-/// Number of entries in a page of a complete listing.
+use super::counts::{BucketScan, Problem, is_problem};
+use super::journal::{Journal, PageRecord};
+use super::outages::{Outages, is_rejection};
+use super::problem_file::ProblemFile;
+use super::settings::StoreSettings;
+use crate::diagnose::args::DiagnoseArgs;
+
+/// Number of entries in a page of a listing.
 const PAGE_ENTRIES: usize = 1000;
 
 /// Number of entries at the start of a bucket from which its sample is taken.
-pub(super) const SAMPLE_ENTRIES: usize = 200;
+const SAMPLE_ENTRIES: usize = 200;
+
+/// Number of entries in which a sample is searched, if the first ones have no content to read.
+const SAMPLE_ENTRIES_MAX: usize = 10_000;
 
 /// Maximum number of objects in the sample of a bucket.
 const SAMPLE_OBJECTS: usize = 10;
 
-/// Number of objects that are named for each problem.
-const EXAMPLES_MAX: usize = 3;
+/// How long further reads begin after a failure, before the store is probed. The objects that fail
+/// in this time share the probes.
+const PROBE_DELAY: Duration = Duration::from_secs(1);
 
-/// Number of different states in a bucket from which further keys and causes are counted together.
-const STATES_MAX: usize = 100;
-
-/// Stands for the keys and causes beyond [`STATES_MAX`]. No key has such a name.
-const OTHERS: &str = "(others)";
-
-/// The objects of one bucket that have the same state.
-#[derive(Default)]
-pub(super) struct ObjectGroup {
-    pub(super) count: u64,
-    pub(super) examples: Vec<AffectedObject>,
+/// Why reading has stopped early.
+pub(super) enum Stop {
+    /// The store is unavailable, and the time to wait for it is over.
+    Outage(Gap),
+    /// The file of `--out` or of `--resume` can't be written.
+    File(FileError),
 }
 
-/// What is known about the objects of one bucket.
-#[derive(Default)]
-pub(super) struct BucketScan {
-    pub(super) name: String,
-    pub(super) groups: BTreeMap<ObjectState, ObjectGroup>,
-    /// Why the listing has ended early, if it has.
-    pub(super) listing_error: Option<ListingError>,
-    /// Whether the listing has ended, and all listed objects were read.
-    pub(super) has_ended: bool,
-}
-
-/// A state in the form of the JSON output.
-#[derive(Serialize)]
-pub(super) struct StateFields<'a> {
-    state: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cause: Option<&'a str>,
-}
-
-impl<'a> From<&'a ObjectState> for StateFields<'a> {
-    fn from(state: &'a ObjectState) -> Self {
-        let (state, key, cause) = match state {
-            ObjectState::Encrypted(key) => ("encrypted", key.as_deref(), None),
-            ObjectState::CustomerKey => ("customer_key", None, None),
-            ObjectState::Empty => ("empty", None, None),
-            ObjectState::Plain => ("plain", None, None),
-            ObjectState::Unreadable { key, cause } => {
-                ("unreadable", key.as_deref(), Some(&**cause))
-            }
-            ObjectState::NotChecked(cause) => ("not_checked", None, Some(&**cause)),
-        };
-        Self { state, key, cause }
+impl From<Gap> for Stop {
+    fn from(gap: Gap) -> Self {
+        Self::Outage(gap)
     }
 }
 
-/// One line of the file of `--out`.
-#[derive(Serialize)]
-struct ProblemLine<'a> {
-    bucket: &'a str,
-    #[serde(flatten)]
-    object: &'a AffectedObject,
-    #[serde(flatten)]
-    state: StateFields<'a>,
+impl From<FileError> for Stop {
+    fn from(error: FileError) -> Self {
+        Self::File(error)
+    }
+}
+
+/// A version that has no result yet.
+struct Pending {
+    version: ObjectVersion,
+    /// Whether an attempt has failed although the store was working.
+    has_failed: bool,
 }
 
 /// Reads objects. Its results stay valid if the work is cancelled.
@@ -92,198 +69,379 @@ pub(super) struct Scanner<'a> {
     store: &'a InspectedStore,
     prefix: &'a str,
     parallel: usize,
+    reads_tiers: bool,
+    outages: Outages<'a>,
+    /// The buckets, sorted by name.
     pub(super) buckets: Vec<RefCell<BucketScan>>,
     /// Number of objects that have been read so far.
     pub(super) progress: Cell<u64>,
     /// Receives each object that has a problem.
-    pub(super) problems: Option<RefCell<BufWriter<OutputFile>>>,
+    pub(super) problems: Option<RefCell<ProblemFile>>,
 }
 
 impl<'a> Scanner<'a> {
-    /// Prepares to read the objects in `buckets` whose names start with `prefix`.
+    /// Prepares to read the objects whose names start with `prefix`, in the buckets of `settings`.
     pub(super) fn new(
         store: &'a InspectedStore,
-        buckets: &[String],
+        settings: &StoreSettings,
         prefix: &'a str,
-        parallel: usize,
+        args: &DiagnoseArgs,
+        problems: Option<ProblemFile>,
     ) -> Self {
-        let buckets = buckets.iter().map(|name| BucketScan {
+        let buckets = settings.rules.keys().map(|name| BucketScan {
             name: name.clone(),
             ..BucketScan::default()
         });
         Self {
             store,
             prefix,
-            parallel,
+            parallel: args.parallel.into(),
+            reads_tiers: args.read_tiers,
+            outages: Outages::new(store, settings, args.all_objects),
             buckets: buckets.map(RefCell::new).collect(),
             progress: Cell::new(0),
-            problems: None,
+            problems: problems.map(RefCell::new),
         }
     }
 
-    /// Reads a few objects of each bucket. Fails if the file of problems can't be written.
-    pub(super) async fn read_samples(&self) -> io::Result<()> {
-        let samples = stream::iter(&self.buckets).map(|bucket| self.read_sample(bucket));
-        let results: Vec<_> = samples.buffer_unordered(self.parallel).collect().await;
-        results.into_iter().collect()
-    }
+    /// Adopts a page that an earlier run has read, unless its bucket is gone.
+    pub(super) fn adopt(&self, page: PageRecord) -> Result<(), FileError> {
+        let by_name = |bucket: &RefCell<BucketScan>| bucket.borrow().name.cmp(&page.bucket);
+        let Ok(index) = self.buckets.binary_search_by(by_name) else {
+            return Ok(());
+        };
+        let mut bucket = self.buckets[index].borrow_mut();
 
-    async fn read_sample(&self, bucket: &RefCell<BucketScan>) -> io::Result<()> {
-        let name = bucket.borrow().name.clone();
-        match self
-            .store
-            .versions(&name, self.prefix, None, SAMPLE_ENTRIES)
-            .await
-        {
-            Ok(page) => {
-                for version in sample_of(page.versions) {
-                    let state = self.store.object_state(&name, &version).await;
-                    self.record(bucket, version, state)?;
-                }
-            }
-            Err(error) => bucket.borrow_mut().listing_error = Some(error),
+        for (state, count) in &page.sound {
+            bucket.add_sound(state, *count);
+            self.progress.set(self.progress.get() + count);
+        }
+        for problem in &page.problems {
+            self.record_problem(&mut bucket, problem)?;
         }
 
-        bucket.borrow_mut().has_ended = true;
+        bucket.has_ended = page.next.is_none();
+        bucket.start = page.next;
         Ok(())
     }
 
-    /// Reads every version of every object. Fails if the file of problems can't be written.
-    pub(super) async fn read_all(&self) -> io::Result<()> {
-        for bucket in &self.buckets {
-            // List the next page while the objects of the current one are read.
-            let (sender, receiver) = mpsc::channel(PAGE_ENTRIES);
-            let ((), read) = tokio::join!(self.list(bucket, sender), self.read(bucket, receiver));
-            read?;
-            bucket.borrow_mut().has_ended = true;
+    /// Reads a few objects of each bucket. An outage ends only the work on the affected bucket.
+    pub(super) async fn read_samples(&self) -> Result<(), Stop> {
+        let samples = stream::iter(&self.buckets)
+            .map(|bucket| async move { (bucket, self.read_sample(bucket).await) });
+
+        let mut samples = samples.buffer_unordered(self.parallel);
+        while let Some((bucket, result)) = samples.next().await {
+            let mut bucket = bucket.borrow_mut();
+            bucket.has_ended = true;
+            bucket.gap = match result {
+                Ok(gap) => gap,
+                Err(Stop::Outage(gap)) => Some(gap),
+                Err(stop) => return Err(stop),
+            };
         }
         Ok(())
     }
 
-    async fn list(&self, bucket: &RefCell<BucketScan>, versions: mpsc::Sender<ObjectVersion>) {
+    /// Reads the sample of `bucket`. Returns why there is none, unless the bucket has no content.
+    async fn read_sample(&self, bucket: &RefCell<BucketScan>) -> Result<Option<Gap>, Stop> {
         let name = bucket.borrow().name.clone();
         let mut start = None;
-        loop {
-            let page = self
-                .store
-                .versions(&name, self.prefix, start.as_ref(), PAGE_ENTRIES);
-            let page = match page.await {
-                Ok(page) => page,
-                Err(error) => return bucket.borrow_mut().listing_error = Some(error),
-            };
+        let mut listed = 0;
+        let mut has_remote_content = false;
 
-            for version in page.versions {
-                if versions.send(version).await.is_err() {
-                    return;
-                }
+        loop {
+            let count = match listed {
+                0 => SAMPLE_ENTRIES,
+                _ => PAGE_ENTRIES.min(SAMPLE_ENTRIES_MAX - listed),
+            };
+            let mut page = match self.list(&name, start.as_ref(), count).await? {
+                Ok(page) => page,
+                Err(gap) => return Ok(Some(gap)),
+            };
+            listed += count;
+
+            page.versions.retain(|version| !version.is_empty);
+            has_remote_content |= page.versions.iter().any(|version| version.is_remote);
+            page.versions
+                .retain(|version| self.reads_tiers || !version.is_remote);
+            self.read(bucket, sample_of(page.versions), 1).await?;
+            if bucket.borrow().count() > 0 {
+                return Ok(None);
             }
 
             start = page.next;
-            if start.is_none() {
-                return;
+            if start.is_none() || listed >= SAMPLE_ENTRIES_MAX {
+                break;
             }
         }
+
+        Ok(if has_remote_content && !self.reads_tiers {
+            let cause = "the sample has found only objects in a remote tier";
+            Some(Gap::new(Obstacle::Tier, cause))
+        } else {
+            let cause = format!("the first {listed} entries are empty or delete markers");
+            start.map(|_| Gap::new(Obstacle::NoSample, cause))
+        })
     }
 
-    async fn read(
-        &self,
-        bucket: &RefCell<BucketScan>,
-        mut versions: mpsc::Receiver<ObjectVersion>,
-    ) -> io::Result<()> {
-        let name = &bucket.borrow().name.clone();
-        let versions = stream::poll_fn(|context| versions.poll_recv(context));
-        let reads = versions.map(|version| async move {
-            let state = self.store.object_state(name, &version).await;
-            (version, state)
-        });
-
-        let mut reads = reads.buffer_unordered(self.parallel);
-        while let Some((version, state)) = reads.next().await {
-            self.record(bucket, version, state)?;
+    /// Reads every version of every object that no earlier run has read. Appends each finished page
+    /// to `journal`.
+    pub(super) async fn read_all(&self, mut journal: Option<&mut Journal>) -> Result<(), Stop> {
+        for bucket in &self.buckets {
+            if !bucket.borrow().has_ended {
+                let gap = self.read_bucket(bucket, journal.as_deref_mut()).await?;
+                let mut bucket = bucket.borrow_mut();
+                bucket.gap = gap;
+                bucket.has_ended = true;
+            }
         }
         Ok(())
     }
 
-    /// Counts `version`, unless it has no `state` because it was deleted.
+    /// Reads the rest of `bucket`. Returns why its listing has ended early, if it has.
+    async fn read_bucket(
+        &self,
+        bucket: &RefCell<BucketScan>,
+        mut journal: Option<&mut Journal>,
+    ) -> Result<Option<Gap>, Stop> {
+        let name = bucket.borrow().name.clone();
+        let start = bucket.borrow().start.clone();
+        let mut listing = self.list(&name, start.as_ref(), PAGE_ENTRIES).await?;
+
+        loop {
+            let VersionPage { versions, next } = match listing {
+                Ok(page) => page,
+                Err(gap) => return Ok(Some(gap)),
+            };
+
+            // List the next page while the objects of the current one are read.
+            let list_next =
+                async { Some(self.list(&name, Some(next.as_ref()?), PAGE_ENTRIES).await) };
+            let read = async {
+                let mut record = self.read(bucket, versions, self.parallel).await?;
+                if let Some(journal) = &mut journal {
+                    record.next.clone_from(&next);
+                    journal.append(&record)?;
+                }
+                Ok::<_, Stop>(())
+            };
+            let (next_listing, read) = tokio::join!(list_next, read);
+            read?;
+
+            match next_listing {
+                Some(next_listing) => listing = next_listing?,
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// Lists one page. The inner error concerns only this bucket.
+    async fn list(
+        &self,
+        bucket: &str,
+        start: Option<&PageMarker>,
+        count: usize,
+    ) -> Result<Result<VersionPage, Gap>, Stop> {
+        let mut has_failed = false;
+        let result = loop {
+            let gap = match self.store.versions(bucket, self.prefix, start, count).await {
+                Ok(page) => break Ok(page),
+                Err(gap) => gap,
+            };
+
+            let rejection = Some(&gap).filter(|gap| is_rejection(gap));
+            let was_outage = self.outages.wait(bucket, rejection).await?;
+            let counts = !was_outage && rejection.is_none();
+            if counts && has_failed {
+                break Err(gap);
+            }
+            has_failed = counts;
+        };
+
+        self.outages.record_progress();
+        Ok(result)
+    }
+
+    /// Reads and counts `versions`, at most `parallel` at a time. Returns their results.
+    async fn read(
+        &self,
+        bucket: &RefCell<BucketScan>,
+        versions: Vec<ObjectVersion>,
+        mut parallel: usize,
+    ) -> Result<PageRecord, Stop> {
+        let mut page = PageRecord {
+            bucket: bucket.borrow().name.clone(),
+            ..PageRecord::default()
+        };
+        let pending = versions.into_iter().map(|version| Pending {
+            version,
+            has_failed: false,
+        });
+        let mut pending: VecDeque<_> = pending.collect();
+
+        while !pending.is_empty() {
+            let failures = self.read_until_failure(bucket, &mut pending, parallel, &mut page);
+            let failures = failures.await?;
+            if failures.is_empty() {
+                break;
+            }
+
+            let rejection = failures
+                .iter()
+                .find_map(|(_, reading)| rejection_in(reading));
+            if rejection.is_some_and(|gap| gap.obstacle == Obstacle::Overload) {
+                parallel = parallel.div_ceil(2);
+            }
+            let was_outage = self.outages.wait(&page.bucket, rejection).await?;
+
+            for (
+                Pending {
+                    version,
+                    has_failed,
+                },
+                reading,
+            ) in failures
+            {
+                let counts = !was_outage && rejection_in(&reading).is_none();
+                if counts && has_failed {
+                    self.record(bucket, version, reading, &mut page)?;
+                } else {
+                    pending.push_front(Pending {
+                        version,
+                        has_failed: !was_outage && (counts || has_failed),
+                    });
+                }
+            }
+        }
+        Ok(page)
+    }
+
+    /// Reads `pending` versions until shortly after one has failed. Counts those with a result, and
+    /// returns the others.
+    async fn read_until_failure(
+        &self,
+        bucket: &RefCell<BucketScan>,
+        pending: &mut VecDeque<Pending>,
+        parallel: usize,
+        page: &mut PageRecord,
+    ) -> Result<Vec<(Pending, ObjectReading)>, FileError> {
+        let name = &page.bucket.clone();
+        let first_failure = Cell::new(None::<Instant>);
+        let items = iter::from_fn(|| match first_failure.get() {
+            Some(time) if time.elapsed() > PROBE_DELAY => None,
+            _ => pending.pop_front(),
+        });
+        let reads = stream::iter(items).map(|item| async move {
+            let reading = self.attempt(name, &item).await;
+            (item, reading)
+        });
+
+        let mut reads = reads.buffer_unordered(parallel);
+        let mut failures = Vec::new();
+        while let Some((item, reading)) = reads.next().await {
+            match reading {
+                Some(reading) if is_failure(&reading.state) => {
+                    first_failure.set(first_failure.get().or_else(|| Some(Instant::now())));
+                    failures.push((item, reading));
+                }
+                Some(reading) => self.record(bucket, item.version, reading, page)?,
+                // The version was deleted after the listing.
+                None => {}
+            }
+        }
+        Ok(failures)
+    }
+
+    /// Reads `item` once. If this may be its last attempt, also names the key that has failed.
+    async fn attempt(&self, bucket: &str, item: &Pending) -> Option<ObjectReading> {
+        let reading = self
+            .store
+            .read_object(bucket, &item.version, self.reads_tiers);
+        let mut reading = reading.await?;
+        if item.has_failed
+            && let ObjectState::Unreadable { key, .. } = &mut reading.state
+        {
+            *key = self.store.key_of(bucket, &item.version).await;
+        }
+        Some(reading)
+    }
+
+    /// Counts the result for `version` in `bucket`, and adds it to `page`.
     fn record(
         &self,
         bucket: &RefCell<BucketScan>,
         version: ObjectVersion,
-        state: Option<ObjectState>,
-    ) -> io::Result<()> {
-        let Some(state) = state else {
-            return Ok(());
-        };
+        reading: ObjectReading,
+        page: &mut PageRecord,
+    ) -> Result<(), FileError> {
         let mut bucket = bucket.borrow_mut();
-        let object = AffectedObject {
-            name: version.name,
-            version: version.id,
-        };
+        self.outages.record_progress();
+        if matches!(reading.state, ObjectState::Encrypted(_)) {
+            self.outages.record_readable(&bucket.name, &version);
+        }
 
-        if let Some(file) = self.problems.as_ref().filter(|_| is_problem(&state)) {
-            let line = serde_json::to_string(&ProblemLine {
-                bucket: &bucket.name,
-                object: &object,
-                state: (&state).into(),
-            })?;
-            writeln!(file.borrow_mut(), "{}", escape_json_for_display(&line))?;
+        if is_problem(&reading) {
+            let problem = Problem {
+                name: version.name,
+                version: version.id,
+                reading,
+            };
+            self.record_problem(&mut bucket, &problem)?;
+            page.problems.push(problem);
+            return Ok(());
         }
 
         self.progress.set(self.progress.get() + 1);
-        bucket.add(state, object);
+        bucket.add_sound(&reading.state, 1);
+        match page
+            .sound
+            .iter_mut()
+            .find(|(state, _)| *state == reading.state)
+        {
+            Some((_, count)) => *count += 1,
+            None => page.sound.push((reading.state, 1)),
+        }
         Ok(())
     }
-}
 
-impl BucketScan {
-    fn add(&mut self, state: ObjectState, object: AffectedObject) {
-        let others = || OTHERS.to_owned();
-        let state = match state {
-            state if self.groups.len() < STATES_MAX || self.groups.contains_key(&state) => state,
-            ObjectState::Encrypted(_) => ObjectState::Encrypted(Some(others())),
-            ObjectState::Unreadable { .. } => ObjectState::Unreadable {
-                key: None,
-                cause: others(),
-            },
-            ObjectState::NotChecked(_) => ObjectState::NotChecked(others()),
-            state @ (ObjectState::CustomerKey | ObjectState::Empty | ObjectState::Plain) => state,
-        };
-
-        let group = self.groups.entry(state).or_default();
-        group.count += 1;
-        if group.examples.len() < EXAMPLES_MAX {
-            group.examples.push(object);
+    fn record_problem(&self, bucket: &mut BucketScan, problem: &Problem) -> Result<(), FileError> {
+        self.progress.set(self.progress.get() + 1);
+        bucket.add_problem(problem);
+        match &self.problems {
+            Some(file) => file.borrow_mut().write(&bucket.name, problem),
+            None => Ok(()),
         }
     }
-
-    /// Returns the number of objects that were counted.
-    pub(super) fn count(&self) -> u64 {
-        self.groups.values().map(|group| group.count).sum()
-    }
-
-    /// Returns whether no object was left out.
-    pub(super) fn is_complete(&self) -> bool {
-        self.has_ended && self.listing_error.is_none()
-    }
 }
 
-fn is_problem(state: &ObjectState) -> bool {
+/// Returns whether another attempt may give another state.
+fn is_failure(state: &ObjectState) -> bool {
     match state {
-        ObjectState::Plain | ObjectState::Unreadable { .. } | ObjectState::NotChecked(_) => true,
-        ObjectState::Encrypted(_) | ObjectState::CustomerKey | ObjectState::Empty => false,
+        ObjectState::NotChecked(gap) => !matches!(gap.obstacle, Obstacle::Tier | Obstacle::Name),
+        state => matches!(state, ObjectState::Unreadable { .. }),
     }
 }
 
-/// Chooses versions of all ages, including the oldest and the newest, whose content can be read.
+/// Returns why the store has not even tried a read, or `None` if it has.
+fn rejection_in(reading: &ObjectReading) -> Option<&Gap> {
+    match &reading.state {
+        ObjectState::NotChecked(gap) if is_rejection(gap) => Some(gap),
+        _ => None,
+    }
+}
+
+/// Chooses versions of all ages, including the oldest and the newest.
 fn sample_of(mut versions: Vec<ObjectVersion>) -> Vec<ObjectVersion> {
-    versions.retain(|version| !version.is_empty && !version.is_remote);
     versions.sort_by(|one, other| one.modified.cmp(&other.modified));
     if versions.len() <= SAMPLE_OBJECTS {
         return versions;
     }
 
     let place = |number| number * (versions.len() - 1) / (SAMPLE_OBJECTS - 1);
-    Vec::from_iter((0..SAMPLE_OBJECTS).map(|number| versions[place(number)].clone()))
+    (0..SAMPLE_OBJECTS)
+        .map(|number| versions[place(number)].clone())
+        .collect()
 }
 
 #[cfg(test)]
@@ -291,34 +449,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sample_has_the_oldest_and_the_newest_readable_version() {
+    fn a_sample_has_the_oldest_and_the_newest_version() {
         let versions = (0..200).rev().map(|number| ObjectVersion {
             modified: format!("{number:03}"),
-            is_empty: number == 0,
-            is_remote: number == 199,
             ..ObjectVersion::default()
         });
         let sample = sample_of(versions.collect());
         assert_eq!(sample.len(), SAMPLE_OBJECTS);
-        assert_eq!([&sample[0].modified, &sample[9].modified], ["001", "198"]);
-    }
-
-    #[test]
-    fn a_bucket_with_a_key_for_each_object_takes_bounded_memory() {
-        let mut bucket = BucketScan::default();
-        let object = || AffectedObject {
-            name: String::new(),
-            version: None,
-        };
-        for number in 0..1000 {
-            bucket.add(ObjectState::Encrypted(Some(number.to_string())), object());
-        }
-        bucket.add(ObjectState::Plain, object());
-
-        assert_eq!(
-            (bucket.count(), bucket.groups.len()),
-            (1001, STATES_MAX + 2)
-        );
-        assert_eq!(bucket.groups[&ObjectState::Plain].count, 1);
+        assert_eq!([&sample[0].modified, &sample[9].modified], ["000", "199"]);
     }
 }

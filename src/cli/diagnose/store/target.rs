@@ -1,25 +1,15 @@
 //! Finds the address and the credentials of the store that `--store` names.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
-
-use keswick_base::os::files::failed;
-use keswick_base::os::system;
 use keswick_base::secret::SecretString;
-use keswick_http_client::{Roots, SecretText};
+use keswick_http_client::Roots;
 use keswick_providers::aws::StaticCredentials;
 use keswick_providers::aws::inspection::StoreAccess;
-use serde::Deserialize;
-use zeroize::Zeroizing;
 
+use super::mc::{self, Variables, is_complete, refused};
 use crate::failure::Failure;
 
 /// Region for signatures, unless a variable or the store names another one.
 const DEFAULT_REGION: &str = "us-east-1";
-
-/// Returns the value of an environment variable, or `None` if it is unset.
-pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The part of a store that is examined.
 pub(super) struct Scope {
@@ -29,21 +19,6 @@ pub(super) struct Scope {
     pub(super) bucket: Option<String>,
     /// Start of the objects' names.
     pub(super) prefix: String,
-}
-
-#[derive(Deserialize)]
-struct McConfig {
-    #[serde(default)]
-    aliases: BTreeMap<String, McAlias>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct McAlias {
-    url: String,
-    access_key: SecretText,
-    secret_key: SecretText,
-    session_token: Option<SecretText>,
 }
 
 /// Parses `ALIAS`, `s3://` or a URL, each followed by an optional bucket and prefix.
@@ -122,105 +97,19 @@ fn of_alias(alias: &str, variable: Variables<'_>) -> Result<StoreAccess, Failure
         ));
     }
 
-    let directory = mc_directory(variable);
-    let (endpoint, credentials) = match variable(&format!("MC_HOST_{alias}")).map(Zeroizing::new) {
-        Some(url) => split_credentials(&url).ok_or_else(|| {
-            refused(&format!(
-                "MC_HOST_{alias} must have the form https://ACCESS:SECRET@HOST"
-            ))
-        })?,
-        None => configured_alias(alias, &directory.join("config.json"))?,
-    };
-    if !is_complete(&credentials) {
-        return Err(refused(&format!(
-            "the alias '{alias}' has no credentials; see 'mc alias set'"
-        )));
-    }
-
-    let authorities = directory.join("certs/CAs");
-    let has_authorities =
-        std::fs::read_dir(&authorities).is_ok_and(|mut files| files.next().is_some());
+    let ((endpoint, credentials), roots) = mc::resolve(alias, variable)?;
     Ok(StoreAccess {
         endpoint,
         region: variable("MC_REGION").unwrap_or_else(|| DEFAULT_REGION.to_owned()),
         credentials,
-        roots: match has_authorities {
-            true => Roots::SystemAnd(authorities),
-            false => Roots::System,
-        },
+        roots,
     })
-}
-
-/// Returns the configuration directory of `mc`.
-fn mc_directory(variable: Variables<'_>) -> PathBuf {
-    let home = PathBuf::from(variable(system::HOME_VARIABLE).unwrap_or_default());
-    let [usual, other] = system::MC_DIRECTORIES.map(|name| home.join(name));
-    let found = match !usual.exists() && other.exists() {
-        true => other,
-        false => usual,
-    };
-    variable("MC_CONFIG_DIR").map_or(found, PathBuf::from)
-}
-
-/// Splits `SCHEME://ACCESS:SECRET[:TOKEN]@HOST` as `mc` does, which decodes nothing.
-fn split_credentials(url: &str) -> Option<(String, StaticCredentials)> {
-    let (scheme, rest) = url.split_once("://")?;
-    let (secrets, host) = rest.rsplit_once('@')?;
-    let mut parts = secrets
-        .splitn(3, ':')
-        .map(|part| SecretString::new(part.to_owned()));
-
-    let credentials = StaticCredentials {
-        access_key: parts.next()?,
-        secret_key: parts.next()?,
-        session_token: parts
-            .next()
-            .unwrap_or_else(|| SecretString::new(String::new())),
-    };
-    Some((format!("{scheme}://{host}"), credentials))
-}
-
-fn configured_alias(alias: &str, file: &Path) -> Result<(String, StaticCredentials), Failure> {
-    let unknown = || {
-        let file = file.display();
-        refused(&format!(
-            "'{alias}' is no alias in {file}, and MC_HOST_{alias} is not set"
-        ))
-    };
-    let content = match std::fs::read(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(unknown()),
-        content => Zeroizing::new(content.map_err(failed("read", file))?),
-    };
-
-    // Don't print the parser's message, which may quote a secret.
-    let mut config: McConfig = serde_json::from_slice(&content).map_err(|error| {
-        refused(&format!(
-            "{} is invalid in line {}",
-            file.display(),
-            error.line()
-        ))
-    })?;
-    let found = config.aliases.remove(alias).ok_or_else(unknown)?;
-
-    let no_token = || SecretString::new(String::new());
-    let credentials = StaticCredentials {
-        access_key: found.access_key.0,
-        secret_key: found.secret_key.0,
-        session_token: found.session_token.map_or_else(no_token, |token| token.0),
-    };
-    Ok((found.url, credentials))
-}
-
-fn is_complete(credentials: &StaticCredentials) -> bool {
-    !credentials.access_key.expose().is_empty() && !credentials.secret_key.expose().is_empty()
-}
-
-fn refused(problem: &str) -> Failure {
-    Failure::Refused(format!("--store: {problem}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     /// Returns the endpoint, secret key, bucket and prefix, or the error.

@@ -1,13 +1,16 @@
 //! Lists buckets and the versions of their objects, and reads their encryption rules.
 
+use std::sync::atomic::Ordering;
+
 use aws_smithy_xml::decode::{Document, ScopedDecoder};
 use http::Method;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
-use keswick_http_client::{RemoteError, Request};
+use keswick_http_client::Request;
 use percent_encoding::percent_decode_str;
+use serde::{Deserialize, Serialize};
 
-use super::{InspectedStore, StoreError};
-use crate::aws::s3::{encode, key_name, malformed};
+use super::{Gap, InspectedStore, StoreError};
+use crate::aws::s3::{encode, key_name};
 use crate::aws::xml::{field, text};
 
 /// Storage classes whose objects are in the store itself. MinIO names a remote tier instead.
@@ -18,6 +21,9 @@ const LOCAL_CLASSES: [&str; 5] = [
     "STANDARD_IA",
     "ONEZONE_IA",
 ];
+
+/// The owner that every MinIO names in its listings. A proxy can't hide it as it does a header.
+const MINIO_OWNER: &str = "02d6176db174dc93cb1b899f7c6078f08654445fe8cf1b6ce98d8855f66bdbf4";
 
 /// How a bucket encrypts the objects whose uploads don't ask for encryption.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,7 +52,7 @@ pub struct ObjectVersion {
 }
 
 /// The place at which a listing continues.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PageMarker {
     key: String,
     version: String,
@@ -61,47 +67,30 @@ pub struct VersionPage {
     pub next: Option<PageMarker>,
 }
 
-/// Why a page can't be listed.
-#[derive(Clone, Debug)]
-pub struct ListingError {
-    /// The failure.
-    pub error: RemoteError,
-    /// Whether the store can't decrypt an object on the page. It doesn't name that object.
-    pub has_unreadable_object: bool,
-}
-
-impl From<RemoteError> for ListingError {
-    fn from(error: RemoteError) -> Self {
-        Self {
-            error,
-            has_unreadable_object: false,
-        }
-    }
-}
-
 impl InspectedStore {
     /// Returns the names of the buckets that the credentials may see.
     ///
     /// # Errors
     ///
-    /// [`RemoteError`] if the store doesn't list them.
-    pub async fn buckets(&self) -> Result<Vec<String>, RemoteError> {
+    /// [`Gap`] if the store doesn't list them.
+    pub async fn buckets(&self) -> Result<Vec<String>, Gap> {
         let request = Request::new(Method::GET, "/").response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let response = self.send(&Method::GET, request).await?;
         if response.status != 200 {
             return Err(StoreError::refusal(&response, "list the buckets"));
         }
 
+        self.recognize_minio(&response.body, &["ListAllMyBucketsResult", "Owner", "ID"]);
         let path = ["ListAllMyBucketsResult", "Buckets", "Bucket", "Name"];
-        texts_at(&response.body, &path).ok_or_else(|| malformed("is not a listing of buckets"))
+        texts_at(&response.body, &path).ok_or_else(|| Gap::malformed("is not a listing of buckets"))
     }
 
     /// Returns the encryption rule of `bucket`.
     ///
     /// # Errors
     ///
-    /// [`RemoteError`] if the store reports neither a rule nor its absence.
-    pub async fn rule(&self, bucket: &str) -> Result<BucketRule, RemoteError> {
+    /// [`Gap`] if the store reports neither a rule nor its absence.
+    pub async fn rule(&self, bucket: &str) -> Result<BucketRule, Gap> {
         let response = self
             .get(format!("{}?encryption=", Request::path_of([bucket])))
             .await?;
@@ -124,10 +113,18 @@ impl InspectedStore {
                 .find(|text| !text.is_empty())
         };
         match (setting("SSEAlgorithm"), setting("KMSMasterKeyID")) {
-            (None, _) => Err(malformed("is not an encryption rule")),
+            (None, _) => Err(Gap::malformed("is not an encryption rule")),
             (Some(_), None) => Ok(BucketRule::DefaultKey),
             (Some(_), Some(id)) => Ok(BucketRule::Key(key_name(&id))),
         }
+    }
+
+    /// Returns whether the store confirms that `bucket` is not replicated.
+    pub async fn lacks_replication(&self, bucket: &str) -> bool {
+        let path = format!("{}?replication=", Request::path_of([bucket]));
+        self.get(path).await.is_ok_and(|response| {
+            StoreError::of(&response).code == "ReplicationConfigurationNotFoundError"
+        })
     }
 
     /// Lists up to `count` versions and delete markers whose names start with `prefix`, from
@@ -135,14 +132,14 @@ impl InspectedStore {
     ///
     /// # Errors
     ///
-    /// [`ListingError`] if the store doesn't return the page.
+    /// [`Gap`] if the store doesn't return the page.
     pub async fn versions(
         &self,
         bucket: &str,
         prefix: &str,
         start: Option<&PageMarker>,
         count: usize,
-    ) -> Result<VersionPage, ListingError> {
+    ) -> Result<VersionPage, Gap> {
         let mut path = format!(
             "{}?versions=&encoding-type=url&max-keys={count}&prefix={}",
             Request::path_of([bucket]),
@@ -158,20 +155,36 @@ impl InspectedStore {
         let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let response = self.send(&Method::GET, request).await?;
         if response.status != 200 {
-            return Err(ListingError {
-                error: StoreError::refusal(&response, "list the objects"),
-                has_unreadable_object: StoreError::of(&response).is_about_keys(),
-            });
+            return Err(StoreError::refusal(&response, "list the objects"));
         }
+
+        let owner = ["ListVersionsResult", "Version", "Owner", "ID"];
+        self.recognize_minio(&response.body, &owner);
 
         // A page that continues where it began would be listed forever.
         let page = version_page(&response.body);
         let page = page.filter(|page| page.next.is_none() || page.next.as_ref() != start);
-        Ok(page.ok_or_else(|| malformed("is not a listing of versions"))?)
+        page.ok_or_else(|| Gap::malformed("is not a listing of versions"))
+    }
+
+    /// Records that the store is MinIO if `listing` names MinIO's owner at `path`.
+    fn recognize_minio(&self, listing: &[u8], path: &[&str]) {
+        let owners = || texts_at(listing, path).unwrap_or_default();
+        if !self.is_known_as_minio() && owners().iter().any(|id| id == MINIO_OWNER) {
+            self.is_minio.store(true, Ordering::Relaxed);
+        }
     }
 }
 
-/// Returns the texts of all elements at `path`, or `None` if `body` has another root element.
+/// Returns whether `body` ends with the end of the element `root`. The parser stops silently at
+/// broken XML, which would leave out the later elements.
+fn is_whole(body: &[u8], root: &str) -> bool {
+    body.trim_ascii_end()
+        .ends_with(format!("</{root}>").as_bytes())
+}
+
+/// Returns the texts of all elements at `path`, or `None` if `body` has another root element or is
+/// cut off.
 fn texts_at(body: &[u8], path: &[&str]) -> Option<Vec<String>> {
     fn collect(element: &mut ScopedDecoder<'_, '_>, path: &[&str], texts: &mut Vec<String>) {
         let Some((name, below)) = path.split_first() else {
@@ -188,7 +201,8 @@ fn texts_at(body: &[u8], path: &[&str]) -> Option<Vec<String>> {
     let mut root = document.root_element().ok()?;
     let (name, below) = path.split_first()?;
     let mut texts = Vec::new();
-    (root.start_el().local() == *name).then(|| collect(&mut root, below, &mut texts))?;
+    (root.start_el().local() == *name && is_whole(body, name))
+        .then(|| collect(&mut root, below, &mut texts))?;
     Some(texts)
 }
 
@@ -196,8 +210,7 @@ fn texts_at(body: &[u8], path: &[&str]) -> Option<Vec<String>> {
 /// page.
 fn version_page(body: &[u8]) -> Option<VersionPage> {
     const ROOT: &str = "ListVersionsResult";
-    // The parser stops silently at broken XML, which would leave out the later versions.
-    if !body.trim_ascii_end().ends_with(b"</ListVersionsResult>") {
+    if !is_whole(body, ROOT) {
         return None;
     }
 

@@ -1,16 +1,21 @@
 //! Asks an object store how it encrypts, for `kes diagnose --store`. Every request only reads.
 //!
-//! [`InspectedStore`] sends the requests. `listing` has those for buckets, `objects` reads one
-//! object, and `minio` has MinIO's own routes.
+//! [`InspectedStore`] sends the requests. `listing` has those for buckets, and `objects` reads one
+//! object. `minio` and `log` have MinIO's own routes. A request without a result returns a [`Gap`].
 
+mod gap;
 mod listing;
+mod log;
 mod minio;
 mod objects;
 
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::Method;
+use http::header::{RANGE, SERVER};
+use keswick_base::clock::Timestamp;
 use keswick_base::tasks::backoff::with_jitter;
 use keswick_base::text::printable::truncate;
 use keswick_http_client::{
@@ -20,9 +25,11 @@ use keswick_http_client::{
 use reqwest::Url;
 use serde::Deserialize;
 
-pub use self::listing::{BucketRule, ListingError, ObjectVersion, PageMarker, VersionPage};
-pub use self::minio::KmsStatus;
-pub use self::objects::ObjectState;
+pub use self::gap::{Gap, Obstacle};
+pub use self::listing::{BucketRule, ObjectVersion, PageMarker, VersionPage};
+pub use self::log::{LOG_ENTRIES_MAX, LogView};
+pub use self::minio::{KeyServer, KmsStatus};
+pub use self::objects::{ObjectReading, ObjectState};
 use super::credentials::Credentials;
 use super::open::url;
 use super::s3::{BUCKET_REGION, header, signed};
@@ -53,10 +60,14 @@ pub struct StoreAccess {
 pub struct InspectedStore {
     client: HttpClient,
     endpoint: Url,
-    credentials: Credentials,
+    roots: Roots,
+    credentials: Arc<Credentials>,
+    has_session_token: bool,
     region: String,
     /// The region that the store has demanded instead of `region`.
     demanded_region: OnceLock<String>,
+    /// Whether a response has shown that the store is MinIO.
+    is_minio: AtomicBool,
 }
 
 /// An error response, in the XML of S3 or in the JSON of MinIO's own routes.
@@ -86,12 +97,28 @@ impl StoreError {
         self.code.starts_with("kms:") || self.code == "XMinioEncryptionError" || is_of_ceph
     }
 
-    /// Returns the error of the operation `what`, which has ended with `response`.
-    fn refusal(response: &RemoteResponse, what: &str) -> RemoteError {
-        RemoteError::Refused {
-            what: what.to_owned(),
-            status: response.status,
-            message: Self::of(response).text(),
+    /// Describes the operation `what`, which has ended with the error in `response`.
+    fn refusal(response: &RemoteResponse, what: &str) -> Gap {
+        let error = Self::of(response);
+        let cause = format!("{what}: HTTP {}: {}", response.status, error.text());
+        Gap::new(error.obstacle(response.status), cause)
+    }
+
+    /// Classifies this error, which came with the HTTP status `status`.
+    fn obstacle(&self, status: u16) -> Obstacle {
+        match (status, &*self.code) {
+            _ if self.is_about_keys() => Obstacle::UnreadableObject,
+            _ if self.message.contains("must be made to API port") => Obstacle::Console,
+            (429, _) | (_, "SlowDown") => Obstacle::Overload,
+            (500.., _) => Obstacle::ServerError,
+            (_, "InvalidAccessKeyId" | "InvalidToken" | "InvalidTokenId" | "ExpiredToken") => {
+                Obstacle::Credentials
+            }
+            (_, "SignatureDoesNotMatch") | (400, "AccessDenied") => Obstacle::Signature,
+            (_, "RequestTimeTooSkewed") => Obstacle::Clock,
+            (_, "NoSuchBucket" | "InvalidBucketName") => Obstacle::NotFound,
+            (403, code) if !code.is_empty() => Obstacle::Denied,
+            _ => Obstacle::Unexpected,
         }
     }
 
@@ -112,29 +139,35 @@ impl InspectedStore {
     ///
     /// [`RemoteError::Unusable`] if the endpoint or a file with certificates is invalid.
     pub fn new(access: StoreAccess, requests_max: usize) -> Result<Self, RemoteError> {
-        let endpoint = url(&access.endpoint).map_err(|_| {
-            RemoteError::Unusable("the address of the store is not a valid URL".to_owned())
-        })?;
-
-        let client = HttpClient::new(ClientSettings {
-            tls: TlsOptions {
-                roots: access.roots,
-                client_certificate: None,
-            },
-            // An error about one object must not open the circuit breaker.
-            failure_of: |_| None,
-            requests_max,
-            attempt_timeout: REQUEST_TIMEOUT,
-            request_timeout: REQUEST_TIMEOUT,
-            ..ClientSettings::new("object store", vec![endpoint.clone()])
-        });
-
+        let (client, endpoint) = http_client(&access.endpoint, &access.roots, requests_max)?;
         Ok(Self {
-            client: client.map_err(|error| RemoteError::Unusable(error.to_string()))?,
+            client,
             endpoint,
-            credentials: Credentials::new(&access.credentials),
+            roots: access.roots,
+            credentials: Arc::new(Credentials::new(&access.credentials)),
+            has_session_token: !access.credentials.session_token.expose().is_empty(),
             region: access.region,
             demanded_region: OnceLock::new(),
+            is_minio: AtomicBool::new(false),
+        })
+    }
+
+    /// Creates a client for the server of this store at the URL `address`.
+    ///
+    /// # Errors
+    ///
+    /// [`Gap`] if the address is invalid.
+    pub fn at_server(&self, address: &str) -> Result<Self, Gap> {
+        let (client, endpoint) = http_client(address, &self.roots, 1)?;
+        Ok(Self {
+            client,
+            endpoint,
+            roots: self.roots.clone(),
+            credentials: Arc::clone(&self.credentials),
+            has_session_token: self.has_session_token,
+            region: self.region.clone(),
+            demanded_region: self.demanded_region.clone(),
+            is_minio: AtomicBool::new(true),
         })
     }
 
@@ -143,27 +176,57 @@ impl InspectedStore {
         self.endpoint.as_str().trim_end_matches('/')
     }
 
+    /// Returns whether a response has shown that the store is MinIO.
+    pub fn is_known_as_minio(&self) -> bool {
+        self.is_minio.load(Ordering::Relaxed)
+    }
+
     async fn get(&self, path: String) -> Result<RemoteResponse, RemoteError> {
         self.send(&Method::GET, Request::new(Method::GET, path))
             .await
     }
 
     /// Signs and sends `request`, which has this `method`. Returns the response with any status.
-    ///
-    /// A status of 500 is not retried, because MinIO returns it for every object of a disabled key.
     async fn send(&self, method: &Method, request: Request) -> Result<RemoteResponse, RemoteError> {
-        let url = format!("{}{}", self.url(), request.path);
+        self.send_with_range(method, request, None).await
+    }
+
+    /// Sends `request` like [`Self::send`], and asks only for the bytes in `range`, if any.
+    async fn send_with_range(
+        &self,
+        method: &Method,
+        request: Request,
+        range: Option<&str>,
+    ) -> Result<RemoteResponse, RemoteError> {
         let request = request.retry_policy(RetryPolicy::IfNoEffect);
         let mut pauses = RETRY_PAUSES.into_iter();
 
         loop {
+            let mut attempt = request.clone();
+            attempt.path = uncached(&request.path);
+            let url = format!("{}{}", self.url(), attempt.path);
             let region = self.demanded_region.get().unwrap_or(&self.region);
-            let signed = signed(request.clone(), method, &url, region, &self.credentials)?;
-            let result = self.client.send(&signed).await;
+            let mut attempt = signed(attempt, method, &url, region, &self.credentials)?;
+            // Don't sign the range, because a caching proxy drops that header.
+            if let Some(range) = range {
+                attempt = attempt.header(RANGE, range)?;
+            }
+
+            let result = self.client.send(&attempt).await;
+            let server = result
+                .as_ref()
+                .ok()
+                .and_then(|response| header(response, &SERVER));
+            if server.is_some_and(|server| server.starts_with("MinIO")) {
+                self.is_minio.store(true, Ordering::Relaxed);
+            }
 
             let may_succeed_later = match &result {
                 Ok(response) if response.status == 400 => self.adopt_region(response, region),
-                Ok(response) => response.status == 503,
+                Ok(response) if response.status == 503 => {
+                    StoreError::of(response).code == "SlowDown"
+                }
+                Ok(response) => response.status == 429,
                 Err(error) => matches!(error, RemoteError::Broken { .. }),
             };
             match pauses.next().filter(|_| may_succeed_later) {
@@ -181,4 +244,39 @@ impl InspectedStore {
         let demanded = demanded.filter(|region| !region.is_empty() && region != used);
         demanded.is_some_and(|region| self.demanded_region.get_or_init(|| region) != used)
     }
+}
+
+fn http_client(
+    endpoint: &str,
+    roots: &Roots,
+    requests_max: usize,
+) -> Result<(HttpClient, Url), RemoteError> {
+    // The report prints the URL, so it must not contain a password.
+    let endpoint = url(endpoint).ok().filter(|url| url.password().is_none());
+    let endpoint = endpoint.ok_or_else(|| {
+        RemoteError::Unusable("the address of the store is not a valid URL".to_owned())
+    })?;
+
+    let client = HttpClient::new(ClientSettings {
+        tls: TlsOptions {
+            roots: roots.clone(),
+            client_certificate: None,
+        },
+        // An error about one object must not open the circuit breaker.
+        failure_of: |_| None,
+        requests_max,
+        attempt_timeout: REQUEST_TIMEOUT,
+        request_timeout: REQUEST_TIMEOUT,
+        ..ClientSettings::new("object store", vec![endpoint.clone()])
+    });
+    let client = client.map_err(|error| RemoteError::Unusable(error.to_string()))?;
+    Ok((client, endpoint))
+}
+
+/// Makes `path` unique, so that no proxy responds from its cache. Stores ignore the parameter
+/// `x-id`, which the SDKs of AWS also send.
+fn uncached(path: &str) -> String {
+    let Timestamp { seconds, nanos } = Timestamp::now();
+    let separator = if path.contains('?') { '&' } else { '?' };
+    format!("{path}{separator}x-id=kes-{seconds}-{nanos}")
 }

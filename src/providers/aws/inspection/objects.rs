@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use http::Method;
-use http::header::RANGE;
+use http::header::ETAG;
+use http::{HeaderName, Method};
 use keswick_http_client::{RemoteError, RemoteResponse, Request};
+use serde::{Deserialize, Serialize};
 
-use super::{InspectedStore, ObjectVersion, StoreError};
+use super::{Gap, InspectedStore, ObjectVersion, Obstacle, StoreError};
 use crate::aws::s3::{ENCRYPTION, ENCRYPTION_KEY, encode, header, key_name};
 
 /// Size of a response that is read. It suffices for an error.
@@ -19,17 +20,37 @@ const CONTENT_TIMEOUT: Duration = Duration::from_secs(10);
 const CUSTOMER_KEY_MESSAGES: [&str; 2] = ["form of Server Side Encryption", "Customer provided"];
 
 /// Codes with the status 400 that concern the request, and not the object.
-const REQUEST_ERRORS: [&str; 6] = [
+const REQUEST_ERRORS: [&str; 4] = [
     "AuthorizationHeaderMalformed",
-    "ExpiredToken",
-    "InvalidToken",
     "RequestTimeout",
     "XMinioInvalidObjectName",
     "XMinioInvalidResourceName",
 ];
 
+/// Header with the result of an object's replication.
+const REPLICATION_STATUS: HeaderName = HeaderName::from_static("x-amz-replication-status");
+
 /// What the read of one version of an object has shown.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ObjectReading {
+    /// Whether the object is encrypted and readable.
+    pub state: ObjectState,
+    /// Whether the store reports that it has failed to replicate the object.
+    pub has_failed_replication: bool,
+}
+
+impl From<ObjectState> for ObjectReading {
+    fn from(state: ObjectState) -> Self {
+        Self {
+            state,
+            has_failed_replication: false,
+        }
+    }
+}
+
+/// Whether an object is encrypted and readable.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ObjectState {
     /// The store has decrypted it, with this key if it names one.
     Encrypted(Option<String>),
@@ -41,64 +62,89 @@ pub enum ObjectState {
     Plain,
     /// The store fails to read it.
     Unreadable {
-        /// Name of its key, if the store names one.
+        /// Name of its key, if [`InspectedStore::key_of`] has found one.
         key: Option<String>,
         /// The store's error.
         cause: String,
     },
     /// Nothing is known, for this reason.
-    NotChecked(String),
+    NotChecked(Gap),
 }
 
 impl InspectedStore {
-    /// Reads the first byte of `version`, unless that is in a remote tier. Returns `None` if the
-    /// version was deleted in the meantime.
-    pub async fn object_state(&self, bucket: &str, version: &ObjectVersion) -> Option<ObjectState> {
-        let state = self.read_state(bucket, version).await;
-        state.unwrap_or_else(|error| Some(ObjectState::NotChecked(error.to_string())))
-    }
-
-    async fn read_state(
+    /// Reads the first byte of `version`. If that is in a remote tier and `reads_tiers` is false,
+    /// reads only the headers. Returns `None` if the version was deleted in the meantime.
+    pub async fn read_object(
         &self,
         bucket: &str,
         version: &ObjectVersion,
-    ) -> Result<Option<ObjectState>, RemoteError> {
-        let path = object_path(bucket, version)?;
-        if version.is_remote {
-            let response = self
-                .send(&Method::HEAD, Request::new(Method::HEAD, path))
-                .await?;
-            return match (response.status, encryption_of(&response, version)) {
-                (200, state @ (ObjectState::Plain | ObjectState::Empty)) => Ok(Some(state)),
-                (404, _) if !self.is_listed(bucket, version).await? => Ok(None),
-                _ => Err(RemoteError::Unusable(
-                    "not read from its remote tier".to_owned(),
-                )),
-            };
-        }
+        reads_tiers: bool,
+    ) -> Option<ObjectReading> {
+        let reading = match object_path(bucket, version) {
+            Err(gap) => Err(gap),
+            Ok(path) if version.is_remote && !reads_tiers => {
+                self.read_headers(bucket, version, path).await
+            }
+            Ok(path) => self.read_content(bucket, version, path).await,
+        };
+        reading.unwrap_or_else(|gap| Some(ObjectState::NotChecked(gap).into()))
+    }
 
-        let whole = Request::new(Method::GET, path.clone())
+    async fn read_headers(
+        &self,
+        bucket: &str,
+        version: &ObjectVersion,
+        path: String,
+    ) -> Result<Option<ObjectReading>, Gap> {
+        let response = self
+            .send(&Method::HEAD, Request::new(Method::HEAD, path))
+            .await?;
+        let gap = Gap::new(Obstacle::Tier, "not read from its remote tier");
+
+        match response.status {
+            200 => {
+                let mut reading = reading_of(&response, version)?;
+                if matches!(reading.state, ObjectState::Encrypted(_)) {
+                    reading.state = ObjectState::NotChecked(gap);
+                }
+                Ok(Some(reading))
+            }
+            404 if !self.is_listed(bucket, version).await? => Ok(None),
+            429 | 500.. => Err(StoreError::refusal(&response, "describe the object")),
+            _ => Err(gap),
+        }
+    }
+
+    async fn read_content(
+        &self,
+        bucket: &str,
+        version: &ObjectVersion,
+        path: String,
+    ) -> Result<Option<ObjectReading>, Gap> {
+        // A caching proxy would otherwise fetch the whole object, and keep it in plain text.
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let uncacheable = format!("{path}{separator}response-cache-control=no-store");
+        let request = Request::new(Method::GET, uncacheable)
             .response_bytes_max(RESPONSE_BYTES)
             .with_partial_read(CONTENT_TIMEOUT);
-        let first_byte = match version.is_empty {
-            true => whole.clone(),
-            false => whole.clone().header(RANGE, "bytes=0-0")?,
-        };
 
-        let mut result = self.send(&Method::GET, first_byte).await;
+        let range = (!version.is_empty).then_some("bytes=0-0");
+        let mut result = self
+            .send_with_range(&Method::GET, request.clone(), range)
+            .await;
         if fails_only_range(&result) {
-            result = self.send(&Method::GET, whole).await;
+            result = self.send(&Method::GET, request).await;
         }
 
         let response = result?;
         match response.status {
-            200 | 206 if response.body.is_empty() && !version.is_empty => Err(
-                RemoteError::Malformed("the store has sent no content".to_owned()),
-            ),
-            200 | 206 => Ok(Some(encryption_of(&response, version))),
+            200 | 206 if response.body.is_empty() && !version.is_empty => {
+                Err(Gap::malformed("has no content"))
+            }
+            200 | 206 => reading_of(&response, version).map(Some),
             _ => {
-                self.state_after_error(bucket, version, path, &response)
-                    .await
+                let state = self.state_after_error(bucket, version, &response);
+                Ok(state.await?.map(ObjectReading::from))
             }
         }
     }
@@ -107,40 +153,47 @@ impl InspectedStore {
         &self,
         bucket: &str,
         version: &ObjectVersion,
-        path: String,
         response: &RemoteResponse,
-    ) -> Result<Option<ObjectState>, RemoteError> {
+    ) -> Result<Option<ObjectState>, Gap> {
         let error = StoreError::of(response);
+        let mut gap = StoreError::refusal(response, "read the object");
         let needs_customer_key = CUSTOMER_KEY_MESSAGES
             .iter()
             .any(|text| error.message.contains(text));
-        let is_about_object = !error.code.is_empty() && !REQUEST_ERRORS.contains(&&*error.code);
+        let is_about_object = matches!(gap.obstacle, Obstacle::ServerError | Obstacle::Unexpected)
+            && !error.code.is_empty()
+            && !REQUEST_ERRORS.contains(&&*error.code);
 
         match response.status {
             _ if error.is_about_keys() => {}
             400 if needs_customer_key => return Ok(Some(ObjectState::CustomerKey)),
-            400 | 500 | 501 if is_about_object => {}
             404 | 405 if !self.is_listed(bucket, version).await? => return Ok(None),
-            _ => return Err(StoreError::refusal(response, "read the object")),
+            _ if version.is_remote && (is_about_object || error.code == "InvalidObjectState") => {
+                gap.obstacle = Obstacle::TierFailure;
+                return Err(gap);
+            }
+            400 | 500 | 501 if is_about_object => {}
+            _ => return Err(gap),
         }
 
-        // MinIO names the key in the response to HEAD, even if it can't use that key.
-        let head = self
-            .send(&Method::HEAD, Request::new(Method::HEAD, path))
-            .await;
         Ok(Some(ObjectState::Unreadable {
-            key: head
-                .ok()
-                .and_then(|head| header(&head, &ENCRYPTION_KEY).map(key_name)),
+            key: None,
             // A message may contain the object's name, which would make each cause different.
             cause: error.text().replace(&format!("/{}", version.name), "/..."),
         }))
     }
 
+    /// Returns the name of the key of `version`, or `None` if the store names none. MinIO names it
+    /// even if it can't use that key.
+    pub async fn key_of(&self, bucket: &str, version: &ObjectVersion) -> Option<String> {
+        let request = Request::new(Method::HEAD, object_path(bucket, version).ok()?);
+        let response = self.send(&Method::HEAD, request).await.ok()?;
+        header(&response, &ENCRYPTION_KEY).map(key_name)
+    }
+
     /// Returns whether the store still lists `version`, or may list it on a later page.
-    async fn is_listed(&self, bucket: &str, version: &ObjectVersion) -> Result<bool, RemoteError> {
-        let page = self.versions(bucket, &version.name, None, 1000).await;
-        let page = page.map_err(|failure| failure.error)?;
+    async fn is_listed(&self, bucket: &str, version: &ObjectVersion) -> Result<bool, Gap> {
+        let page = self.versions(bucket, &version.name, None, 1000).await?;
 
         let is_same = |other: &ObjectVersion| other.name == version.name && other.id == version.id;
         let has_more_versions = page.next.is_some()
@@ -152,7 +205,7 @@ impl InspectedStore {
     }
 }
 
-fn object_path(bucket: &str, version: &ObjectVersion) -> Result<String, RemoteError> {
+fn object_path(bucket: &str, version: &ObjectVersion) -> Result<String, Gap> {
     // The HTTP library resolves these segments, and would read another object.
     if version
         .name
@@ -160,7 +213,7 @@ fn object_path(bucket: &str, version: &ObjectVersion) -> Result<String, RemoteEr
         .any(|part| matches!(part, "." | ".."))
     {
         let problem = "a name with the segment '.' or '..' cannot be requested";
-        return Err(RemoteError::Unusable(problem.to_owned()));
+        return Err(Gap::new(Obstacle::Name, problem));
     }
 
     let path = Request::path_of([bucket].into_iter().chain(version.name.split('/')));
@@ -179,12 +232,18 @@ fn fails_only_range(result: &Result<RemoteResponse, RemoteError>) -> bool {
     }
 }
 
-/// Returns the state that the headers of a successful `response` show.
-fn encryption_of(response: &RemoteResponse, version: &ObjectVersion) -> ObjectState {
-    match header(response, &ENCRYPTION_KEY) {
+/// Returns what the headers of a successful `response` show.
+fn reading_of(response: &RemoteResponse, version: &ObjectVersion) -> Result<ObjectReading, Gap> {
+    let state = match header(response, &ENCRYPTION_KEY) {
         Some(id) => ObjectState::Encrypted(Some(key_name(id))),
         None if response.headers.contains_key(ENCRYPTION) => ObjectState::Encrypted(None),
         None if version.is_empty => ObjectState::Empty,
-        None => ObjectState::Plain,
-    }
+        None if response.headers.contains_key(ETAG) => ObjectState::Plain,
+        // The page of a proxy is no object in plain text.
+        None => return Err(Gap::malformed("is not an object")),
+    };
+    Ok(ObjectReading {
+        state,
+        has_failed_replication: header(response, &REPLICATION_STATUS) == Some("FAILED"),
+    })
 }

@@ -1,0 +1,203 @@
+//! The rules for buckets and their objects.
+
+use keswick_base::os::system;
+use keswick_diagnosis::Finding;
+use keswick_diagnosis::Severity::{Critical, Warning};
+use keswick_providers::aws::inspection::{BucketRule, Gap, KmsStatus, ObjectState, Obstacle};
+
+use super::checklist::{Outcome, advice};
+use super::counts::{BucketScan, ObjectGroup};
+use super::keys::STATIC_KEY;
+use super::report::{Coverage, StoreReport};
+
+const FIND_CAUSE: &str = "run 'kes diagnose', which shows the requests that the cluster refuses. \
+                          Bring back a lost key or version with 'kes cluster snapshot merge'; see \
+                          'Unreadable objects' in repair/stores.md";
+
+/// Judges whether each bucket has an encryption rule.
+pub(super) fn rules(report: &StoreReport) -> Outcome {
+    if let Some(gap) = &report.settings.bucket_gap {
+        return Outcome::not_checked("any bucket", gap);
+    }
+
+    let rules = report.settings.rules.iter().map(|(bucket, rule)| {
+        let outcome = match rule {
+            Ok(BucketRule::DefaultKey | BucketRule::Key(_)) => Outcome::passed(),
+            Ok(BucketRule::None) => without_rule(report, bucket),
+            Err(gap) => Outcome::not_checked("the encryption rule", gap),
+        };
+        in_bucket(bucket, outcome)
+    });
+    rules.collect()
+}
+
+fn without_rule(report: &StoreReport, bucket: &str) -> Outcome {
+    let message = "the bucket has no encryption rule, so it can get plain text";
+    let action = format!(
+        "if the bucket is replicated, its target first needs a key of this name, or the \
+         replication stops. Then run: mc encrypt set sse-kms {} {}",
+        system::SHELL.word(report.settings.default_key().unwrap_or("KEY")),
+        system::SHELL.word(&format!("{}/{bucket}", report.scope.alias))
+    );
+    Outcome::failed(Finding::new(
+        Warning,
+        "bucket_without_rule",
+        message,
+        action,
+    ))
+}
+
+/// Judges the objects of all buckets.
+pub(super) fn objects(report: &StoreReport) -> Outcome {
+    let buckets = report.buckets.iter().map(|bucket| {
+        let outcome = listing(report, bucket).and(groups(report, bucket));
+        in_bucket(&bucket.name, outcome)
+    });
+    let unknown = report
+        .settings
+        .bucket_gap
+        .as_ref()
+        .map(|_| Outcome::blocked());
+    buckets.chain(unknown).chain([coverage(report)]).collect()
+}
+
+/// Judges whether the work on `bucket` has reached its end.
+fn listing(report: &StoreReport, bucket: &BucketScan) -> Outcome {
+    let what = match bucket.count() {
+        0 => "the objects".to_owned(),
+        count => format!("the objects after the first {count}"),
+    };
+
+    match &bucket.gap {
+        Some(gap) if gap.obstacle == Obstacle::UnreadableObject => {
+            let message = format!("an unreadable object hides {what}: {}", gap.cause);
+            unreadable(report, None, message)
+        }
+        Some(gap) => Outcome::not_checked(&what, gap),
+        None if !bucket.has_ended => Outcome::blocked(),
+        // A mistyped prefix must not pass.
+        None if bucket.count() == 0 && !report.scope.prefix.is_empty() => {
+            let gap = Gap::new(Obstacle::NotFound, "none was found with this prefix");
+            Outcome::not_checked("any object", &gap)
+        }
+        None => Outcome::passed(),
+    }
+}
+
+/// Judges the objects of `bucket` that were read.
+fn groups(report: &StoreReport, bucket: &BucketScan) -> Outcome {
+    let total = counted(bucket.count(), "object");
+    let share = |group: &ObjectGroup| match report.coverage {
+        Coverage::Sample => format!("{} of a sample of {total}", group.count),
+        _ => format!("{} of {total}", group.count),
+    };
+
+    let states = bucket.groups.iter().map(|(state, group)| {
+        let outcome = match state {
+            ObjectState::Plain => {
+                let message = format!("plain text in {}", share(group));
+                let action = "copy them onto themselves, and delete plain old versions once you no \
+                              longer need them; see 'Encrypt old objects' in deploy/minio.md";
+                Outcome::failed(Finding::new(Critical, "plain_objects", message, action))
+            }
+            ObjectState::Unreadable { key, cause } => {
+                let message = format!("cannot read {}: {cause}", share(group));
+                unreadable(report, key.as_deref(), message)
+            }
+            ObjectState::NotChecked(gap) => Outcome::not_checked(&share(group), gap),
+            ObjectState::Encrypted(_) | ObjectState::CustomerKey | ObjectState::Empty => {
+                Outcome::passed()
+            }
+        };
+        with_examples(group, outcome)
+    });
+
+    let unreplicated = (bucket.unreplicated.count > 0).then(|| {
+        let message = format!("replication has failed for {}", share(&bucket.unreplicated));
+        let action = "check that the target runs, and has a key server with a key of the same \
+                      name; see 'Before you turn on encryption' in connect/object-stores.md";
+        let finding = Finding::new(Warning, "replication_failed", message, action);
+        with_examples(&bucket.unreplicated, Outcome::failed(finding))
+    });
+    states.chain(unreplicated).collect()
+}
+
+/// Returns the outcome for objects that need `key`, or else probably the default key.
+fn unreadable(report: &StoreReport, key: Option<&str>, message: String) -> Outcome {
+    let action = match report.settings.kms {
+        Ok(KmsStatus::NotConfigured) => {
+            Some("give MinIO its key server again, or its static key".to_owned())
+        }
+        _ if report.settings.is_kms_down() => {
+            Some("let MinIO reach its key server again, and repeat the command".to_owned())
+        }
+        _ => report.repair_of_objects(key.or(report.settings.default_key())),
+    };
+    let action = action.unwrap_or_else(|| format!("{FIND_CAUSE}. {STATIC_KEY}"));
+    Outcome::failed(Finding::new(
+        Critical,
+        "unreadable_objects",
+        message,
+        action,
+    ))
+    .about_key(key)
+}
+
+/// Names the store, and says which of its objects were read.
+fn coverage(report: &StoreReport) -> Outcome {
+    let objects = counted(report.buckets.iter().map(BucketScan::count).sum(), "object");
+    let buckets = counted(report.buckets.len() as u64, "bucket");
+    let found = format!("{objects} in {buckets} at {}", report.address);
+
+    let ended = report.buckets.iter().filter(|bucket| bucket.has_ended);
+    let rest = format!(
+        "the rest, after {objects} and {} of {buckets}",
+        ended.count()
+    );
+    let resume = if report.is_resumable {
+        "repeat the command to continue"
+    } else {
+        "repeat the command with '--resume FILE', so that a stopped scan can continue"
+    };
+    let stop = match &report.coverage {
+        Coverage::Sample | Coverage::All => Outcome::not_applicable(),
+        Coverage::Interrupted => Outcome::not_checked_because(&rest, "interrupted", resume),
+        Coverage::Abandoned(gap) => {
+            let action = format!("{}; {resume}", advice(gap.obstacle));
+            Outcome::not_checked_because(&rest, &gap.cause, action)
+        }
+    };
+
+    let outcome = match report.coverage {
+        Coverage::Sample => stop.with_note(
+            "store_coverage",
+            format!("checked only a sample: {found}"),
+            "add '--all-objects' to read every version of every object",
+        ),
+        _ => stop.with_note(
+            "store_coverage",
+            format!("found {found}, counting each version"),
+            "check that no bucket is missing: a store lists only what the credentials may see",
+        ),
+    };
+    match &report.continued_from {
+        Some(time) => outcome.with_note(
+            "store_scan_continued",
+            format!("continued a scan that began at {time}, with its counts and findings"),
+            "scan again if you have restored, repaired or retired anything since then",
+        ),
+        None => outcome,
+    }
+}
+
+fn in_bucket(name: &str, outcome: Outcome) -> Outcome {
+    outcome.about(|finding| finding.bucket = Some(name.to_owned()))
+}
+
+fn with_examples(group: &ObjectGroup, outcome: Outcome) -> Outcome {
+    outcome.about(|finding| finding.objects.clone_from(&group.examples))
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,152 @@
+//! Counts the objects of a bucket by their state. The memory doesn't depend on their number.
+
+use std::collections::BTreeMap;
+
+use keswick_diagnosis::AffectedObject;
+use keswick_providers::aws::inspection::{Gap, ObjectReading, ObjectState, PageMarker};
+use serde::{Deserialize, Serialize};
+
+/// Number of objects that are named for each problem.
+const EXAMPLES_MAX: usize = 3;
+
+/// Number of different states in a bucket from which further keys and causes are counted together.
+const STATES_MAX: usize = 100;
+
+/// Stands for the keys and causes beyond [`STATES_MAX`]. No key has such a name.
+const OTHERS: &str = "(others)";
+
+/// One version of an object that needs the user's attention.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Problem {
+    pub(super) name: String,
+    pub(super) version: Option<String>,
+    pub(super) reading: ObjectReading,
+}
+
+/// The objects of one bucket that have the same state.
+#[derive(Default)]
+pub(super) struct ObjectGroup {
+    pub(super) count: u64,
+    pub(super) examples: Vec<AffectedObject>,
+}
+
+/// What is known about the objects of one bucket.
+#[derive(Default)]
+pub(super) struct BucketScan {
+    pub(super) name: String,
+    pub(super) groups: BTreeMap<ObjectState, ObjectGroup>,
+    /// The objects that the store has failed to replicate. They are also in `groups`.
+    pub(super) unreplicated: ObjectGroup,
+    /// The place at which an earlier run has left the listing.
+    pub(super) start: Option<PageMarker>,
+    /// Why the work on this bucket has ended early, if it has.
+    pub(super) gap: Option<Gap>,
+    /// Whether the work on this bucket has ended.
+    pub(super) has_ended: bool,
+}
+
+/// A state in the form of the JSON output.
+#[derive(Serialize)]
+pub(super) struct StateFields<'a> {
+    state: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<&'a str>,
+}
+
+impl<'a> From<&'a ObjectState> for StateFields<'a> {
+    fn from(state: &'a ObjectState) -> Self {
+        let (state, key, cause) = match state {
+            ObjectState::Encrypted(key) => ("encrypted", key.as_deref(), None),
+            ObjectState::CustomerKey => ("customer_key", None, None),
+            ObjectState::Empty => ("empty", None, None),
+            ObjectState::Plain => ("plain", None, None),
+            ObjectState::Unreadable { key, cause } => {
+                ("unreadable", key.as_deref(), Some(&**cause))
+            }
+            ObjectState::NotChecked(gap) => ("not_checked", None, Some(&*gap.cause)),
+        };
+        Self { state, key, cause }
+    }
+}
+
+impl ObjectGroup {
+    fn add(&mut self, problem: &Problem) {
+        self.count += 1;
+        if self.examples.len() < EXAMPLES_MAX {
+            self.examples.push(AffectedObject {
+                name: problem.name.clone(),
+                version: problem.version.clone(),
+            });
+        }
+    }
+}
+
+impl BucketScan {
+    /// Counts `count` objects that have `state`, and no problem.
+    pub(super) fn add_sound(&mut self, state: &ObjectState, count: u64) {
+        self.group(state).count += count;
+    }
+
+    pub(super) fn add_problem(&mut self, problem: &Problem) {
+        self.group(&problem.reading.state).add(problem);
+        if problem.reading.has_failed_replication {
+            self.unreplicated.add(problem);
+        }
+    }
+
+    fn group(&mut self, state: &ObjectState) -> &mut ObjectGroup {
+        let others = || OTHERS.to_owned();
+        let state = match state {
+            _ if self.groups.len() < STATES_MAX || self.groups.contains_key(state) => state.clone(),
+            ObjectState::Encrypted(_) => ObjectState::Encrypted(Some(others())),
+            ObjectState::Unreadable { .. } => ObjectState::Unreadable {
+                key: None,
+                cause: others(),
+            },
+            ObjectState::NotChecked(gap) => ObjectState::NotChecked(Gap::new(gap.obstacle, OTHERS)),
+            ObjectState::CustomerKey | ObjectState::Empty | ObjectState::Plain => state.clone(),
+        };
+        self.groups.entry(state).or_default()
+    }
+
+    /// Returns the number of objects that were counted.
+    pub(super) fn count(&self) -> u64 {
+        self.groups.values().map(|group| group.count).sum()
+    }
+
+    /// Returns whether no object was left out.
+    pub(super) fn is_complete(&self) -> bool {
+        self.has_ended && self.gap.is_none()
+    }
+}
+
+pub(super) fn is_problem(reading: &ObjectReading) -> bool {
+    match reading.state {
+        ObjectState::Plain | ObjectState::Unreadable { .. } | ObjectState::NotChecked(_) => true,
+        ObjectState::Encrypted(_) | ObjectState::CustomerKey | ObjectState::Empty => {
+            reading.has_failed_replication
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_with_a_key_for_each_object_takes_bounded_memory() {
+        let mut bucket = BucketScan::default();
+        for number in 0..1000 {
+            bucket.add_sound(&ObjectState::Encrypted(Some(number.to_string())), 1);
+        }
+        bucket.add_sound(&ObjectState::Empty, 1);
+
+        assert_eq!(
+            (bucket.count(), bucket.groups.len()),
+            (1001, STATES_MAX + 2)
+        );
+        assert_eq!(bucket.groups[&ObjectState::Empty].count, 1);
+    }
+}

@@ -1,0 +1,105 @@
+//! Reads the log of each server of a MinIO, and finds the servers whose log proves nothing.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use keswick_providers::aws::inspection::{Gap, InspectedStore, LOG_ENTRIES_MAX, LogView, Obstacle};
+use tokio::time::timeout;
+
+/// Number of logs that are read at a time. Reads that overlap make MinIO log more only once.
+const PARALLEL_LOGS: usize = 32;
+
+/// Timeout for the log of one server of a distributed MinIO, whose address may not be reachable.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What the logs of all servers have shown.
+#[derive(Default)]
+pub(super) struct Logs {
+    /// The message with which a server has logged a start without its configuration or users.
+    pub(super) start_failure: Option<&'static str>,
+    /// Why the log is unreadable at the store's address, or why the servers are unknown.
+    pub(super) gap: Option<Gap>,
+    /// URLs of the servers that have logged too much to show their start.
+    pub(super) full_servers: Vec<String>,
+    /// URLs of the servers that have not sent their log, each with the reason.
+    pub(super) unread_servers: Vec<(String, Gap)>,
+}
+
+/// Reads the log at the store's address, and that of each server of a distributed store.
+pub(super) async fn read(store: &InspectedStore) -> Logs {
+    let servers = store.servers().await;
+    let is_single = matches!(servers.as_deref(), Ok([only]) if only == store.url());
+    let others = servers.iter().flatten().filter(|_| !is_single);
+    let others = stream::iter(others)
+        .map(|url| async move { (url.clone(), read_server(store, url).await) })
+        .buffered(PARALLEL_LOGS);
+    let (own, others) = tokio::join!(store.log(), others.collect::<Vec<_>>());
+
+    let mut logs = Logs {
+        gap: servers.err(),
+        ..Logs::default()
+    };
+    let mut views = Vec::new();
+    match own {
+        Ok(view) if is_single => views.push((store.url().to_owned(), view)),
+        Ok(view) => logs.start_failure = view.start_failure,
+        Err(gap) => logs.gap = Some(gap),
+    }
+    for (url, view) in others {
+        match view {
+            Ok(view) => views.push((url, view)),
+            Err(gap) => logs.unread_servers.push((url, gap)),
+        }
+    }
+
+    let start_failure = views.iter().find_map(|(_, view)| view.start_failure);
+    logs.start_failure = logs.start_failure.or(start_failure);
+    logs.full_servers = full_servers(&views);
+    logs
+}
+
+async fn read_server(store: &InspectedStore, url: &str) -> Result<LogView, Gap> {
+    let server = store.at_server(url)?;
+    let log = timeout(SERVER_TIMEOUT, server.log()).await;
+    log.map_err(|_| Gap::new(Obstacle::Unreachable, "timed out"))?
+}
+
+/// Returns the servers whose log is full. Such a server has sent as many entries as it was asked
+/// for, and no other server has them.
+fn full_servers(views: &[(String, LogView)]) -> Vec<String> {
+    let mut seen = HashSet::new();
+    let mut shared = HashSet::new();
+    for (_, view) in views {
+        let distinct: HashSet<u64> = view.entries.iter().copied().collect();
+        shared.extend(distinct.into_iter().filter(|entry| !seen.insert(*entry)));
+    }
+
+    let is_full = |view: &LogView| {
+        let own = view.entries.iter().filter(|entry| !shared.contains(*entry));
+        own.count() >= LOG_ENTRIES_MAX
+    };
+    let full = views.iter().filter(|(_, view)| is_full(view));
+    full.map(|(url, _)| url.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_server_with_a_full_log_of_its_own_is_named() {
+        let view = |url: &str, entries| {
+            let view = LogView {
+                entries: (0..entries).collect(),
+                start_failure: None,
+            };
+            (url.to_owned(), view)
+        };
+
+        assert!(full_servers(&[view("a", 999)]).is_empty());
+        assert_eq!(full_servers(&[view("a", 1000)]), ["a"]);
+        assert!(full_servers(&[view("a", 1800), view("b", 1800)]).is_empty());
+        assert_eq!(full_servers(&[view("a", 900), view("b", 1900)]), ["b"]);
+    }
+}

@@ -1,0 +1,226 @@
+//! Tells an outage of the store from the fault of one object, and waits for the outage to end.
+//!
+//! The errors of objects can't show that: MinIO reports a stopped sidecar like a disabled key. So
+//! after a failure, [`Outages`] repeats requests that have worked before.
+
+use std::cell::{Cell, RefCell};
+use std::io::{self, IsTerminal as _};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use keswick_providers::aws::inspection::{
+    Gap, InspectedStore, ObjectState, ObjectVersion, Obstacle,
+};
+use tokio::time::{Instant, sleep};
+
+use super::settings::{StoreSettings, is_offline};
+use crate::terminal::output::{print_note, print_stderr};
+use crate::terminal::progress::ERASE_LINE;
+
+/// How long a scan of all objects waits for one outage to end.
+const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// Pause between two probes during an outage.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Duration from which an overload is reported. A busy store causes many short pauses.
+const SILENT_OVERLOAD: Duration = Duration::from_secs(10);
+
+/// Number of probes that must succeed at the same time. A load balancer sends them to different
+/// servers, of which only one may have lost its sidecar.
+pub(super) const PARALLEL_PROBES: usize = 8;
+
+/// How a probe learns whether the store reaches its key server.
+enum KeyProbe {
+    /// MinIO tries this key, which has worked before.
+    Key(String),
+    /// MinIO reports the status of its key server.
+    Status,
+    /// Only the read of an encrypted object shows it.
+    Object,
+}
+
+/// Measures the current outage, and ends the wait after its limit.
+struct OutageTimer {
+    limit: Duration,
+    /// Start of the first pause since the last progress.
+    since: Cell<Option<Instant>>,
+    is_reported: Cell<bool>,
+}
+
+/// Probes the store after failures, and waits while it is unavailable.
+pub(super) struct Outages<'a> {
+    store: &'a InspectedStore,
+    key_probe: KeyProbe,
+    /// Bucket and version of the latest encrypted object that the store has read.
+    readable: RefCell<Option<(String, ObjectVersion)>>,
+    timer: OutageTimer,
+}
+
+impl<'a> Outages<'a> {
+    /// Prepares the probes. Nothing waits unless `may_wait`, or for a key server that is down from
+    /// the start.
+    pub(super) fn new(store: &'a InspectedStore, settings: &StoreSettings, may_wait: bool) -> Self {
+        let key_probe = match settings.working_key() {
+            Some(name) => KeyProbe::Key(name.to_owned()),
+            None if settings.key_server().is_some() || settings.is_kms_down() => KeyProbe::Status,
+            None => KeyProbe::Object,
+        };
+        let waits = may_wait && !settings.is_kms_down();
+
+        Self {
+            store,
+            key_probe,
+            readable: RefCell::new(None),
+            timer: OutageTimer::new(if waits { OUTAGE_MAX } else { Duration::ZERO }),
+        }
+    }
+
+    /// Records that a request has ended for good, so that a later outage has its own limit.
+    pub(super) fn record_progress(&self) {
+        self.timer.reset();
+    }
+
+    /// Records an encrypted object that the store has read, for later probes.
+    pub(super) fn record_readable(&self, bucket: &str, version: &ObjectVersion) {
+        if !version.is_remote && !version.is_empty {
+            self.readable
+                .replace(Some((bucket.to_owned(), version.clone())));
+        }
+    }
+
+    /// Waits until the store works, after requests for `bucket` have failed. `rejection` is the
+    /// cause of a request that was not even tried. Returns whether there was an outage, or its
+    /// cause if it has lasted too long.
+    pub(super) async fn wait(&self, bucket: &str, rejection: Option<&Gap>) -> Result<bool, Gap> {
+        if let Some(gap) = rejection {
+            self.timer.pause(gap).await?;
+        }
+
+        let mut was_outage = false;
+        while let Err(gap) = self.probe_servers(bucket).await {
+            // A few objects that time out also open the circuit breaker.
+            was_outage |= gap.obstacle != Obstacle::NotSent;
+            self.timer.pause(&gap).await?;
+        }
+        Ok(was_outage)
+    }
+
+    async fn probe_servers(&self, bucket: &str) -> Result<(), Gap> {
+        // Send the first probe alone, because an open circuit breaker lets only one request pass.
+        self.probe(bucket).await?;
+        try_join_all((0..PARALLEL_PROBES).map(|_| self.probe(bucket))).await?;
+        Ok(())
+    }
+
+    async fn probe(&self, bucket: &str) -> Result<(), Gap> {
+        self.probe_objects(bucket).await?;
+
+        match &self.key_probe {
+            KeyProbe::Key(name) => match self.store.key_problem(name).await? {
+                Some(problem) => Err(Gap::new(Obstacle::KeyServer, problem)),
+                None => Ok(()),
+            },
+            KeyProbe::Status if is_offline(&Ok(self.store.kms_status().await?)) => {
+                let cause = "MinIO cannot reach its key server";
+                Err(Gap::new(Obstacle::KeyServer, cause))
+            }
+            KeyProbe::Status | KeyProbe::Object => Ok(()),
+        }
+    }
+
+    /// Reads an object that was readable before. Without one, asks whether `bucket` responds.
+    async fn probe_objects(&self, bucket: &str) -> Result<(), Gap> {
+        let readable = self.readable.borrow().clone();
+        let Some((bucket, version)) = readable else {
+            return self.probe_bucket(bucket).await;
+        };
+
+        let reading = self.store.read_object(&bucket, &version, false).await;
+        match reading.map(|reading| reading.state) {
+            Some(ObjectState::NotChecked(gap)) if gap.obstacle != Obstacle::NotFound => Err(gap),
+            Some(ObjectState::Unreadable { cause, .. })
+                if matches!(self.key_probe, KeyProbe::Object) =>
+            {
+                Err(Gap::new(Obstacle::KeyServer, cause))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn probe_bucket(&self, bucket: &str) -> Result<(), Gap> {
+        // A store may always fail this request, so it takes a failed listing too.
+        match self.store.rule(bucket).await {
+            Err(gap) if gap.is_temporary() => {}
+            _ => return Ok(()),
+        }
+        match self.store.versions(bucket, "", None, 1).await {
+            Err(gap) if gap.is_temporary() => Err(gap),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns whether the store has not even tried the request that has ended with `gap`.
+pub(super) fn is_rejection(gap: &Gap) -> bool {
+    matches!(gap.obstacle, Obstacle::Overload | Obstacle::NotSent)
+}
+
+impl OutageTimer {
+    fn new(limit: Duration) -> Self {
+        Self {
+            limit,
+            since: Cell::new(None),
+            is_reported: Cell::new(false),
+        }
+    }
+
+    fn reset(&self) {
+        self.since.set(None);
+        self.is_reported.set(false);
+    }
+
+    /// Pauses because of `gap`. Returns that cause instead if the outage has reached its limit.
+    async fn pause(&self, gap: &Gap) -> Result<(), Gap> {
+        let since = self.since.get().unwrap_or_else(Instant::now);
+        self.since.set(Some(since));
+        if since.elapsed() + PAUSE > self.limit {
+            return Err(gap.clone());
+        }
+
+        let is_notable = gap.obstacle != Obstacle::Overload || since.elapsed() >= SILENT_OVERLOAD;
+        if is_notable && !self.is_reported.replace(true) {
+            if io::stderr().is_terminal() {
+                print_stderr(ERASE_LINE);
+            }
+            let minutes = self.limit.as_secs() / 60;
+            print_note(&format!(
+                "waiting up to {minutes} minutes for the store: {}",
+                gap.cause
+            ));
+        }
+
+        sleep(PAUSE).await;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_outage_is_awaited_up_to_the_limit() {
+        let gap = Gap::new(Obstacle::Unreachable, "down");
+        for limit in [Duration::ZERO, OUTAGE_MAX] {
+            let timer = OutageTimer::new(limit);
+            for _outage in 0..2 {
+                let began = Instant::now();
+                while timer.pause(&gap).await.is_ok() {}
+
+                assert_eq!(began.elapsed(), limit);
+                timer.reset();
+            }
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Everything that the check has learned about a store.
+
+use std::collections::BTreeMap;
+
+use keswick_providers::aws::inspection::Gap;
+
+use super::counts::BucketScan;
+use super::keys::ClusterKey;
+use super::settings::StoreSettings;
+use super::target::Scope;
+
+/// How many of the objects were read.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Coverage {
+    Sample,
+    All,
+    /// The user has stopped the command.
+    Interrupted,
+    /// The scan has stopped because of this outage.
+    Abandoned(Gap),
+}
+
+/// Everything that is known about a store.
+pub(super) struct StoreReport {
+    /// URL of the store.
+    pub(super) address: String,
+    /// Whether the store's certificate was accepted without verification.
+    pub(super) is_unverified: bool,
+    pub(super) scope: Scope,
+    pub(super) settings: StoreSettings,
+    pub(super) buckets: Vec<BucketScan>,
+    pub(super) coverage: Coverage,
+    /// Whether the scan keeps its progress in the file of `--resume`.
+    pub(super) is_resumable: bool,
+    /// When the first run of a continued scan began.
+    pub(super) continued_from: Option<String>,
+    /// The keys of the settings and of unreadable objects, by name.
+    pub(super) cluster_keys: BTreeMap<String, ClusterKey>,
+    /// Whether the server can protect keys against removal.
+    pub(super) can_protect_keys: bool,
+}
+
+impl StoreReport {
+    /// Returns whether a later run may read objects that this scan has not reached.
+    pub(super) fn is_unfinished(&self) -> bool {
+        let gaps = self.buckets.iter().map(|bucket| &bucket.gap);
+        // Without the list of buckets, the earlier progress was not even used.
+        self.coverage != Coverage::All
+            || self.settings.bucket_gap.is_some()
+            || gaps.flatten().any(Gap::is_temporary)
+    }
+
+    /// Returns the steps that make old objects of `key` readable, or `None` if the key is unknown
+    /// or the cluster shows no reason why they aren't.
+    pub(super) fn repair_of_objects(&self, key: Option<&str>) -> Option<String> {
+        self.cluster_keys.get(key?)?.repair_of_objects(key?)
+    }
+}

@@ -1,0 +1,119 @@
+//! Reads the settings of a store: its key server, the rules of its buckets, its keys and its log.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt as _, stream};
+use keswick_providers::aws::inspection::{BucketRule, Gap, InspectedStore, KeyServer, KmsStatus};
+
+use super::log::{self, Logs};
+use super::target::Scope;
+use crate::diagnose::args::DiagnoseArgs;
+
+/// The settings of a store.
+pub(super) struct StoreSettings {
+    pub(super) kms: Result<KmsStatus, Gap>,
+    /// MinIO's logs, or `None` if the user skips them or no key server is known.
+    pub(super) logs: Option<Logs>,
+    /// Why the buckets are unknown, if they are.
+    pub(super) bucket_gap: Option<Gap>,
+    pub(super) rules: BTreeMap<String, Result<BucketRule, Gap>>,
+    /// For MinIO's default key and the keys of its rules, why it can't use them.
+    pub(super) key_problems: BTreeMap<String, Result<Option<String>, Gap>>,
+}
+
+impl StoreSettings {
+    /// Reads the rules of the buckets in `scope`. Also reads the log of a MinIO with a key server,
+    /// and lets it try its keys.
+    pub(super) async fn read(
+        store: &InspectedStore,
+        scope: &Scope,
+        kms: Result<KmsStatus, Gap>,
+        args: &DiagnoseArgs,
+    ) -> Self {
+        let parallel = usize::from(args.parallel);
+        let buckets = match &scope.bucket {
+            Some(name) => Ok(vec![name.clone()]),
+            None => store.buckets().await,
+        };
+        let rules = stream::iter(buckets.iter().flatten())
+            .map(|name| async move { (name.clone(), store.rule(name).await) });
+
+        let has_kms = matches!(kms, Ok(KmsStatus::Configured(_)));
+        let logs = async {
+            if has_kms && !args.skip_log {
+                Some(log::read(store).await)
+            } else {
+                None
+            }
+        };
+        let (rules, logs) = tokio::join!(rules.buffer_unordered(parallel).collect(), logs);
+
+        let mut settings = Self {
+            kms,
+            logs,
+            bucket_gap: buckets.err(),
+            rules,
+            key_problems: BTreeMap::new(),
+        };
+        if has_kms {
+            let problems = stream::iter(settings.keys().into_keys())
+                .map(|name| async move { (name.to_owned(), store.key_problem(name).await) });
+            settings.key_problems = problems.buffer_unordered(parallel).collect().await;
+        }
+        settings
+    }
+
+    /// Returns MinIO's key server, or `None` if the store has not described one.
+    pub(super) fn key_server(&self) -> Option<&KeyServer> {
+        match &self.kms {
+            Ok(KmsStatus::Configured(server)) => Some(server),
+            _ => None,
+        }
+    }
+
+    pub(super) fn default_key(&self) -> Option<&str> {
+        self.key_server().map(|server| &*server.default_key)
+    }
+
+    /// Returns a key that MinIO has used successfully, preferably its default key.
+    pub(super) fn working_key(&self) -> Option<&str> {
+        let others = self.key_problems.keys().map(String::as_str);
+        let mut keys = self.default_key().into_iter().chain(others);
+        keys.find(|name| matches!(self.key_problems.get(*name), Some(Ok(None))))
+    }
+
+    /// Returns whether MinIO reaches no key server, so that its errors say nothing about its keys.
+    pub(super) fn is_kms_down(&self) -> bool {
+        is_offline(&self.kms) && self.working_key().is_none()
+    }
+
+    /// Returns whether the store may use keys that [`Self::keys`] lacks.
+    pub(super) fn may_have_unknown_keys(&self) -> bool {
+        matches!(self.kms, Err(_) | Ok(KmsStatus::Failing(_)))
+            || self.bucket_gap.is_some()
+            || self.rules.values().any(Result::is_err)
+    }
+
+    /// Returns the default key and the keys of the rules, each with a description of its purpose.
+    pub(super) fn keys(&self) -> BTreeMap<&str, String> {
+        let of_rules = self.rules.iter().filter_map(|(bucket, rule)| match rule {
+            Ok(BucketRule::Key(name)) => Some((&**name, format!("the key of the bucket {bucket}"))),
+            _ => None,
+        });
+        let default = self
+            .default_key()
+            .map(|name| (name, "the default key".to_owned()));
+        of_rules.chain(default).collect()
+    }
+}
+
+/// Returns whether MinIO reports that it gets the status of its key server at no address.
+pub(super) fn is_offline(kms: &Result<KmsStatus, Gap>) -> bool {
+    match kms {
+        Ok(KmsStatus::Configured(KeyServer { endpoints, .. })) => {
+            !endpoints.is_empty() && !endpoints.values().any(|is_online| *is_online)
+        }
+        Ok(KmsStatus::Failing(_)) => true,
+        Ok(KmsStatus::OtherStore | KmsStatus::NotConfigured) | Err(_) => false,
+    }
+}

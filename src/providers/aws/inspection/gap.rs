@@ -1,0 +1,99 @@
+//! Describes why a request has shown nothing about the store.
+
+use keswick_http_client::RemoteError;
+use serde::{Deserialize, Serialize};
+
+use crate::aws::s3::malformed;
+
+/// The reason why something could not be checked.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Gap {
+    /// Class of the cause, which decides about the advice and about retries.
+    pub obstacle: Obstacle,
+    /// Description of the cause. It may contain text from the store.
+    pub cause: String,
+}
+
+/// A class of causes that have the same remedy.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Obstacle {
+    /// The store has not responded.
+    Unreachable,
+    /// The request was not sent, because the store has not responded to the previous ones.
+    NotSent,
+    /// The TLS handshake has failed, usually because of the store's certificate.
+    Tls,
+    /// The store asks for fewer requests.
+    Overload,
+    /// The store or a proxy has responded with a status from 500 on.
+    ServerError,
+    /// The store can't use its key server.
+    KeyServer,
+    /// The store can't decrypt an object that the request needs. A listing doesn't name it.
+    UnreadableObject,
+    /// The user lacks a right.
+    Denied,
+    /// The access key or the session token is unknown or has expired.
+    Credentials,
+    /// The secret key is wrong, or a proxy has changed the request.
+    Signature,
+    /// The clocks of this machine and of the store differ.
+    Clock,
+    /// The request has not reached MinIO's API, but its console or another path.
+    Console,
+    /// The bucket doesn't exist, or has no object with the prefix.
+    NotFound,
+    /// The object is in a remote tier, which the user has not allowed to read.
+    Tier,
+    /// The store can't read the object from its remote tier.
+    TierFailure,
+    /// The start of the bucket has no object from which a sample can be taken.
+    NoSample,
+    /// The name of the object can't be requested.
+    Name,
+    /// The response is not that of an object store, or is incomplete.
+    Unexpected,
+}
+
+impl Gap {
+    /// Creates a gap with the description `cause`.
+    pub fn new(obstacle: Obstacle, cause: impl Into<String>) -> Self {
+        Self {
+            obstacle,
+            cause: cause.into(),
+        }
+    }
+
+    /// Describes a response of the store that has this `problem`.
+    pub(super) fn malformed(problem: &str) -> Self {
+        malformed(problem).into()
+    }
+
+    /// Returns whether the cause may end without the user's help.
+    pub fn is_temporary(&self) -> bool {
+        matches!(
+            self.obstacle,
+            Obstacle::Unreachable
+                | Obstacle::NotSent
+                | Obstacle::Overload
+                | Obstacle::ServerError
+                | Obstacle::KeyServer
+        )
+    }
+}
+
+impl From<RemoteError> for Gap {
+    fn from(error: RemoteError) -> Self {
+        let obstacle = match &error {
+            RemoteError::CircuitOpen { cause, .. } => {
+                return Self::new(Obstacle::NotSent, &cause.text);
+            }
+            RemoteError::Overloaded => Obstacle::NotSent,
+            error if error.is_tls_mismatch() => Obstacle::Tls,
+            error if error.is_transport_error() => Obstacle::Unreachable,
+            _ => Obstacle::Unexpected,
+        };
+        Self::new(obstacle, error.to_string())
+    }
+}

@@ -1,0 +1,153 @@
+//! Reads the log of MinIO, and finds the servers that have one.
+//!
+//! A server responds with its own latest entries, and with all entries of each other server. The
+//! entries name no server, and a server with more than [`LOG_ENTRIES_MAX`] of them sends none to
+//! the others. Only a request to each server therefore shows that no log is missing.
+
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::time::Duration;
+
+use http::{HeaderName, Method};
+use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
+use keswick_http_client::Request;
+use serde::Deserialize;
+
+use super::{Gap, InspectedStore, StoreError};
+use crate::aws::s3::header;
+
+/// Number of its own entries that a server is asked for. MinIO blocks if it has to send more.
+pub const LOG_ENTRIES_MAX: usize = 1000;
+
+/// How long the log is read. MinIO sends its stored entries at once, and then a blank twice a
+/// second.
+const LOG_READ_TIME: Duration = Duration::from_secs(2);
+
+/// Maximum size of the log that is read.
+const LOG_BYTES_MAX: usize = 16 << 20;
+
+/// Starts of the messages that MinIO logs if it can't decrypt its configuration, or its users.
+const START_FAILURES: [&str; 2] = ["Unable to initialize config", "Unable to initialize IAM"];
+
+/// Header of MinIO's health check with the number of drives that a write needs.
+const WRITE_QUORUM: HeaderName = HeaderName::from_static("x-minio-write-quorum");
+
+/// The log as one server has sent it.
+#[derive(Debug)]
+pub struct LogView {
+    /// A hash of each entry.
+    pub entries: Vec<u64>,
+    /// The message with which a server has logged a start without its configuration or its users.
+    pub start_failure: Option<&'static str>,
+}
+
+#[derive(Deserialize)]
+struct InfoResponse {
+    servers: Vec<ServerInfo>,
+}
+
+#[derive(Deserialize)]
+struct ServerInfo {
+    endpoint: String,
+    #[serde(default)]
+    state: String,
+    #[serde(default)]
+    scheme: String,
+}
+
+impl InspectedStore {
+    /// Returns the URLs of the running servers of a distributed MinIO, or the store's own URL if it
+    /// has a single server.
+    ///
+    /// # Errors
+    ///
+    /// [`Gap`] if MinIO doesn't list its servers.
+    pub async fn servers(&self) -> Result<Vec<String>, Gap> {
+        // The health check needs no right. Ignore its error: the list of servers then decides.
+        let health = self.get("/minio/health/cluster".to_owned()).await;
+        if health.is_ok_and(|health| header(&health, &WRITE_QUORUM) == Some("1")) {
+            return Ok(vec![self.url().to_owned()]);
+        }
+
+        let request = Request::new(Method::GET, "/minio/admin/v3/info?metrics=false")
+            .response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let response = self.send(&Method::GET, request).await?;
+        if response.status != 200 {
+            return Err(StoreError::refusal(&response, "list the servers"));
+        }
+
+        let servers = response.json::<InfoResponse>()?.servers;
+        if servers.len() == 1 {
+            return Ok(vec![self.url().to_owned()]);
+        }
+
+        let running = servers.iter().filter(|server| server.state != "offline");
+        let urls: Vec<_> = running.map(|server| self.url_of(server)).collect();
+        if urls.is_empty() {
+            return Err(Gap::malformed("names no running server"));
+        }
+        Ok(urls)
+    }
+
+    fn url_of(&self, server: &ServerInfo) -> String {
+        // A proxy may end TLS for the servers. A signature reveals no secret, but a token is one.
+        let scheme = match &*server.scheme {
+            "https" => "https",
+            "http" if !self.has_session_token => "http",
+            _ => self.endpoint.scheme(),
+        };
+        format!("{scheme}://{}", server.endpoint)
+    }
+
+    /// Reads the log. After each such request, MinIO logs every error once more until it restarts.
+    ///
+    /// # Errors
+    ///
+    /// [`Gap`] if the log can't be read to its end.
+    pub async fn log(&self) -> Result<LogView, Gap> {
+        let path = format!("/minio/admin/v3/log?limit={LOG_ENTRIES_MAX}&logType=ALL&node=");
+        let request = Request::new(Method::GET, path)
+            .response_bytes_max(LOG_BYTES_MAX)
+            .with_partial_read(LOG_READ_TIME);
+
+        let response = self.send(&Method::GET, request).await?;
+        if response.status != 200 {
+            return Err(StoreError::refusal(&response, "read the log"));
+        }
+
+        log_view(&String::from_utf8_lossy(&response.body))
+            .ok_or_else(|| Gap::malformed("is not a complete log"))
+    }
+}
+
+/// Parses a log. Returns `None` if `text` is something else, or lacks entries that could matter.
+fn log_view(text: &str) -> Option<LogView> {
+    let is_logged = |start: &&str| text.contains(&format!("\"message\":\"{start}"));
+    let start_failure = START_FAILURES.into_iter().find(is_logged);
+
+    // MinIO sends a blank whenever it has no entry to send. The last line may be cut off.
+    let has_caught_up = text.lines().any(|line| line.starts_with(' '));
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    let is_log = lines.clone().all(|line| line.starts_with('{'));
+
+    let hasher = BuildHasherDefault::<DefaultHasher>::default();
+    (is_log && (has_caught_up || start_failure.is_some())).then(|| LogView {
+        entries: lines.map(|line| hasher.hash_one(line)).collect(),
+        start_failure,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_counts_only_if_minio_has_reached_its_end() {
+        let entries = |text| log_view(text).map(|view| view.entries.len());
+
+        assert_eq!(entries("   "), Some(0));
+        assert_eq!(entries("{}\n{}\n  {\"cut"), Some(3));
+        for incomplete in ["", "{}\n{}\n", "{}\n{\"cut", "<html>\n <body>"] {
+            assert_eq!(entries(incomplete), None, "{incomplete}");
+        }
+    }
+}
