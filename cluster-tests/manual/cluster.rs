@@ -166,6 +166,7 @@ fn everyday_operation(operator: &mut Operator<'_>) {
     operator.reader.assert_works("kes key create my-key");
     operator.follow("use/keys.md", "kes key rotate my-key");
     operator.follow("use/keys.md", "kes key info my-key");
+    operator.follow("use/keys.md", "kes key version rm my-key");
     operator.follow("use/keys.md", "kes key disable my-key");
     let manual = operator.reader.manual;
     let one_of_these = manual.block("use/keys.md", "kes key restore --add my-key");
