@@ -1,4 +1,5 @@
-//! Counts the cluster's keys that are in this node's latest scheduled or downloaded snapshot file.
+//! Counts the cluster's keys that are in this node's latest scheduled or downloaded snapshot file,
+//! and notices changes of access that the scheduled file lacks.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -21,29 +22,62 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// cluster.
 const PAUSE_PER_WORK: u32 = 100;
 
-/// The keys in a snapshot file, as sorted fingerprints.
+/// The keys and the access rights in a snapshot file.
 #[derive(Default)]
-pub(crate) struct SavedKeys(Vec<u64>);
+pub(crate) struct SavedKeys {
+    /// Sorted fingerprints of the keys.
+    keys: Vec<u64>,
+    /// Fingerprint of all policies and identities, or `None` without a file.
+    access: Option<u64>,
+}
 
 impl SavedKeys {
     /// Collects the keys of `state`. Reads every key, so call it on a thread that may block.
     pub(crate) fn of(state: &State) -> Self {
-        let mut sorted = Vec::from_iter(fingerprints(state));
-        sorted.sort_unstable();
-        Self(sorted)
+        let mut keys = fingerprints(state).collect::<Vec<_>>();
+        keys.sort_unstable();
+        Self {
+            keys,
+            access: Some(access_fingerprint(state)),
+        }
     }
 
-    /// Combines the keys of all `parts` of a file.
+    /// Combines the keys of all `parts` of a file. Each part has all policies and identities.
     pub(crate) fn union(parts: impl Iterator<Item = Self>) -> Self {
-        let mut sorted = Vec::from_iter(parts.flat_map(|part| part.0));
-        sorted.sort_unstable();
-        sorted.shrink_to_fit();
-        Self(sorted)
+        let mut all = Self::default();
+        for part in parts {
+            all.keys.extend(part.keys);
+            all.access = part.access;
+        }
+
+        all.keys.sort_unstable();
+        all.keys.shrink_to_fit();
+        all
     }
 
     fn contains(&self, fingerprint: u64) -> bool {
-        self.0.binary_search(&fingerprint).is_ok()
+        self.keys.binary_search(&fingerprint).is_ok()
     }
+
+    fn has_keys_of(&self, state: &State) -> bool {
+        fingerprints(&state.for_snapshot()).all(|key| self.contains(key))
+    }
+
+    fn has_access_of(&self, state: &State) -> bool {
+        self.access == Some(access_fingerprint(state))
+    }
+}
+
+/// Returns a hash of who may do what. Writing a policy again with the same rules doesn't change it.
+fn access_fingerprint(state: &State) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for (name, policy) in state.policies() {
+        (name, &policy.allow, &policy.deny, policy.grants_secrets()).hash(&mut hasher);
+    }
+    for (identity, assignment) in state.identities() {
+        (identity, &assignment.policy).hash(&mut hasher);
+    }
+    hasher.finish()
 }
 
 /// Returns a hash for each key. The hash changes when the key is rotated, or replaced by another
@@ -118,8 +152,17 @@ impl BackupCoverage {
         // Read the keys, because the last count may be older than the file.
         let saved = self.scheduled.load_full();
         let state = state.clone();
-        let search = move || fingerprints(&state.for_snapshot()).any(|key| !saved.contains(key));
+        let search = move || !saved.has_keys_of(&state);
         task::spawn_blocking(search).await.unwrap_or(true)
+    }
+
+    /// Returns whether the policies or identities of `state` differ in any way from those in this
+    /// node's latest scheduled file.
+    pub(crate) async fn has_unsaved_access(&self, state: &State) -> bool {
+        let saved = self.scheduled.load_full();
+        let state = state.clone();
+        let compare = move || !saved.has_access_of(&state);
+        task::spawn_blocking(compare).await.unwrap_or(true)
     }
 
     /// Counts again whenever the state of `raft` or a file has changed. Never returns.
@@ -152,7 +195,7 @@ impl BackupCoverage {
         let scheduled = self.scheduled.load_full();
         let downloaded = self.downloaded.load_full();
         let mut count = CoveredKeys::default();
-        if scheduled.0.is_empty() && downloaded.0.is_empty() {
+        if scheduled.keys.is_empty() && downloaded.keys.is_empty() {
             return count;
         }
 

@@ -5,8 +5,9 @@
 //! turns. A member that fails steps back for a while. Nothing is replicated: after a restart, the
 //! names of the files are all that a node needs.
 //!
-//! Between two regular files, the member with the newest one saves new keys in an *early* file.
-//! Early files count neither for the interval nor for `keep`, and members don't announce them.
+//! Between two regular files, the member with the newest one saves new keys and changes of access
+//! in an *early* file. Early files count neither for the interval nor for `keep`, and members don't
+//! announce them.
 
 mod bucket;
 mod directory;
@@ -67,6 +68,9 @@ const EARLY_PAUSE_PER_WORK: u32 = 20;
 
 /// Maximum number of early files in one place. They accumulate only if they can't be removed.
 const EARLY_FILES_MAX: usize = 100;
+
+/// Number of early files in one place from which only new keys cause another one.
+const EARLY_FILES_MAX_WITHOUT_KEYS: usize = EARLY_FILES_MAX / 2;
 
 /// Maximum number of files in a node's report.
 const LISTED_FILES_MAX: usize = 200;
@@ -354,7 +358,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             if self.is_due(&self.node.others().await) {
                 self.write(FileKind::Regular, &snapshots, state).await;
             }
-        } else if may_write_early && self.coverage.has_unsaved_keys(&state).await {
+        } else if may_write_early && self.needs_early_file(&state).await {
             self.announce(true, true);
             self.write(FileKind::Early, &snapshots, state).await;
         } else {
@@ -698,10 +702,23 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             .chain(self.youngest_age(others))
             .all(|age| age >= pause.as_secs());
 
-        let early = files
-            .iter()
-            .filter(|file| FileKind::of(file) == FileKind::Early);
-        is_responsible && has_paused && early.count() < EARLY_FILES_MAX
+        is_responsible && has_paused && self.early_files() < EARLY_FILES_MAX
+    }
+
+    /// Returns whether `state` has changes that must not wait for the next regular file.
+    async fn needs_early_file(&self, state: &State) -> bool {
+        let has_spare_files = self.early_files() < EARLY_FILES_MAX_WITHOUT_KEYS;
+        let coverage = &self.coverage;
+        coverage.has_unsaved_keys(state).await
+            || (has_spare_files && coverage.has_unsaved_access(state).await)
+    }
+
+    /// Returns the number of early files in the last listing.
+    fn early_files(&self) -> usize {
+        let files = self.listing.iter().flat_map(|(_, files)| files);
+        files
+            .filter(|file| FileKind::of(file) == FileKind::Early)
+            .count()
     }
 
     fn is_pausing(&self, schedule: &SnapshotSchedule) -> bool {

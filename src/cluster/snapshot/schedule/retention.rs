@@ -59,7 +59,8 @@ pub(super) enum SnapshotFileError {
 pub(super) enum FileKind {
     /// The interval has passed.
     Regular,
-    /// The cluster has new keys or versions. The next file in the same place replaces this one.
+    /// The cluster has new keys or versions, or access has changed. The next file in the same place
+    /// replaces this one.
     Early,
 }
 

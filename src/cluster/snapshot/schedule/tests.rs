@@ -19,6 +19,8 @@ use crate::keys::versions::seal_version;
 use crate::snapshot::open::read_snapshot;
 use crate::test_samples;
 
+mod access;
+
 const INTERVAL: i64 = 6 * 3600;
 const KEEP: usize = 2;
 
