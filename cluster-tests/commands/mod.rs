@@ -4,6 +4,7 @@ mod access;
 mod access_reports;
 mod audit_gaps;
 mod audit_search;
+mod backup;
 mod certificates;
 mod changed_access;
 mod default_key;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use keswick_access::Access;
 use keswick_api::{Route, kes_routes};
 use keswick_wire::{
-    audit_search, aws_secrets, cluster, diagnosis, identity, key, kv, log, log_level, migration,
-    policy, reload, signing, status,
+    audit_search, aws_secrets, backup, cluster, diagnosis, identity, key, kv, log, log_level,
+    migration, policy, reload, signing, status,
 };
 use schemars::Schema;
 use schemars::generate::SchemaSettings;
@@ -237,7 +237,7 @@ fn derived_schemas() -> Map<String, Value> {
         signing::CreateSigningKeyRequest, signing::SignatureRequest,
     );
     requests.extend(schemas!(settings.for_serialize();
-        aws_secrets::AwsSecretsResponse, cluster::ClusterStatus, cluster::KeyShareStatus,
+        aws_secrets::AwsSecretsResponse, backup::BackupListing, cluster::ClusterStatus, cluster::KeyShareStatus,
         cluster::MergeSummary, cluster::RestoreBeginResponse, cluster::RestoreSummary,
         cluster::RotationSummary, cluster::SnapshotSummary, cluster::UpgradeSummary, cluster::ErasureSummary,
         diagnosis::Survey, identity::IdentityDescription, identity::IdentityList,

@@ -14,7 +14,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Request, Response};
 use crate::harness::server::api_settings::KV_API;
 use crate::harness::server::free_port;
-use crate::harness::wait::WAIT_TIMEOUT;
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Operations of which only errors are checked here, each with the state that a success would need.
 const ONLY_ERRORS: &[(&str, &str)] = &[
@@ -186,6 +186,26 @@ async fn restore_and_merge(admin: &Client<'_>) {
     }
 }
 
+async fn back_up(admin: &Client<'_>) {
+    let wait = Wait::up_to(WAIT_TIMEOUT);
+    let name = loop {
+        let listing = admin.ok("listBackup ?newer_than=0").await;
+        // The node doesn't remove its regular file, which is the oldest one.
+        let member = &listing["members"][0];
+        match member["files"].as_array().and_then(|files| files.last()) {
+            Some(file) => break file["name"].as_str().expect("a name").to_owned(),
+            None => wait.retry("no snapshot is listed").await,
+        }
+    };
+
+    admin
+        .send(&format!("fetchBackup ?member=node1&name={name}"), b"", 200)
+        .await;
+    admin
+        .fails("fetchBackup ?member=node1&name=other", 404)
+        .await;
+}
+
 async fn use_keys(admin: &Client<'_>) {
     admin.ok("createKey key").await;
     admin.fails("createKey key", 400).await;
@@ -353,6 +373,13 @@ async fn real_responses_fit_the_description() {
     cluster.remove_predefined_keys();
     cluster.append_config_section("api:\n  /v1/live:\n    skip_auth: true\n");
     cluster.append_config_section(KV_API);
+    let writer = &mut cluster.nodes[0];
+    writer.run.set_variable("KES_TEST_EARLY_PAUSE_SECONDS", "1");
+    let schedule = format!(
+        "\ncluster:\n  snapshots: {{ directory: '{}' }}\n",
+        writer.run.dir().display()
+    );
+    writer.replace_in_config("\ncluster:\n", &schedule);
     cluster.start_all();
     let [first, second, third] = &cluster.nodes[..] else {
         panic!("three nodes")
@@ -363,6 +390,7 @@ async fn real_responses_fit_the_description() {
     admin.ok("raiseFeatureLevel").await;
     restore_and_merge(&admin).await;
     use_keys(&admin).await;
+    back_up(&admin).await;
     change_keys(&admin).await;
     sign(&admin).await;
     change_policies(&admin, &stranger).await;

@@ -306,9 +306,13 @@ async fn no_route_decides_for_the_cluster_on_a_removed_node_or_without_a_quorum(
         "/v1/metrics",
         "/v1/diagnose",
         "/v1/cluster/status",
+        // A backup job gets the last snapshots.
+        "/v1/cluster/backup/list",
     ];
     let as_monitor = |_, route: &ListedRoute, verdict| match shows_state.contains(&&*route.target) {
         true => verdict == Verdict::Handled(200),
+        // The request names no file.
+        false if route.target == "/v1/cluster/backup/fetch" => verdict == Verdict::Handled(400),
         false => verdict == Verdict::Unavailable,
     };
     tokio::join!(

@@ -231,10 +231,10 @@ pub mod raft_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct RaftServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -273,13 +273,14 @@ pub mod raft_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             RaftServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -317,14 +318,22 @@ pub mod raft_service_client {
         pub async fn request_vote(
             &mut self,
             request: impl tonic::IntoRequest<super::RequestVoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::RequestVoteResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RequestVoteResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.RaftService/RequestVote");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.RaftService/RequestVote",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kes.cluster.v1.RaftService", "RequestVote"));
@@ -333,38 +342,54 @@ pub mod raft_service_client {
         pub async fn append_entries(
             &mut self,
             request: impl tonic::IntoRequest<super::AppendEntriesRequest>,
-        ) -> std::result::Result<tonic::Response<super::AppendEntriesResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AppendEntriesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.RaftService/AppendEntries");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.RaftService/AppendEntries",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "kes.cluster.v1.RaftService",
-                "AppendEntries",
-            ));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kes.cluster.v1.RaftService", "AppendEntries"));
             self.inner.unary(req, path, codec).await
         }
         /// Transfers a Raft snapshot: one header, then the image (the serialized state) in chunks, then one trailer.
         pub async fn install_snapshot(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::InstallSnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<super::InstallSnapshotResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::InstallSnapshotRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<super::InstallSnapshotResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.RaftService/InstallSnapshot");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.RaftService/InstallSnapshot",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "kes.cluster.v1.RaftService",
-                "InstallSnapshot",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("kes.cluster.v1.RaftService", "InstallSnapshot"),
+                );
             self.inner.client_streaming(req, path, codec).await
         }
     }
@@ -376,7 +401,7 @@ pub mod raft_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RaftServiceServer.
@@ -385,16 +410,25 @@ pub mod raft_service_server {
         async fn request_vote(
             &self,
             request: tonic::Request<super::RequestVoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::RequestVoteResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RequestVoteResponse>,
+            tonic::Status,
+        >;
         async fn append_entries(
             &self,
             request: tonic::Request<super::AppendEntriesRequest>,
-        ) -> std::result::Result<tonic::Response<super::AppendEntriesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AppendEntriesResponse>,
+            tonic::Status,
+        >;
         /// Transfers a Raft snapshot: one header, then the image (the serialized state) in chunks, then one trailer.
         async fn install_snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::InstallSnapshotRequest>>,
-        ) -> std::result::Result<tonic::Response<super::InstallSnapshotResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::InstallSnapshotResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct RaftServiceServer<T> {
@@ -417,7 +451,10 @@ pub mod raft_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -472,9 +509,15 @@ pub mod raft_service_server {
                 "/kes.cluster.v1.RaftService/RequestVote" => {
                     #[allow(non_camel_case_types)]
                     struct RequestVoteSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::RequestVoteRequest> for RequestVoteSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::RequestVoteRequest>
+                    for RequestVoteSvc<T> {
                         type Response = super::RequestVoteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RequestVoteRequest>,
@@ -511,11 +554,15 @@ pub mod raft_service_server {
                 "/kes.cluster.v1.RaftService/AppendEntries" => {
                     #[allow(non_camel_case_types)]
                     struct AppendEntriesSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::AppendEntriesRequest>
-                        for AppendEntriesSvc<T>
-                    {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::AppendEntriesRequest>
+                    for AppendEntriesSvc<T> {
                         type Response = super::AppendEntriesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AppendEntriesRequest>,
@@ -552,12 +599,16 @@ pub mod raft_service_server {
                 "/kes.cluster.v1.RaftService/InstallSnapshot" => {
                     #[allow(non_camel_case_types)]
                     struct InstallSnapshotSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService>
-                        tonic::server::ClientStreamingService<super::InstallSnapshotRequest>
-                        for InstallSnapshotSvc<T>
-                    {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::ClientStreamingService<
+                        super::InstallSnapshotRequest,
+                    > for InstallSnapshotSvc<T> {
                         type Response = super::InstallSnapshotResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<
@@ -593,19 +644,25 @@ pub mod raft_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -998,6 +1055,41 @@ pub struct ReportResponse {
     #[prost(bytes = "bytes", tag = "1")]
     pub json: ::prost::bytes::Bytes,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListSnapshotFilesRequest {
+    /// Requests an early file, unless the node has one whose name has a later Unix time.
+    #[prost(int64, optional, tag = "1")]
+    pub newer_than: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListSnapshotFilesResponse {
+    /// The node's entry of `members`, in the JSON format of /v1/cluster/backup/list.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub json: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ReadSnapshotFileRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ReadSnapshotFileResponse {
+    /// Empty at the end of the file.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub chunk: ::prost::bytes::Bytes,
+    /// Whether the node doesn't list the file, or has removed it.
+    #[prost(bool, tag = "2")]
+    pub is_missing: bool,
+    /// Why the node can't read the file. Empty if it can.
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ProbeKeystoreRequest {
@@ -1194,10 +1286,10 @@ pub mod control_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct ControlServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1236,13 +1328,14 @@ pub mod control_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ControlServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1282,13 +1375,22 @@ pub mod control_service_client {
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.ControlService/Describe");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/Describe",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "Describe"));
@@ -1298,13 +1400,22 @@ pub mod control_service_client {
         pub async fn propose(
             &mut self,
             request: impl tonic::IntoRequest<super::ProposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProposeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ProposeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.ControlService/Propose");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/Propose",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "Propose"));
@@ -1315,19 +1426,25 @@ pub mod control_service_client {
         pub async fn read_barrier(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadBarrierRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadBarrierResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ReadBarrierResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.ControlService/ReadBarrier");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/ReadBarrier",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "kes.cluster.v1.ControlService",
-                "ReadBarrier",
-            ));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "ReadBarrier"));
             self.inner.unary(req, path, codec).await
         }
         /// Adds a node to the cluster. Sent to the leader.
@@ -1335,11 +1452,18 @@ pub mod control_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AdmitRequest>,
         ) -> std::result::Result<tonic::Response<super::AdmitResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/kes.cluster.v1.ControlService/Admit");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/Admit",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "Admit"));
@@ -1349,13 +1473,22 @@ pub mod control_service_client {
         pub async fn promote(
             &mut self,
             request: impl tonic::IntoRequest<super::PromoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::PromoteResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.ControlService/Promote");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/Promote",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "Promote"));
@@ -1366,12 +1499,18 @@ pub mod control_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DemoteRequest>,
         ) -> std::result::Result<tonic::Response<super::DemoteResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.ControlService/Demote");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/Demote",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "Demote"));
@@ -1381,20 +1520,30 @@ pub mod control_service_client {
         pub async fn transfer_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadershipRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeadershipResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeadershipResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/kes.cluster.v1.ControlService/TransferLeadership",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "kes.cluster.v1.ControlService",
-                "TransferLeadership",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "kes.cluster.v1.ControlService",
+                        "TransferLeadership",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Removes a member from the cluster permanently. Sent to the leader.
@@ -1402,12 +1551,18 @@ pub mod control_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveRequest>,
         ) -> std::result::Result<tonic::Response<super::RemoveResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.ControlService/Remove");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/Remove",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "Remove"));
@@ -1417,20 +1572,27 @@ pub mod control_service_client {
         pub async fn trigger_election(
             &mut self,
             request: impl tonic::IntoRequest<super::TriggerElectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::TriggerElectionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::TriggerElectionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/kes.cluster.v1.ControlService/TriggerElection",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "kes.cluster.v1.ControlService",
-                "TriggerElection",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("kes.cluster.v1.ControlService", "TriggerElection"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Returns whether the called node would vote for the caller, without starting an election. Sent by a voter that has
@@ -1438,13 +1600,22 @@ pub mod control_service_client {
         pub async fn pre_vote(
             &mut self,
             request: impl tonic::IntoRequest<super::PreVoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::PreVoteResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PreVoteResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.ControlService/PreVote");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/PreVote",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "PreVote"));
@@ -1455,19 +1626,27 @@ pub mod control_service_client {
         pub async fn forget_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::ForgetLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::ForgetLeaderResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetLeaderResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.ControlService/ForgetLeader");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/ForgetLeader",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "kes.cluster.v1.ControlService",
-                "ForgetLeader",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("kes.cluster.v1.ControlService", "ForgetLeader"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Checks whether the called node uses the same external keystore as the caller. Older nodes don't implement this
@@ -1475,40 +1654,54 @@ pub mod control_service_client {
         pub async fn probe_keystore(
             &mut self,
             request: impl tonic::IntoRequest<super::ProbeKeystoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProbeKeystoreResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ProbeKeystoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/kes.cluster.v1.ControlService/ProbeKeystore",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "kes.cluster.v1.ControlService",
-                "ProbeKeystore",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("kes.cluster.v1.ControlService", "ProbeKeystore"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Returns a root key to a member that had the key before it restarted. Older nodes don't implement this call.
         pub async fn request_root_key(
             &mut self,
             request: impl tonic::IntoRequest<super::RequestRootKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::RequestRootKeyResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RequestRootKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/kes.cluster.v1.ControlService/RequestRootKey",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "kes.cluster.v1.ControlService",
-                "RequestRootKey",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("kes.cluster.v1.ControlService", "RequestRootKey"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Makes the called node stop serving clients. Sent by the leader that has committed its removal. Older nodes
@@ -1516,20 +1709,27 @@ pub mod control_service_client {
         pub async fn notify_removal(
             &mut self,
             request: impl tonic::IntoRequest<super::NotifyRemovalRequest>,
-        ) -> std::result::Result<tonic::Response<super::NotifyRemovalResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::NotifyRemovalResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/kes.cluster.v1.ControlService/NotifyRemoval",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "kes.cluster.v1.ControlService",
-                "NotifyRemoval",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("kes.cluster.v1.ControlService", "NotifyRemoval"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Returns the facts about the called node from which `kes diagnose` derives its findings. Older nodes don't implement
@@ -1538,12 +1738,18 @@ pub mod control_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.ControlService/Report");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/Report",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "Report"));
@@ -1553,16 +1759,79 @@ pub mod control_service_client {
         pub async fn call_back(
             &mut self,
             request: impl tonic::IntoRequest<super::CallBackRequest>,
-        ) -> std::result::Result<tonic::Response<super::CallBackResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CallBackResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/kes.cluster.v1.ControlService/CallBack");
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/CallBack",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "CallBack"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the scheduled snapshot files of the called node, for `kes backup`. Older nodes don't implement this call.
+        pub async fn list_snapshot_files(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSnapshotFilesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSnapshotFilesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/ListSnapshotFiles",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("kes.cluster.v1.ControlService", "ListSnapshotFiles"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a chunk of a file that `ListSnapshotFiles` lists. Older nodes don't implement this call.
+        pub async fn read_snapshot_file(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadSnapshotFileRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadSnapshotFileResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/ReadSnapshotFile",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("kes.cluster.v1.ControlService", "ReadSnapshotFile"),
+                );
             self.inner.unary(req, path, codec).await
         }
     }
@@ -1574,7 +1843,7 @@ pub mod control_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ControlServiceServer.
@@ -1585,7 +1854,10 @@ pub mod control_service_server {
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        >;
         /// Writes proposals to the Raft log. Sent to the leader.
         async fn propose(
             &self,
@@ -1596,7 +1868,10 @@ pub mod control_service_server {
         async fn read_barrier(
             &self,
             request: tonic::Request<super::ReadBarrierRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadBarrierResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReadBarrierResponse>,
+            tonic::Status,
+        >;
         /// Adds a node to the cluster. Sent to the leader.
         async fn admit(
             &self,
@@ -1616,7 +1891,10 @@ pub mod control_service_server {
         async fn transfer_leadership(
             &self,
             request: tonic::Request<super::TransferLeadershipRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeadershipResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeadershipResponse>,
+            tonic::Status,
+        >;
         /// Removes a member from the cluster permanently. Sent to the leader.
         async fn remove(
             &self,
@@ -1626,7 +1904,10 @@ pub mod control_service_server {
         async fn trigger_election(
             &self,
             request: tonic::Request<super::TriggerElectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::TriggerElectionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TriggerElectionResponse>,
+            tonic::Status,
+        >;
         /// Returns whether the called node would vote for the caller, without starting an election. Sent by a voter that has
         /// no contact with a leader. Older nodes don't implement this call.
         async fn pre_vote(
@@ -1638,24 +1919,36 @@ pub mod control_service_server {
         async fn forget_leader(
             &self,
             request: tonic::Request<super::ForgetLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::ForgetLeaderResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetLeaderResponse>,
+            tonic::Status,
+        >;
         /// Checks whether the called node uses the same external keystore as the caller. Older nodes don't implement this
         /// call.
         async fn probe_keystore(
             &self,
             request: tonic::Request<super::ProbeKeystoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProbeKeystoreResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ProbeKeystoreResponse>,
+            tonic::Status,
+        >;
         /// Returns a root key to a member that had the key before it restarted. Older nodes don't implement this call.
         async fn request_root_key(
             &self,
             request: tonic::Request<super::RequestRootKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::RequestRootKeyResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RequestRootKeyResponse>,
+            tonic::Status,
+        >;
         /// Makes the called node stop serving clients. Sent by the leader that has committed its removal. Older nodes
         /// don't implement this call.
         async fn notify_removal(
             &self,
             request: tonic::Request<super::NotifyRemovalRequest>,
-        ) -> std::result::Result<tonic::Response<super::NotifyRemovalResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::NotifyRemovalResponse>,
+            tonic::Status,
+        >;
         /// Returns the facts about the called node from which `kes diagnose` derives its findings. Older nodes don't implement
         /// this call.
         async fn report(
@@ -1666,7 +1959,26 @@ pub mod control_service_server {
         async fn call_back(
             &self,
             request: tonic::Request<super::CallBackRequest>,
-        ) -> std::result::Result<tonic::Response<super::CallBackResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CallBackResponse>,
+            tonic::Status,
+        >;
+        /// Returns the scheduled snapshot files of the called node, for `kes backup`. Older nodes don't implement this call.
+        async fn list_snapshot_files(
+            &self,
+            request: tonic::Request<super::ListSnapshotFilesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSnapshotFilesResponse>,
+            tonic::Status,
+        >;
+        /// Returns a chunk of a file that `ListSnapshotFiles` lists. Older nodes don't implement this call.
+        async fn read_snapshot_file(
+            &self,
+            request: tonic::Request<super::ReadSnapshotFileRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadSnapshotFileResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct ControlServiceServer<T> {
@@ -1689,7 +2001,10 @@ pub mod control_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1744,9 +2059,15 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/Describe" => {
                     #[allow(non_camel_case_types)]
                     struct DescribeSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::DescribeRequest> for DescribeSvc<T> {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::DescribeRequest>
+                    for DescribeSvc<T> {
                         type Response = super::DescribeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DescribeRequest>,
@@ -1783,9 +2104,15 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/Propose" => {
                     #[allow(non_camel_case_types)]
                     struct ProposeSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::ProposeRequest> for ProposeSvc<T> {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ProposeRequest>
+                    for ProposeSvc<T> {
                         type Response = super::ProposeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ProposeRequest>,
@@ -1822,11 +2149,15 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/ReadBarrier" => {
                     #[allow(non_camel_case_types)]
                     struct ReadBarrierSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::ReadBarrierRequest>
-                        for ReadBarrierSvc<T>
-                    {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ReadBarrierRequest>
+                    for ReadBarrierSvc<T> {
                         type Response = super::ReadBarrierResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReadBarrierRequest>,
@@ -1863,16 +2194,22 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/Admit" => {
                     #[allow(non_camel_case_types)]
                     struct AdmitSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::AdmitRequest> for AdmitSvc<T> {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::AdmitRequest> for AdmitSvc<T> {
                         type Response = super::AdmitResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AdmitRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ControlService>::admit(&inner, request).await };
+                            let fut = async move {
+                                <T as ControlService>::admit(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1901,9 +2238,15 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/Promote" => {
                     #[allow(non_camel_case_types)]
                     struct PromoteSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::PromoteRequest> for PromoteSvc<T> {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::PromoteRequest>
+                    for PromoteSvc<T> {
                         type Response = super::PromoteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PromoteRequest>,
@@ -1940,16 +2283,23 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/Demote" => {
                     #[allow(non_camel_case_types)]
                     struct DemoteSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::DemoteRequest> for DemoteSvc<T> {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::DemoteRequest>
+                    for DemoteSvc<T> {
                         type Response = super::DemoteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DemoteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ControlService>::demote(&inner, request).await };
+                            let fut = async move {
+                                <T as ControlService>::demote(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1978,19 +2328,23 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/TransferLeadership" => {
                     #[allow(non_camel_case_types)]
                     struct TransferLeadershipSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService>
-                        tonic::server::UnaryService<super::TransferLeadershipRequest>
-                        for TransferLeadershipSvc<T>
-                    {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::TransferLeadershipRequest>
+                    for TransferLeadershipSvc<T> {
                         type Response = super::TransferLeadershipResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TransferLeadershipRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as ControlService>::transfer_leadership(&inner, request).await
+                                <T as ControlService>::transfer_leadership(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -2020,16 +2374,23 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/Remove" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::RemoveRequest> for RemoveSvc<T> {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::RemoveRequest>
+                    for RemoveSvc<T> {
                         type Response = super::RemoveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ControlService>::remove(&inner, request).await };
+                            let fut = async move {
+                                <T as ControlService>::remove(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2058,19 +2419,23 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/TriggerElection" => {
                     #[allow(non_camel_case_types)]
                     struct TriggerElectionSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService>
-                        tonic::server::UnaryService<super::TriggerElectionRequest>
-                        for TriggerElectionSvc<T>
-                    {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::TriggerElectionRequest>
+                    for TriggerElectionSvc<T> {
                         type Response = super::TriggerElectionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TriggerElectionRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as ControlService>::trigger_election(&inner, request).await
+                                <T as ControlService>::trigger_election(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -2100,9 +2465,15 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/PreVote" => {
                     #[allow(non_camel_case_types)]
                     struct PreVoteSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::PreVoteRequest> for PreVoteSvc<T> {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::PreVoteRequest>
+                    for PreVoteSvc<T> {
                         type Response = super::PreVoteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PreVoteRequest>,
@@ -2139,11 +2510,15 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/ForgetLeader" => {
                     #[allow(non_camel_case_types)]
                     struct ForgetLeaderSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::ForgetLeaderRequest>
-                        for ForgetLeaderSvc<T>
-                    {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ForgetLeaderRequest>
+                    for ForgetLeaderSvc<T> {
                         type Response = super::ForgetLeaderResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ForgetLeaderRequest>,
@@ -2180,11 +2555,15 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/ProbeKeystore" => {
                     #[allow(non_camel_case_types)]
                     struct ProbeKeystoreSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::ProbeKeystoreRequest>
-                        for ProbeKeystoreSvc<T>
-                    {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ProbeKeystoreRequest>
+                    for ProbeKeystoreSvc<T> {
                         type Response = super::ProbeKeystoreResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ProbeKeystoreRequest>,
@@ -2221,19 +2600,23 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/RequestRootKey" => {
                     #[allow(non_camel_case_types)]
                     struct RequestRootKeySvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService>
-                        tonic::server::UnaryService<super::RequestRootKeyRequest>
-                        for RequestRootKeySvc<T>
-                    {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::RequestRootKeyRequest>
+                    for RequestRootKeySvc<T> {
                         type Response = super::RequestRootKeyResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RequestRootKeyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as ControlService>::request_root_key(&inner, request).await
+                                <T as ControlService>::request_root_key(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -2263,11 +2646,15 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/NotifyRemoval" => {
                     #[allow(non_camel_case_types)]
                     struct NotifyRemovalSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::NotifyRemovalRequest>
-                        for NotifyRemovalSvc<T>
-                    {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::NotifyRemovalRequest>
+                    for NotifyRemovalSvc<T> {
                         type Response = super::NotifyRemovalResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::NotifyRemovalRequest>,
@@ -2304,16 +2691,23 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/Report" => {
                     #[allow(non_camel_case_types)]
                     struct ReportSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::ReportRequest> for ReportSvc<T> {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ReportRequest>
+                    for ReportSvc<T> {
                         type Response = super::ReportResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReportRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ControlService>::report(&inner, request).await };
+                            let fut = async move {
+                                <T as ControlService>::report(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2342,9 +2736,15 @@ pub mod control_service_server {
                 "/kes.cluster.v1.ControlService/CallBack" => {
                     #[allow(non_camel_case_types)]
                     struct CallBackSvc<T: ControlService>(pub Arc<T>);
-                    impl<T: ControlService> tonic::server::UnaryService<super::CallBackRequest> for CallBackSvc<T> {
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::CallBackRequest>
+                    for CallBackSvc<T> {
                         type Response = super::CallBackResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CallBackRequest>,
@@ -2378,19 +2778,117 @@ pub mod control_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                "/kes.cluster.v1.ControlService/ListSnapshotFiles" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSnapshotFilesSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ListSnapshotFilesRequest>
+                    for ListSnapshotFilesSvc<T> {
+                        type Response = super::ListSnapshotFilesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListSnapshotFilesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::list_snapshot_files(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSnapshotFilesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kes.cluster.v1.ControlService/ReadSnapshotFile" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadSnapshotFileSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::ReadSnapshotFileRequest>
+                    for ReadSnapshotFileSvc<T> {
+                        type Response = super::ReadSnapshotFileResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadSnapshotFileRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::read_snapshot_file(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadSnapshotFileSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -2432,10 +2930,10 @@ pub mod key_share_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct KeyShareServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2474,13 +2972,14 @@ pub mod key_share_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             KeyShareServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2520,20 +3019,27 @@ pub mod key_share_service_client {
         pub async fn request_key_shares(
             &mut self,
             request: impl tonic::IntoRequest<super::RequestKeySharesRequest>,
-        ) -> std::result::Result<tonic::Response<super::RequestKeySharesResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RequestKeySharesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/kes.cluster.v1.KeyShareService/RequestKeyShares",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "kes.cluster.v1.KeyShareService",
-                "RequestKeyShares",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("kes.cluster.v1.KeyShareService", "RequestKeyShares"),
+                );
             self.inner.unary(req, path, codec).await
         }
     }
@@ -2545,7 +3051,7 @@ pub mod key_share_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with KeyShareServiceServer.
@@ -2556,7 +3062,10 @@ pub mod key_share_service_server {
         async fn request_key_shares(
             &self,
             request: tonic::Request<super::RequestKeySharesRequest>,
-        ) -> std::result::Result<tonic::Response<super::RequestKeySharesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RequestKeySharesResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct KeyShareServiceServer<T> {
@@ -2579,7 +3088,10 @@ pub mod key_share_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2634,19 +3146,23 @@ pub mod key_share_service_server {
                 "/kes.cluster.v1.KeyShareService/RequestKeyShares" => {
                     #[allow(non_camel_case_types)]
                     struct RequestKeySharesSvc<T: KeyShareService>(pub Arc<T>);
-                    impl<T: KeyShareService>
-                        tonic::server::UnaryService<super::RequestKeySharesRequest>
-                        for RequestKeySharesSvc<T>
-                    {
+                    impl<
+                        T: KeyShareService,
+                    > tonic::server::UnaryService<super::RequestKeySharesRequest>
+                    for RequestKeySharesSvc<T> {
                         type Response = super::RequestKeySharesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RequestKeySharesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as KeyShareService>::request_key_shares(&inner, request).await
+                                <T as KeyShareService>::request_key_shares(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -2673,19 +3189,25 @@ pub mod key_share_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

@@ -377,6 +377,7 @@ impl Guard {
             decided.is_ok()
                 && request.info.works_without_quorum
                 && (self.authorizer.allows_without_quorum(&request.identity)
+                    || self.authorizer.serves_backup(&request.info.path)
                     || request.info.is_status_only && self.authorizer.is_monitor(&request.identity))
         };
         if self.is_undecided(request, &decided) && !needs_no_quorum() {

@@ -14,8 +14,8 @@ use keswick_wire::transit::{
 
 use crate::context::Api;
 use crate::handlers::{
-    audit_search, aws_secrets, cluster, dotted_names, identity, key, lifecycle, log, log_level,
-    policy, reload, secrets, signing, snapshot, status, unseal, vault_keys,
+    audit_search, aws_secrets, backup, cluster, dotted_names, identity, key, lifecycle, log,
+    log_level, policy, reload, secrets, signing, snapshot, status, unseal, vault_keys,
 };
 use crate::message::error::ApiError;
 use crate::message::error_reply::{
@@ -294,6 +294,8 @@ impl FrontEndOperation for Operation {
             Self::SaveSnapshot => Box::pin(snapshot::save(api, request)).await,
             Self::SaveSnapshotAlone => Box::pin(snapshot::save_local(api, request)).await,
             Self::InspectSnapshot => snapshot::inspect(api, &body),
+            Self::ListBackup => Box::pin(backup::list(api, request)).await,
+            Self::FetchBackup => Box::pin(backup::fetch(api, request)).await,
             Self::BeginRestore => Box::pin(snapshot::begin_restore(api, request)).await,
             Self::RestoreData => Box::pin(snapshot::upload_chunk(api, request, body)).await,
             Self::CommitRestore => Box::pin(snapshot::commit_restore(api, request)).await,

@@ -10,6 +10,7 @@
 mod access;
 mod args;
 mod audit;
+mod backup;
 mod cluster;
 mod completion;
 mod connect;
@@ -33,6 +34,7 @@ mod policy;
 mod reload;
 mod server;
 mod signals;
+mod snapshot_files;
 mod status;
 mod terminal;
 mod unchecked;
@@ -135,6 +137,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
             command: args::CertCommand::Renew(args),
         }) => block_on(init::renew::run(args)),
         Some(Command::Audit { command }) => audit::run(command),
+        Some(Command::Backup(args)) => backup::run(args),
         Some(Command::Cluster { command }) => cluster::run(command),
         Some(Command::Key { command }) => block_on(key::run(command)),
         Some(Command::Kv { command }) => block_on(kv::run(command)),

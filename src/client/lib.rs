@@ -43,6 +43,7 @@ use zeroize::Zeroizing;
 
 use crate::transport::{CONNECT_TIMEOUT, FAILOVER_CONNECT_TIMEOUT};
 
+mod backup;
 mod balance;
 mod cluster;
 mod dispatch;
@@ -62,6 +63,7 @@ mod stream;
 mod transport;
 mod vault_keys;
 
+pub use backup::BackupSource;
 pub use endpoint::{server_url, without_scheme};
 pub use error::ClientError;
 pub use keswick_http_client::tls::{Credentials, TrustedServerCertificates};

@@ -67,7 +67,7 @@ pub(crate) struct SnapshotInfo {
 }
 
 /// Passes the body of `answer` to `write`. Returns the size of the snapshot and its first bytes.
-async fn download(
+pub(crate) async fn download(
     client: &Client,
     mut answer: ServerResponse,
     mut write: impl AsyncFnMut(&[u8]) -> Result<(), ClientError>,

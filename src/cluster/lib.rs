@@ -6,6 +6,7 @@
 //! with [`RaftKeyStore`].
 
 mod admin;
+mod backup;
 mod error;
 mod external;
 mod facts;
@@ -51,6 +52,9 @@ pub use snapshot::open::{OpenSnapshotError, read_snapshot};
 pub use snapshot::restore::differences::compare_former_snapshot;
 pub use snapshot::restore::{MergeConflict, MergeReport, RestoreError, UploadError};
 pub use snapshot::save::{SaveSnapshotError, SnapshotStream, write_snapshot};
+#[cfg(debug_assertions)]
+pub use snapshot::schedule::override_early_pause_for_tests;
 pub use snapshot::schedule::{
-    SnapshotDestination, SnapshotSchedule, SnapshotScheduler, scheduled_snapshot_time,
+    OfferedSnapshots, SnapshotDestination, SnapshotSchedule, SnapshotScheduler,
+    scheduled_snapshot_time,
 };

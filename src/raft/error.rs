@@ -1,4 +1,4 @@
-//! Errors of proposals.
+//! Errors of proposals, and of reading the snapshot files of members.
 
 use keswick_base::absence::AbsenceCause;
 pub use keswick_base::cluster_error::{ClusterError, RespondingVoterCount};
@@ -40,4 +40,15 @@ pub(crate) fn is_refusal(error: &ClusterError) -> bool {
         ClusterError::LeaderUnreachable(absence) => absence.cause == AbsenceCause::Stopped,
         _ => false,
     }
+}
+
+/// Why a member doesn't deliver a scheduled snapshot file.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum SnapshotReadError {
+    /// The member is unknown, doesn't list the file, or has removed it since.
+    #[error("the member lists no such snapshot")]
+    NotListed,
+    /// The member, or its directory or bucket, has failed.
+    #[error("failed to read the snapshot: {0}")]
+    Failed(String),
 }

@@ -3,15 +3,17 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use keswick_base::disk_budget::DiskUse;
 use keswick_base::phase::Phase;
 use keswick_base::version::VERSION;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_state_machine::Command;
 use keswick_storage::{LogId, Member, NodeId};
+use keswick_wire::backup::MemberSnapshots;
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 
-use crate::error::{ClusterError, ProposeError};
+use crate::error::{ClusterError, ProposeError, SnapshotReadError};
 use crate::handle::RaftHandle;
 use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
 use crate::membership::changes::{MembershipError, RemovalRequest};
@@ -73,6 +75,18 @@ impl ControlRpc for RaftHandle {
 
     fn report(&self, scope: ReportScope) -> Option<NodeReport> {
         self.status_sources().report.get()?(scope)
+    }
+
+    fn list_snapshot_files(&self, newer_than: Option<i64>) -> RpcFuture<'_, MemberSnapshots> {
+        Box::pin(self.list_own_files(newer_than))
+    }
+
+    fn read_snapshot_file(
+        &self,
+        name: String,
+        offset: u64,
+    ) -> RpcFuture<'_, Result<Bytes, SnapshotReadError>> {
+        Box::pin(self.read_own_file(name, offset))
     }
 
     fn record_duplicate(&self, name: &str) {

@@ -64,6 +64,15 @@ def roles_and_essential_keys(recording: Recording) -> None:
     change(second, "POST /v1/cluster/erase")
 
 
+def backup(recording: Recording) -> None:
+    client = recording.serve(cluster_node(snapshots={"directory": "."}))
+    client.kes("PUT /v1/key/create/saved")
+    client.command("backup copies --json")
+    name = client.kes("GET /v1/cluster/backup/list").get("members", 0, "files", 0, "name")
+    fetch = "GET /v1/cluster/backup/fetch?member=node1&name="
+    client.record(fetch + "*", client.send(f"{fetch}{name}"))
+
+
 def snapshots(recording: Recording) -> None:
     source = recording.serve(cluster_node())
     source.kes("PUT /v1/key/create/saved")

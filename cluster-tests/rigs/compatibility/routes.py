@@ -39,4 +39,5 @@ def all_routes(listing: Outcome) -> list[str]:
 def uncovered(routes: list[str], outcomes: list[Outcome]) -> list[str]:
     """Returns the routes without a successful request. A request that always fails would compare nothing."""
     covered = {outcome.route for outcome in outcomes if outcome.ok}
+    covered |= {request.partition("?")[0] for request in covered}
     return [route for route in routes if not any(re.fullmatch(route, request) for request in covered)]

@@ -107,6 +107,7 @@ SCENARIOS = [
     Scenario(cases_cluster.members),
     Scenario(cases_cluster.roles_and_essential_keys, since=(0, 5)),
     Scenario(cases_cluster.snapshots),
+    Scenario(cases_cluster.backup, since=(0, 10)),
     Scenario(cases_cluster.migration),
     Scenario(cases_cluster.key_shares, since=(0, 3)),
     Scenario(cases_cluster.bootstrap, since=(0, 4)),

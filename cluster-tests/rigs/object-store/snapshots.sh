@@ -92,6 +92,8 @@ jq -n '{allow: [range(170) | "/v1/key/describe/\("k" * 60)\(.)"]}' >"$work/large
 as_admin --fail-early --data-binary "@$work/large.json" "$(node_url 1)/v1/policy/write/large-[1-700]"
 "$kes" key create last
 retry 120 has_all_keys
+"$kes" backup "$work/copies"
+mentions 'Policies  *70[0-9]' "$kes" backup --check "$work/copies" --root-key "$work/nodes/root.key"
 stop_cluster
 rm -r "$work"/nodes/data?
 latest=$(scheduled 'map(select(.state == "verified")) | first | select(.bytes > 8 * 1024 * 1024).path')

@@ -195,6 +195,14 @@ impl Authorizer {
             && self.authorize(identity, routes::DIAGNOSE).is_ok()
     }
 
+    /// Returns whether this node serves `path` to a backup job by its last policies. The job must
+    /// get the newest snapshot above all when the cluster has lost its quorum.
+    pub(crate) fn serves_backup(&self, path: &str) -> bool {
+        let source = self.cluster.source.get();
+        [routes::CLUSTER_BACKUP_LIST, routes::CLUSTER_BACKUP_FETCH].contains(&path)
+            && source.is_some_and(|source| source.is_member())
+    }
+
     /// Returns whether `identity` is the admin or has a policy.
     pub fn is_known_identity(&self, identity: &Identity) -> bool {
         let policies = self.policies.load();

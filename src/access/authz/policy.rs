@@ -51,7 +51,10 @@ impl Policy {
         let text = |path| String::from_utf8_lossy(path).into_owned();
         let explicit = EXPLICIT_ONLY_OPERATIONS.map(|operation| text(operation) + "*");
         let secrets = SecretRight::ALL.map(|right| format!("{}*", right.path()));
-        let others = ["/*".to_owned(), text(CLUSTER_STATUS)];
+        let others = EXACT_ONLY_ROUTES
+            .map(text)
+            .into_iter()
+            .chain(["/*".to_owned()]);
         Self::new(explicit.into_iter().chain(secrets).chain(others), [])
     }
 
@@ -145,14 +148,18 @@ const fn without_final_slash(route: &str) -> &[u8] {
     route.as_bytes().split_at(route.len() - 1).0
 }
 
-/// The only cluster route that is not the admin's alone. No wildcard grants it.
-const CLUSTER_STATUS: &[u8] = routes::CLUSTER_STATUS.as_bytes();
+/// The cluster routes that are not the admin's alone. No wildcard grants them.
+const EXACT_ONLY_ROUTES: [&[u8]; 3] = [
+    routes::CLUSTER_STATUS.as_bytes(),
+    routes::CLUSTER_BACKUP_LIST.as_bytes(),
+    routes::CLUSTER_BACKUP_FETCH.as_bytes(),
+];
 
 /// Returns whether any of the given allow rules grants access to `path`.
 ///
 /// Hot path.
 fn any_grants(patterns: &[Pattern], path: &[u8]) -> bool {
-    if path == CLUSTER_STATUS {
+    if EXACT_ONLY_ROUTES.contains(&path) {
         return patterns
             .iter()
             .any(|pattern| pattern.as_str().as_bytes() == path);

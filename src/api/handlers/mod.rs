@@ -2,6 +2,7 @@
 
 pub(crate) mod audit_search;
 pub(crate) mod aws_secrets;
+pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod dotted_names;
 pub(crate) mod identity;

@@ -14,7 +14,7 @@ use keswick_cluster::{
 use keswick_crypto::at_rest::KeyShareError;
 use keswick_keys::KeyError;
 use keswick_keys::gateway::StoreCall;
-use keswick_raft::MembershipError;
+use keswick_raft::{MembershipError, SnapshotReadError};
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::reload::ReloadReport;
 
@@ -112,6 +112,8 @@ pub enum ApiError {
     Membership(MembershipError),
     /// Creating a snapshot file failed.
     NoSnapshot(Arc<SaveSnapshotError>),
+    /// A member has not delivered a scheduled snapshot file.
+    SnapshotNotRead(SnapshotReadError),
     /// Restoring a snapshot file failed.
     NotRestored(Arc<RestoreError>),
     /// The log module is unknown.

@@ -13,7 +13,7 @@ use keswick_cluster::{
 };
 use keswick_crypto::at_rest::SnapshotFormatError;
 use keswick_keys::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
-use keswick_raft::{ClusterError, MembershipError, ProposeError};
+use keswick_raft::{ClusterError, MembershipError, ProposeError, SnapshotReadError};
 use keswick_telemetry::levels::Module;
 use keswick_wire::error::{ROUTE_NOT_FOUND, invalid_name, invalid_pattern};
 use keswick_wire::go_json::to_go_json;
@@ -199,6 +199,10 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         ApiError::IdentityNotFound => fixed(404, keswick_wire::error::IDENTITY_NOT_FOUND),
         ApiError::Membership(error) => membership_error(error),
         ApiError::NoSnapshot(error) => snapshot_error(error),
+        ApiError::SnapshotNotRead(error) => match error {
+            SnapshotReadError::NotListed => (404, error.to_string().into()),
+            SnapshotReadError::Failed(_) => (503, error.to_string().into()),
+        },
         ApiError::NotRestored(error) => restore_error(error),
         ApiError::UnknownLogModule(name) => {
             let known = Module::names();

@@ -49,6 +49,8 @@ pub(crate) enum Operation {
     SaveSnapshot,
     SaveSnapshotAlone,
     InspectSnapshot,
+    ListBackup,
+    FetchBackup,
     BeginRestore,
     RestoreData,
     CommitRestore,
@@ -73,7 +75,7 @@ pub(crate) enum Operation {
 pub(crate) enum CostlyKind {
     /// A listing of keys, aliases, policies, identities or secrets.
     Listing,
-    /// The metrics, the status of the cluster, or a diagnosis.
+    /// The metrics, the status of the cluster, a diagnosis, or the listing of a backup job.
     Report,
 }
 
@@ -87,9 +89,11 @@ impl Operation {
             | Self::ListIdentities
             | Self::ListSecrets
             | Self::Secret(SecretRight::List) => Some(CostlyKind::Listing),
-            Self::Metrics | Self::ClusterStatus | Self::Diagnose | Self::SupportBundle => {
-                Some(CostlyKind::Report)
-            }
+            Self::Metrics
+            | Self::ClusterStatus
+            | Self::Diagnose
+            | Self::SupportBundle
+            | Self::ListBackup => Some(CostlyKind::Report),
             _ => None,
         }
     }
@@ -121,6 +125,8 @@ impl Operation {
                     | Self::Diagnose
                     | Self::ListRoutes
                     | Self::ClusterStatus
+                    | Self::ListBackup
+                    | Self::FetchBackup
             ),
         }
     }

@@ -154,7 +154,7 @@ const fn secret_route(right: SecretRight, method: &'static str) -> Route {
 }
 
 /// All routes. The most frequently called ones come first, and those of the KV API last.
-pub(crate) static ROUTES: [Route; 81] = [
+pub(crate) static ROUTES: [Route; 83] = [
     key_route(
         keswick_keys::Operation::Decrypt,
         "PUT",
@@ -330,6 +330,24 @@ pub(crate) static ROUTES: [Route; 81] = [
             "POST",
             routes::CLUSTER_SNAPSHOT_INSPECT,
             15,
+        )
+    },
+    Route {
+        access: Access::Authorized,
+        ..cluster_route(
+            Operation::ListBackup,
+            "GET",
+            routes::CLUSTER_BACKUP_LIST,
+            30,
+        )
+    },
+    Route {
+        access: Access::Authorized,
+        ..cluster_route(
+            Operation::FetchBackup,
+            "GET",
+            routes::CLUSTER_BACKUP_FETCH,
+            60,
         )
     },
     Route {

@@ -24,14 +24,28 @@ pub fn check_mounted(directory: &Path) -> io::Result<()> {
     };
 
     // With some storage drivers, volumes have the device of the root too, which then shows nothing.
-    let is_unmounted = directory.with_extension(MARKER_EXTENSION).exists()
-        && is_on_root(directory)
-        && !is_on_root(Path::new(DATA_VOLUME));
+    let is_unmounted =
+        has_marker(directory) && is_on_root(directory) && !is_on_root(Path::new(DATA_VOLUME));
     match is_unmounted {
         true => Err(io::Error::other(
             "the directory would disappear with the container; mount a volume or a folder of the \
              host there",
         )),
         false => Ok(()),
+    }
+}
+
+fn has_marker(directory: &Path) -> bool {
+    // A path such as `.` gets no extension, and would be taken for its own marker.
+    directory.file_name().is_some() && directory.with_extension(MARKER_EXTENSION).exists()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_working_directory_is_not_its_own_marker() {
+        assert!(!has_marker(Path::new(".")) && !has_marker(Path::new("..")));
     }
 }

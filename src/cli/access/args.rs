@@ -46,7 +46,7 @@ pub(crate) struct GrantArgs {
     #[arg(long, value_name = "PATTERN")]
     pub(crate) kv: Vec<String>,
     /// What the application may do: encrypt (the default), sign, object-store (what MinIO needs),
-    /// rustfs, monitor (see the status) or admin
+    /// rustfs, monitor (see the status), backup (for 'kes backup') or admin
     #[arg(long, value_name = "NAME")]
     pub(crate) preset: Option<Preset>,
     /// Directory for the credentials; APPLICATION-access by default

@@ -31,6 +31,8 @@ pub(crate) enum Preset {
     /// A person on call, who sees the state of the cluster, and can neither use keys nor change
     /// anything.
     Monitor,
+    /// The job `kes backup`, which lists and fetches the encrypted snapshots.
+    Backup,
     /// A named admin, who has no policy.
     Admin,
 }
@@ -40,17 +42,20 @@ impl FromStr for Preset {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let preset = Self::ALL.into_iter().find(|preset| preset.name() == text);
-        preset.ok_or("must be 'encrypt', 'sign', 'object-store', 'rustfs', 'monitor' or 'admin'")
+        preset.ok_or(
+            "must be 'encrypt', 'sign', 'object-store', 'rustfs', 'monitor', 'backup' or 'admin'",
+        )
     }
 }
 
 impl Preset {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Encrypt,
         Self::Sign,
         Self::ObjectStore,
         Self::RustFs,
         Self::Monitor,
+        Self::Backup,
         Self::Admin,
     ];
 
@@ -61,6 +66,7 @@ impl Preset {
             Self::ObjectStore => "object-store",
             Self::RustFs => "rustfs",
             Self::Monitor => "monitor",
+            Self::Backup => "backup",
             Self::Admin => "admin",
         }
     }
@@ -131,6 +137,10 @@ impl Preset {
                 &[],
             ),
             Self::Admin => (&[], &[]),
+            Self::Backup => (
+                &[],
+                &[routes::CLUSTER_BACKUP_LIST, routes::CLUSTER_BACKUP_FETCH],
+            ),
             Self::Monitor => (
                 &[],
                 &[

@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn a_wrong_guess_leads_to_the_command() {
         for (line, meant) in [
-            ("kes backup", "kes cluster snapshot save"),
+            ("kes cluster backup", "kes cluster snapshot save"),
             ("kes snapshot", "kes cluster snapshot"),
             (
                 "kes restore",

@@ -5,7 +5,7 @@ const GROUPS: [(&str, &str, &str); 13] = [
     (
         "kes",
         "Server",
-        "init server sidecar reload cert cluster migrate kubernetes-kms",
+        "init server sidecar reload cert cluster backup migrate kubernetes-kms",
     ),
     ("kes", "Key", "key file kv ls"),
     ("kes", "Access", "access policy identity audit"),

@@ -16,6 +16,7 @@ use clap::{Parser, Subcommand};
 
 use super::access::args::AccessCommand;
 pub(crate) use super::audit::args::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
+use super::backup::args::BackupArgs;
 use super::cluster::args::ClusterCommand;
 pub(crate) use super::completion::args::{CompletionArgs, Shell};
 pub(crate) use super::diagnose::args::DiagnoseArgs;
@@ -165,6 +166,7 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: ClusterCommand,
     },
+    Backup(BackupArgs),
     /// Search and verify audit logs
     #[command(
         subcommand_required = true,

@@ -8,7 +8,7 @@ use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
 use keswick_deployment::directory::DEFAULT_DIRECTORY;
 use keswick_deployment::directory::node_config::NodeConfig;
-use keswick_node::{RootKeyFile, RootKeySettings, open_snapshot_file};
+use keswick_node::{RootKeyFile, open_snapshot_file};
 use keswick_state_machine::{State, WholeKey};
 use serde::Serialize;
 
@@ -21,7 +21,8 @@ use crate::args::positional::Arguments;
 use crate::block_on_without_ctrl_c_handler;
 use crate::failure::Failure;
 use crate::init::ROOT_KEY_FILE;
-use crate::terminal::output::{Output, print_labeled_error};
+use crate::snapshot_files::root_keys;
+use crate::terminal::output::Output;
 
 const INSTALLED_CONFIG: &str = "/etc/kes/config.yml";
 
@@ -85,12 +86,7 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
             (Ok(keyring), Some(object)) => object.open(keyring).await,
             (keyring, _) => keyring.and_then(|keyring| open_snapshot_file(path, keyring)),
         };
-        let state = state.map_err(|reason| {
-            Failure::Refused(format!(
-                "failed to open snapshot '{}': {reason}",
-                path.display()
-            ))
-        })?;
+        let state = state.map_err(|reason| root_keys::not_opened(path, &reason))?;
 
         warn_if_named_in_future(path);
 
@@ -103,8 +99,7 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
     })
 }
 
-/// Opens the root keys in the file `key`, or else those of `config`. Only warns of a key that stays
-/// closed while another one opens, because the snapshot may not need it.
+/// Opens the root keys in the file `key`, or else those of `config`.
 async fn open_root_keys(
     config: Option<&Path>,
     key: Option<&Path>,
@@ -112,26 +107,7 @@ async fn open_root_keys(
     let file = key
         .map(|path| RootKeyFile::read("--key", path))
         .transpose()?;
-    let opened = RootKeySettings::load(config)?.open(file).await?;
-
-    let problems = Vec::from_iter(
-        opened
-            .iter()
-            .filter_map(|key| Some(key.as_ref().err()?.to_string())),
-    );
-    let keyring = Keyring::new(
-        opened
-            .iter()
-            .flatten()
-            .map(|opened| opened.key.clone())
-            .collect(),
-    );
-    let keyring = keyring.map_err(|_| problems.join("; "))?;
-
-    for problem in &problems {
-        print_labeled_error("WARNING:", problem);
-    }
-    Ok(keyring)
+    root_keys::open(config, file).await
 }
 
 impl<'a> Content<'a> {

@@ -80,8 +80,8 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
 }
 
 /// Applies test overrides from environment variables. Tests can change the feature level to
-/// simulate a mixed-version cluster, set a memory limit, speed up the cluster clock, and make the
-/// election task panic.
+/// simulate a mixed-version cluster, set a memory limit, speed up the cluster clock and early
+/// snapshots, and make the election task panic.
 #[cfg(debug_assertions)]
 fn apply_test_overrides() {
     if let Some(file) = std::env::var_os("KES_TEST_PANIC_FILE") {
@@ -96,6 +96,11 @@ fn apply_test_overrides() {
     let limit = std::env::var("KES_TEST_MEMORY_LIMIT").ok();
     if let Some(bytes) = limit.and_then(|bytes| bytes.parse().ok()) {
         keswick_base::memory::override_limit_for_tests(bytes);
+    }
+
+    let seconds = std::env::var("KES_TEST_EARLY_PAUSE_SECONDS").ok();
+    if let Some(seconds) = seconds.and_then(|seconds| seconds.parse().ok()) {
+        keswick_cluster::override_early_pause_for_tests(std::time::Duration::from_secs(seconds));
     }
 
     let millis = std::env::var("KES_TEST_HOUR_MS").ok();

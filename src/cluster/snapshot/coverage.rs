@@ -66,6 +66,12 @@ impl SavedKeys {
     fn has_access_of(&self, state: &State) -> bool {
         self.access == Some(access_fingerprint(state))
     }
+
+    /// Returns whether the file has every key of `state`, and exactly its policies and identities.
+    pub(crate) async fn covers(self: Arc<Self>, state: State) -> bool {
+        let compare = move || self.has_access_of(&state) && self.has_keys_of(&state);
+        task::spawn_blocking(compare).await.unwrap_or(false)
+    }
 }
 
 /// Returns a hash of who may do what. Writing a policy again with the same rules doesn't change it.
@@ -129,6 +135,11 @@ impl BackupCoverage {
     pub(crate) fn set_scheduled(&self, keys: SavedKeys) {
         self.scheduled.publish(keys);
         self.file_changed.notify_one();
+    }
+
+    /// Returns the keys of the latest file in the directory of the scheduled snapshots.
+    pub(crate) fn scheduled(&self) -> Arc<SavedKeys> {
+        self.scheduled.load_full()
     }
 
     /// Records the keys of a file that a client has downloaded completely.

@@ -11,7 +11,9 @@
 
 mod bucket;
 mod directory;
+mod offer;
 mod operations;
+mod pause;
 mod predecessor;
 mod retention;
 mod shortage;
@@ -22,7 +24,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::clock::Timestamp;
+use keswick_base::clock::{BootClock, Clock as _, Timestamp};
 use keswick_base::disk_budget::DiskUse;
 use keswick_base::limits::HUNG_DISK_TIME;
 use keswick_base::tasks::published::Published;
@@ -37,7 +39,11 @@ use tokio::time::{Instant, sleep};
 
 use self::bucket::SnapshotBucket;
 use self::directory::SnapshotDirectory;
+pub use self::offer::OfferedSnapshots;
+use self::offer::{NewestFile, Offer};
 use self::operations::FileOperations;
+#[cfg(debug_assertions)]
+pub use self::pause::override_early_pause_for_tests;
 use self::predecessor::PredecessorSearch;
 pub use self::retention::scheduled_snapshot_time;
 use self::retention::{
@@ -48,9 +54,6 @@ use self::storage::SnapshotStorage;
 use crate::root_key::seals::RecordSealer;
 use crate::snapshot::coverage::BackupCoverage;
 
-/// Longest time between two checks whether a file is due.
-const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
-
 /// Longest time for which the listing of a bucket is reused. Object stores charge for each listing.
 const BUCKET_LISTING_AGE_MAX: Duration = Duration::from_secs(60);
 
@@ -59,12 +62,6 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Time after which a file operation counts as failed, so that another member takes over.
 const FILE_OPERATION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-
-/// Shortest time between a file and the next early file.
-const EARLY_PAUSE_MIN: Duration = Duration::from_secs(60);
-
-/// Ratio of the pause before an early file to the time that the previous file took.
-const EARLY_PAUSE_PER_WORK: u32 = 20;
 
 /// Maximum number of early files in one place. They accumulate only if they can't be removed.
 const EARLY_FILES_MAX: usize = 100;
@@ -144,8 +141,7 @@ impl SnapshotNode for RaftHandle {
     }
 
     async fn confirmed_state(&self) -> Option<State> {
-        self.reads().read_barrier().await.ok()?;
-        Some(self.local().state()).filter(|state| state.restore_in_progress().is_none())
+        Some(self.state_with_quorum().await.ok()?.state)
     }
 
     fn is_short_of_space(&self) -> bool {
@@ -170,6 +166,10 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     /// Facts for metrics and `kes diagnose`. `None` without a schedule.
     overview: Published<Option<ScheduledSnapshots>>,
     coverage: BackupCoverage,
+    offered: OfferedSnapshots,
+    /// Unix time in the name of this node's last file, and the time of its state on the
+    /// [`BootClock`].
+    last_written: Option<(i64, Duration)>,
     /// Path and size of the file whose keys `coverage` has, or `None` if it has none.
     covered_file: Option<(String, u64)>,
     /// Whether this node has read `covered_file`, and could not restore it.
@@ -224,6 +224,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             data,
             overview,
             coverage,
+            offered: OfferedSnapshots::default(),
+            last_written: None,
             covered_file: None,
             root_key: None,
             is_covered_file_outdated: false,
@@ -245,6 +247,11 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         }
     }
 
+    /// Returns the handle with which backup jobs get this node's files.
+    pub fn offered(&self) -> OfferedSnapshots {
+        self.offered.clone()
+    }
+
     /// Follows `schedule`, which a reload may change. Never returns.
     pub async fn run(mut self, schedule: Published<Option<SnapshotSchedule>>) {
         let mut current = schedule.load_full();
@@ -258,6 +265,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             let (Some(current), Some(cluster)) = (&*current, self.node.cluster_id()) else {
                 self.node.announce(None);
                 self.overview.publish(None);
+                self.offered.withdraw(current.is_some());
                 self.update_coverage(None).await;
                 sleep(Duration::from_secs(1)).await;
                 continue;
@@ -267,7 +275,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
             // The jitter keeps two members from withdrawing at the same time again and again.
             let pause = (current.interval / 10)
-                .min(CHECK_INTERVAL_MAX)
+                .min(pause::check_interval_max())
                 .mul_f64(0.5 + fastrand::f64() / 2.0);
             self.pause_until(Instant::now() + pause, cluster).await;
         }
@@ -338,6 +346,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             return;
         }
 
+        let as_of = BootClock.elapsed();
         let state = self.node.confirmed_state().await;
         self.is_cut_off = state.is_none();
         self.announce(state.is_some(), false);
@@ -356,11 +365,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             // least one sees the other.
             self.announce(true, true);
             if self.is_due(&self.node.others().await) {
-                self.write(FileKind::Regular, &snapshots, state).await;
+                self.write(FileKind::Regular, &snapshots, state, as_of)
+                    .await;
             }
         } else if may_write_early && self.needs_early_file(&state).await {
             self.announce(true, true);
-            self.write(FileKind::Early, &snapshots, state).await;
+            self.write(FileKind::Early, &snapshots, state, as_of).await;
         } else {
             return;
         }
@@ -393,8 +403,15 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.shortage_seen_at = (has_space.await != Some(true)).then(Instant::now);
     }
 
-    /// Adds a file with `state` to the `snapshots`, or records the failure.
-    async fn write(&mut self, kind: FileKind, snapshots: &ClusterSnapshots, state: State) {
+    /// Adds a file with `state` to the `snapshots`, or records the failure. `as_of` is the time of
+    /// the state on the [`BootClock`].
+    async fn write(
+        &mut self,
+        kind: FileKind,
+        snapshots: &ClusterSnapshots,
+        state: State,
+        as_of: Duration,
+    ) {
         let snapshots = snapshots.clone();
         let seals = Arc::clone(&self.seals);
         let now = self.node.now() + self.clock_correction;
@@ -406,6 +423,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         if let Some(cleanup_failure) = added.await {
             self.cleanup_failure = cleanup_failure;
             self.write_duration = began.elapsed();
+            self.last_written = Some((now, as_of));
         }
     }
 
@@ -493,8 +511,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         let newest_usable = newest
             .filter(|_| !self.is_covered_file_outdated && !self.is_covered_file_unusable)
-            .and_then(|file| Some(plausible_time(&file, now + correction)? - correction));
-        self.end_failures(&files, newest_usable, is_readable_again);
+            .filter(|file| plausible_time(file, now + correction).is_some());
+        let usable_since = newest_usable.as_ref().map(|file| file.time - correction);
+        self.end_failures(&files, usable_since, is_readable_again);
+        self.offer(schedule, snapshots.cluster, &files, newest_usable);
 
         self.status = SnapshotStatus {
             interval_seconds: schedule.interval.as_secs(),
@@ -543,6 +563,31 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         }));
 
         others
+    }
+
+    /// Offers the listed `files` to backup jobs. `newest` is the one whose keys `coverage` has.
+    fn offer(
+        &self,
+        schedule: &SnapshotSchedule,
+        cluster: ClusterId,
+        files: &[SnapshotFile],
+        newest: Option<SnapshotFile>,
+    ) {
+        let newest = newest.map(|file| {
+            let written = self.last_written.filter(|(time, _)| *time == file.time);
+            let as_of = written.map(|(_, as_of)| as_of);
+            Arc::new(NewestFile::new(file, self.coverage.scheduled(), as_of))
+        });
+
+        self.offered.publish(Offer {
+            destination: schedule.destination.clone(),
+            runtime: Handle::current(),
+            cluster,
+            files: files.to_vec(),
+            newest,
+            error: self.failure.as_ref().map(|(_, message)| message.clone()),
+            lag_max: pause::lag_max(self.write_duration),
+        });
     }
 
     /// Ends the failures that the listed `files` show to be over. `latest` is the time of the
@@ -694,7 +739,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         });
 
         let now = self.node.now() + self.clock_correction;
-        let pause = EARLY_PAUSE_MIN.max(self.write_duration * EARLY_PAUSE_PER_WORK);
+        let pause = pause::after(self.write_duration);
         // The listing may lack a file that another member has just written.
         let has_paused = files
             .iter()
@@ -710,7 +755,19 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let has_spare_files = self.early_files() < EARLY_FILES_MAX_WITHOUT_KEYS;
         let coverage = &self.coverage;
         coverage.has_unsaved_keys(state).await
-            || (has_spare_files && coverage.has_unsaved_access(state).await)
+            || (has_spare_files
+                && (self.is_file_requested() || coverage.has_unsaved_access(state).await))
+    }
+
+    /// Returns whether a backup job waits for a newer file than this node has. The job's newest
+    /// file may come from a member that has died, and no other member can confirm that file.
+    fn is_file_requested(&self) -> bool {
+        let now = self.node.now() + self.clock_correction;
+        let files = self.listing.iter().flat_map(|(_, files)| files);
+        let newest = newest_verified(files, now).map(|file| file.time);
+        self.offered
+            .requested_after()
+            .is_some_and(|time| time < now && newest <= Some(time))
     }
 
     /// Returns the number of early files in the last listing.

@@ -77,6 +77,7 @@ impl SnapshotTask {
             overview.clone(),
             coverage.clone(),
         );
+        raft.members().set_snapshot_files(scheduler.offered());
         let writing = scheduler.run(schedule.clone());
         let counting = coverage.clone().run(raft);
         let task = task::spawn(async {

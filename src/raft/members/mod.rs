@@ -22,7 +22,7 @@ use crate::members::keystore_probe::ProbeHandler;
 use crate::members::probes::{KnownTime, ReportedPauses, RoundTrips};
 use crate::members::settings::LastReports;
 use crate::members::sites::MissingEntries;
-use crate::members::snapshot_status::SnapshotStatus;
+use crate::members::snapshot_status::{SnapshotFileSource, SnapshotStatus};
 use crate::members::withdrawals::Checkpoints;
 use crate::transport::dial::Dialer;
 
@@ -34,6 +34,8 @@ pub struct Members {
     pub(crate) can_migrate: Published<bool>,
     /// This node's part in writing scheduled snapshot files.
     pub(crate) snapshot_status: Published<Option<SnapshotStatus>>,
+    /// Provides this node's scheduled snapshot files. Set once, after the start.
+    pub(crate) snapshot_files: OnceLock<Box<dyn SnapshotFileSource>>,
     /// Bytes of memory that this node may use, or `None` if it knows of no limit.
     pub(crate) memory_limit: Published<Option<u64>>,
     last_reports: LastReports,
@@ -58,6 +60,7 @@ impl Members {
             dialer,
             can_migrate,
             snapshot_status: Published::new(None),
+            snapshot_files: OnceLock::new(),
             // The first report needs the limit too, or the other members would forget it.
             memory_limit: Published::new(keswick_base::memory::limit()),
             last_reports: LastReports::default(),

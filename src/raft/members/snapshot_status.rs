@@ -1,7 +1,14 @@
 //! Exchanges the facts from which the members decide who writes the next scheduled snapshot file.
 
-use keswick_storage::NodeId;
+use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use keswick_state_machine::State;
+use keswick_storage::NodeId;
+use keswick_wire::backup::MemberSnapshots;
+
+use crate::error::SnapshotReadError;
 use crate::members::Members;
 
 /// One node's part in writing scheduled snapshot files.
@@ -26,7 +33,36 @@ impl SnapshotStatus {
     }
 }
 
+/// A state with every change that the cluster had acknowledged at a known time.
+pub struct ConfirmedState {
+    /// The state after a read barrier.
+    pub state: State,
+    /// Index of the last log entry in `state`.
+    pub index: Option<u64>,
+    /// Time on the `BootClock` before the read barrier.
+    pub as_of: Duration,
+}
+
+/// Provides this node's scheduled snapshot files to a backup job.
+pub trait SnapshotFileSource: Send + Sync {
+    /// Lists the files, and compares the newest one with the `confirmed` state, if there is one.
+    /// `newer_than` requests a file whose name has a later Unix time.
+    fn list(
+        &self,
+        confirmed: Option<ConfirmedState>,
+        newer_than: Option<i64>,
+    ) -> BoxFuture<'_, MemberSnapshots>;
+
+    /// Reads the chunk at `offset` of the listed file `name`. It is empty at the end of the file.
+    fn read(&self, name: String, offset: u64) -> BoxFuture<'_, Result<Bytes, SnapshotReadError>>;
+}
+
 impl Members {
+    /// Sets the source of this node's files. Only the first call has an effect.
+    pub fn set_snapshot_files(&self, source: impl SnapshotFileSource + 'static) {
+        let _ = self.snapshot_files.set(Box::new(source));
+    }
+
     /// Sets what this node reports to the other members. `None` means that it writes no scheduled
     /// snapshots.
     pub fn set_snapshot_status(&self, status: Option<SnapshotStatus>) {

@@ -18,6 +18,7 @@ pub(super) mod link;
 mod pause;
 mod peers;
 mod routes;
+mod snapshot_files;
 mod tcp;
 
 use std::collections::HashMap;

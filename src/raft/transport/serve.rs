@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use keswick_base::limits::MEMBERSHIP_TIMEOUT;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_state_machine::Command;
@@ -17,6 +18,7 @@ use keswick_storage::{
     Contradiction, Entry, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
     proposals_of,
 };
+use keswick_wire::backup::MemberSnapshots;
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -32,7 +34,7 @@ use super::refusal::{error_status, no_common_root_key, unavailable_status, wrong
 use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
 use crate::election::campaign::CampaignController;
-use crate::error::{ClusterError, ProposeError};
+use crate::error::{ClusterError, ProposeError, SnapshotReadError};
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL_PAUSE};
 use crate::local_node::Raft;
 use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
@@ -56,6 +58,16 @@ pub(crate) trait ControlRpc: Send + Sync + 'static {
     /// Returns the facts about this node for a diagnosis, or `None` while it is starting or
     /// stopping.
     fn report(&self, scope: ReportScope) -> Option<NodeReport>;
+
+    /// Lists this node's scheduled snapshot files. `newer_than` requests one whose name has a later
+    /// Unix time.
+    fn list_snapshot_files(&self, newer_than: Option<i64>) -> RpcFuture<'_, MemberSnapshots>;
+    /// Reads the chunk at `offset` of the listed file `name`.
+    fn read_snapshot_file(
+        &self,
+        name: String,
+        offset: u64,
+    ) -> RpcFuture<'_, Result<Bytes, SnapshotReadError>>;
 
     /// Records that the node `name` belongs to a second cluster with the same ID.
     fn record_duplicate(&self, name: &str);

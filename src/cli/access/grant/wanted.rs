@@ -48,12 +48,13 @@ impl Wanted {
             (None, _) => Preset::Encrypt,
         };
 
-        if keys.is_empty() && preset != Preset::Monitor {
+        let uses_keys = !matches!(preset, Preset::Monitor | Preset::Backup);
+        if keys.is_empty() && uses_keys {
             keys = policy.map(preset::keys_of).unwrap_or_default();
         }
 
         // Only '--kv' activates rules that no admin has confirmed.
-        if kv.is_empty() && preset != Preset::Monitor {
+        if kv.is_empty() && uses_keys {
             let active = policy.filter(|policy| !policy.kv_rules_inactive);
             kv = active.map(secrets::patterns_of).unwrap_or_default();
         }
@@ -70,6 +71,9 @@ impl Wanted {
                     "the preset 'monitor' uses no keys; leave out '--keys', or choose another \
                      '--preset'",
                 );
+            }
+            (None, Preset::Backup, _) if !keys.is_empty() || !kv.is_empty() => {
+                return Err("the preset 'backup' uses no keys; leave out '--keys' and '--kv'");
             }
             (None, Preset::Encrypt | Preset::Sign | Preset::ObjectStore | Preset::RustFs, true) => {
                 return Err(

@@ -20,6 +20,7 @@ use crate::snapshot::open::read_snapshot;
 use crate::test_samples;
 
 mod access;
+mod offer;
 
 const INTERVAL: i64 = 6 * 3600;
 const KEEP: usize = 2;

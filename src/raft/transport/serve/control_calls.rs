@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use tracing::Instrument as _;
 
 use super::{NodeServer, with_time_limit};
-use crate::error::ClusterError;
+use crate::error::{ClusterError, SnapshotReadError};
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, KEYSTORE_PROBE_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::membership::changes::RemovalRequest;
 use crate::transport::proto::control_service_server::ControlService;
@@ -125,6 +125,37 @@ impl ControlService for NodeServer {
         Ok(Response::new(proto::ReportResponse {
             json: json.unwrap_or_default().into(),
         }))
+    }
+
+    async fn list_snapshot_files(
+        &self,
+        request: Request<proto::ListSnapshotFilesRequest>,
+    ) -> Result<Response<proto::ListSnapshotFilesResponse>, Status> {
+        let peer = self.peer(&request)?;
+        self.ensure_member(peer.node)?;
+
+        let newer_than = request.get_ref().newer_than;
+        let listed = self.control.list_snapshot_files(newer_than).await;
+        Ok(Response::new(proto::ListSnapshotFilesResponse {
+            json: serde_json::to_vec(&listed).unwrap_or_default().into(),
+        }))
+    }
+
+    async fn read_snapshot_file(
+        &self,
+        request: Request<proto::ReadSnapshotFileRequest>,
+    ) -> Result<Response<proto::ReadSnapshotFileResponse>, Status> {
+        let peer = self.peer(&request)?;
+        self.ensure_member(peer.node)?;
+
+        let proto::ReadSnapshotFileRequest { name, offset } = request.into_inner();
+        let mut response = proto::ReadSnapshotFileResponse::default();
+        match self.control.read_snapshot_file(name, offset).await {
+            Ok(chunk) => response.chunk = chunk,
+            Err(SnapshotReadError::NotListed) => response.is_missing = true,
+            Err(SnapshotReadError::Failed(error)) => response.error = error,
+        }
+        Ok(Response::new(response))
     }
 
     async fn propose(

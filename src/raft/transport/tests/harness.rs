@@ -15,6 +15,7 @@ use keswick_state_machine::{Command, Op, Proposal};
 use keswick_storage::{
     DiskHooks, LogId, Member, NodeId, NoopDiskHooks, Storage, StorageHandle, TypeConfig,
 };
+use keswick_wire::backup::MemberSnapshots;
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use tokio::net::TcpListener;
@@ -156,6 +157,18 @@ impl ControlRpc for StubControlService {
 
     fn report(&self, _: ReportScope) -> Option<NodeReport> {
         None
+    }
+
+    fn list_snapshot_files(&self, _: Option<i64>) -> RpcFuture<'_, MemberSnapshots> {
+        Box::pin(async { MemberSnapshots::default() })
+    }
+
+    fn read_snapshot_file(
+        &self,
+        _: String,
+        _: u64,
+    ) -> RpcFuture<'_, Result<bytes::Bytes, crate::SnapshotReadError>> {
+        Box::pin(async { Err(crate::SnapshotReadError::NotListed) })
     }
 
     fn record_duplicate(&self, _: &str) {}

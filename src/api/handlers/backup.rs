@@ -1,0 +1,75 @@
+//! Handlers of `/v1/cluster/backup/`, with which a job copies the scheduled snapshots of all
+//! members.
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use keswick_wire::cluster::SNAPSHOT_CONTENT_TYPE;
+use keswick_wire::go_json::to_go_json;
+use tokio::sync::Semaphore;
+
+use crate::context::Api;
+use crate::handlers::cluster::cluster;
+use crate::message::error::ApiError;
+use crate::message::incoming::parameter;
+use crate::message::path;
+use crate::message::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
+use crate::request::audited::run_audited_with;
+use crate::request::routed_request::RoutedRequest;
+
+/// Limits the number of downloads, each of which holds a chunk in memory.
+static DOWNLOADS: Semaphore = Semaphore::const_new(8);
+
+/// Maximum length of the name of a member or a file.
+const NAME_BYTES_MAX: usize = 255;
+
+pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let newer_than = parameter(request.head.query, "newer_than")
+        .map(|text| text.parse().map_err(|_| invalid("newer_than")))
+        .transpose()?;
+
+    let listing = cluster(api)?.backup_listing(newer_than).await;
+    Ok(Reply::json(to_go_json(&listing)))
+}
+
+pub(crate) async fn fetch(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let text = |name| {
+        let encoded = parameter(request.head.query, name);
+        let decoded = encoded
+            .filter(|text| text.len() <= NAME_BYTES_MAX)
+            .and_then(path::decode);
+        decoded.map(String::from).ok_or_else(|| invalid(name))
+    };
+    let member = text("member")?;
+    let name = text("name")?;
+    let cluster = cluster(api)?.clone();
+    let permit = DOWNLOADS.try_acquire().map_err(|_| ApiError::Overloaded)?;
+
+    let message = format!("snapshot '{name}' of member '{member}' fetched");
+    let read = move |offset| {
+        let (cluster, member, name) = (cluster.clone(), member.clone(), name.clone());
+        async move { cluster.read_backup_chunk(&member, &name, offset).await }
+    };
+
+    // Read the first chunk now, while a failure can still get its own status.
+    let first = read(0);
+    let first = async move { first.await.map_err(ApiError::SnapshotNotRead) };
+    let first = run_audited_with(api, request, |_: &Bytes| message, first).await?;
+
+    let rest = stream::try_unfold((first.len() as u64, permit), move |(offset, permit)| {
+        let reading = read(offset);
+        async move {
+            let chunk = reading.await.map_err(|_| StreamAborted)?;
+            let next = offset + chunk.len() as u64;
+            Ok((next > offset).then_some((chunk, (next, permit))))
+        }
+    });
+    Ok(Reply {
+        content_type: Some(SNAPSHOT_CONTENT_TYPE),
+        body: ReplyBody::Stream(StreamBody::new(stream::iter([Ok(first)]).chain(rest))),
+        ..Reply::empty()
+    })
+}
+
+fn invalid(name: &str) -> ApiError {
+    ApiError::Unusable(format!("invalid query parameter '{name}'").into())
+}

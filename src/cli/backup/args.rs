@@ -1,0 +1,51 @@
+//! Arguments of `kes backup`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use keswick_base::text::duration::GoDuration;
+
+use crate::args::duration;
+use crate::args::flags::ConnectionFlags;
+
+/// Copy the cluster's scheduled snapshots into a folder, or check the copies
+#[derive(Args)]
+#[command(
+    override_usage = "kes backup [options] <folder>",
+    after_help = "Copies the snapshots that the folder lacks, and records the names of admins and \
+                  essential keys. No file\n\
+                  is replaced or deleted. The exit code is 0 only if a member confirms that the \
+                  folder's newest snapshot\n\
+                  has every key and change of access that is older than three minutes. Run it \
+                  every minute, with the\n\
+                  credentials of 'kes access grant NAME --preset backup'.\n\n\
+                  Examples:\n    $ kes backup /mnt/backup\n    \
+                  $ kes backup --check /mnt/backup --from /mnt/safe/kes-cluster"
+)]
+pub(crate) struct BackupArgs {
+    /// Write the time of the last success to this file, for Prometheus' textfile collector
+    #[arg(long, value_name = "FILE", conflicts_with = "check")]
+    pub(crate) metrics: Option<PathBuf>,
+    /// Time to wait for a snapshot that a member confirms; 90s by default
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with = "check")]
+    pub(crate) timeout: Option<GoDuration>,
+    /// Copy nothing, but open the folder's newest snapshot as a restore would; needs no server
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// With '--check', use the root keys in this archived directory of 'kes init'
+    #[arg(long, value_name = "DIR", requires = "check")]
+    pub(crate) from: Option<PathBuf>,
+    /// With '--check', use the root key in this file
+    #[arg(long, value_name = "FILE", alias = "key", requires = "check")]
+    pub(crate) root_key: Option<PathBuf>,
+    /// With '--check', unwrap the root key with the services of this node configuration
+    #[arg(long, value_name = "FILE", requires = "check")]
+    pub(crate) config: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) connection: ConnectionFlags,
+    #[arg(hide = true, num_args = 0..)]
+    pub(crate) rest: Vec<String>,
+}

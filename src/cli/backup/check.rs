@@ -1,0 +1,111 @@
+//! `kes backup --check`, which opens the newest copy with the root keys that a restore would have.
+//! It never uses the keys of a node on this machine, which would be lost with that node.
+
+use std::path::Path;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::secret::SecretString;
+use keswick_cluster::scheduled_snapshot_time;
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_node::{RootKeyFile, open_snapshot_file};
+use keswick_state_machine::State;
+use serde_json::json;
+
+use super::args::BackupArgs;
+use crate::failure::Failure;
+use crate::snapshot_files::{folder, root_keys};
+use crate::terminal::output::Output;
+use crate::terminal::units::uptime;
+
+/// Opens the newest snapshot in `path`, or the file at `path`. Returns whether its cluster has an
+/// external keystore.
+pub(super) async fn run(args: &BackupArgs, path: &Path) -> Result<bool, Failure> {
+    let configs = match &args.from {
+        Some(kept) => NodeConfig::read_all(kept)?,
+        None => Vec::new(),
+    };
+    let key_files = key_files(args, &configs)?;
+    let snapshot = folder::choose(path, folder::cluster_id_of(&configs).as_deref())?;
+
+    // A restore needs every node to have the key.
+    let mut state = State::default();
+    for file in key_files {
+        state = open(args, file, &snapshot).await?;
+    }
+
+    report(args, &snapshot, &state)?;
+    Ok(state.keys_elsewhere())
+}
+
+/// Returns the distinct contents of the root key files to check. There is at least one.
+fn key_files(args: &BackupArgs, configs: &[NodeConfig]) -> Result<Vec<SecretString>, Failure> {
+    if let Some(path) = &args.root_key {
+        let file = RootKeyFile::read("--root-key", path);
+        return Ok(vec![
+            file.map_err(|error| Failure::Refused(error.to_string()))?
+                .text,
+        ]);
+    }
+
+    let mut files = Vec::<SecretString>::new();
+    for config in configs {
+        if let Some((_, text)) = root_keys::of_node(config)?
+            && files.iter().all(|known| known.expose() != text.expose())
+        {
+            files.push(text);
+        }
+    }
+    if files.is_empty() {
+        return Err(Failure::usage(
+            "kes backup",
+            "'--check' needs a root key file: name your archived kes-cluster in '--from', or the \
+             file in '--root-key'",
+        ));
+    }
+    Ok(files)
+}
+
+async fn open(args: &BackupArgs, keys: SecretString, snapshot: &Path) -> Result<State, Failure> {
+    let fitted = root_keys::fit(keys, args.from.as_deref(), snapshot)?;
+    if let Some(state) = fitted.state {
+        return Ok(state);
+    }
+
+    let unwrapped = async {
+        let file = RootKeyFile::parse("the archived root key", fitted.text.expose().as_bytes())?;
+        root_keys::open(args.config.as_deref(), Some(file)).await
+    };
+    let keyring = unwrapped.await.map_err(|error| error.to_string());
+    keyring
+        .and_then(|keyring| open_snapshot_file(snapshot, keyring))
+        .map_err(|reason| root_keys::not_opened(snapshot, &reason))
+}
+
+fn report(args: &BackupArgs, snapshot: &Path, state: &State) -> Result<(), Failure> {
+    let counts = state.counts();
+    let name = snapshot.file_name().unwrap_or_default().to_string_lossy();
+    let age = scheduled_snapshot_time(&name)
+        .and_then(|time| u64::try_from(Timestamp::now().seconds - time).ok());
+
+    let output = Output::detect();
+    if args.json {
+        let report = json!({
+            "file": snapshot.to_string_lossy(),
+            "age_seconds": age,
+            "keys": counts.keys,
+            "policies": counts.policies,
+            "identities": counts.identities,
+            "keys_elsewhere": state.keys_elsewhere(),
+        });
+        return output.print_json(&report, true);
+    }
+
+    output.print(&format!(
+        "Opened '{}'\n  Age        {}\n  Keys       {}\n  Policies   {}\n  Identities {}\n",
+        snapshot.display(),
+        age.map_or_else(|| "unknown".to_owned(), uptime),
+        counts.keys,
+        counts.policies,
+        counts.identities
+    ))
+}

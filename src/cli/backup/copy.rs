@@ -1,0 +1,93 @@
+//! Adds files to the backup folder. A file appears only when it is complete and synced, and
+//! replaces none, so several jobs may share the folder.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::time::Duration;
+
+use keswick_base::os::device::DiskSpace;
+use keswick_base::os::files::{self, FileError};
+use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE, sync_parent};
+use keswick_base::os::{image_volume, system};
+
+use crate::terminal::units::size;
+
+/// Start of the names of unfinished files.
+const TEMPORARY_NAME: &str = ".kes-backup";
+
+/// Time without a write after which an unfinished file belongs to no running job.
+const ABANDONED_AFTER: Duration = Duration::from_secs(10 * 60);
+
+/// Returns the space that the job leaves free on `disk`.
+///
+/// The job can't tell whether a node has its database there, so it leaves a node's reserve on
+/// every disk that is large enough for a node.
+fn reserved_bytes(disk: DiskSpace) -> u64 {
+    const NODE_RESERVE_BYTES: u64 = 256 << 20;
+
+    if disk.total_bytes > NODE_RESERVE_BYTES {
+        NODE_RESERVE_BYTES
+    } else {
+        0
+    }
+}
+
+/// Creates `folder` if only it is missing, and removes the unfinished files of killed jobs.
+pub(super) fn prepare(folder: &Path) -> Result<(), FileError> {
+    match system::create_private_directory(folder) {
+        Ok(()) => sync_parent(folder),
+        Err(_) if folder.is_dir() => image_volume::check_mounted(folder),
+        Err(error) => Err(error),
+    }
+    .map_err(files::failed("create", folder))?;
+
+    let entries = fs::read_dir(folder).map_err(files::failed("read", folder))?;
+    for entry in entries.flatten().filter(is_abandoned) {
+        // Ignore the error: another job may have removed the file.
+        let _ = fs::remove_file(entry.path());
+    }
+    Ok(())
+}
+
+fn is_abandoned(entry: &fs::DirEntry) -> bool {
+    let name = entry.file_name();
+    let suffix = name
+        .to_str()
+        .and_then(|name| name.strip_prefix(TEMPORARY_NAME));
+    let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+    suffix.is_some_and(|suffix| suffix.strip_suffix(".tmp").is_some())
+        && age() > Some(ABANDONED_AFTER)
+}
+
+/// Starts the file at `path`, which will have the size `bytes`.
+pub(super) fn start(path: &Path, bytes: u64) -> Result<OutputFile, FileError> {
+    let create = || {
+        let hidden = path.with_file_name(TEMPORARY_NAME);
+        let mut file = OutputFile::create(&hidden, PRIVATE, IfExists::Fail)?;
+        file.set_path(path.to_owned());
+
+        // Some network file systems don't report their space.
+        let disk = system::disk_space_of_file(file.as_file()).ok();
+        if let Some(disk) = disk.filter(|disk| reserved_bytes(*disk) > 0)
+            && disk.free_bytes < reserved_bytes(disk).saturating_add(bytes)
+        {
+            return Err(io::Error::other(format!(
+                "less than {} would be left on the disk",
+                size(reserved_bytes(disk))
+            )));
+        }
+        Ok(file)
+    };
+    create().map_err(files::failed("write", path))
+}
+
+/// Gives `file` its name durably. Returns `false` if another job was faster.
+pub(super) fn finish(file: OutputFile) -> Result<bool, FileError> {
+    let path = file.path().to_owned();
+    match file.finish() {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
+        Err(error) => Err(files::failed("write", &path)(error)),
+    }
+}

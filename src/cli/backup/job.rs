@@ -1,0 +1,328 @@
+//! Copies the snapshots that a folder lacks, until a member confirms the folder's newest one.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use keswick_base::os::files;
+use keswick_base::os::output_file::sync_parent;
+use keswick_base::text::duration::display_seconds;
+use keswick_base::text::printable::escape_for_display;
+use keswick_client::{BackupSource, Client, ClientError};
+use keswick_wire::backup::BackupListing;
+use keswick_wire::diagnosis::{SnapshotFile, SnapshotState};
+
+use super::copy;
+use crate::failure::{Failure, OrFailure};
+use crate::snapshot_files::folder::{Folder, SnapshotName};
+use crate::snapshot_files::names;
+use crate::terminal::output::{Output, print_labeled_error, print_note};
+
+/// Pause between two attempts.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// What a member has confirmed.
+pub(super) struct Success {
+    /// Name of the folder's newest snapshot.
+    pub(super) newest: String,
+    /// Seconds for which the snapshot may lack changes.
+    pub(super) lag: u64,
+    pub(super) keys_elsewhere: bool,
+}
+
+/// One run of `kes backup`.
+pub(super) struct Job<'a> {
+    client: &'a Client,
+    folder: &'a Path,
+    /// Whether to print a line for each new file.
+    is_verbose: bool,
+    /// Names of the files that this run has added.
+    pub(super) added: Vec<String>,
+    /// Why the last attempt has not copied some files.
+    copy_errors: Vec<String>,
+    /// Whether a listed file was removed or renamed before the last attempt could fetch it.
+    has_missed_file: bool,
+    /// Unix time of the folder's newest snapshot, if the last attempt got no confirmation for it.
+    unconfirmed_time: Option<i64>,
+}
+
+impl<'a> Job<'a> {
+    pub(super) fn new(
+        client: &'a Client,
+        folder: &'a Path,
+        is_verbose: bool,
+    ) -> Result<Self, Failure> {
+        copy::prepare(folder)?;
+        Ok(Self {
+            client,
+            folder,
+            is_verbose,
+            added: Vec::new(),
+            copy_errors: Vec::new(),
+            has_missed_file: false,
+            unconfirmed_time: None,
+        })
+    }
+
+    /// Copies files until the newest one is confirmed. Fails if that takes longer than `timeout`
+    /// after the first attempt, or if waiting can't help.
+    pub(super) async fn run(&mut self, timeout: Duration) -> Result<Success, Failure> {
+        let mut result = self.attempt().await?;
+        if self.has_missed_file {
+            result = self.attempt().await?;
+        }
+
+        if let Err(reason) = &result
+            && Output::detect().terminal
+            && !timeout.is_zero()
+        {
+            let limit = display_seconds(timeout.as_secs());
+            print_note(&format!("waiting for up to {limit}: {reason}"));
+        }
+        let began = Instant::now();
+        while result.is_err() && began.elapsed() < timeout {
+            tokio::time::sleep(RETRY_PAUSE).await;
+            result = self.attempt().await?;
+        }
+
+        for error in &self.copy_errors {
+            print_labeled_error("WARNING:", error);
+        }
+        result.map_err(|reason| incomplete(&reason))
+    }
+
+    /// Lists and copies once. The inner error says why the backup is not complete yet.
+    async fn attempt(&mut self) -> Result<Result<Success, String>, Failure> {
+        let began = Instant::now();
+        let source = match self.client.list_backup(self.unconfirmed_time.take()).await {
+            Err(ClientError::NotClustered) => {
+                return Err(incomplete(
+                    "the server is not part of a cluster, or runs release 0.9.0 or older",
+                ));
+            }
+            listed => listed.or_failure("failed to list the snapshots: ")?,
+        };
+        let listing = &source.listing;
+        if listing.is_unused {
+            return Err(incomplete(
+                "the cluster is empty, and has never stored anything. If it has lost its data, \
+                 see operate/restore.md",
+            ));
+        }
+
+        let copied = self.copy_missing(&source).await;
+        let recorded = self.record_names(listing);
+        copied.and(recorded)?;
+        if listing.members.iter().all(|member| member.has_no_schedule) {
+            return Err(incomplete(
+                "no member writes scheduled snapshots; set `cluster.snapshots`",
+            ));
+        }
+
+        let folder = Folder::read(self.folder)?;
+        let newest = folder.newest(&listing.cluster_id);
+        let lag = self.confirmed_lag(listing, newest, began.elapsed());
+        match (newest, lag) {
+            (Some(newest), Ok(lag)) => {
+                // An earlier job may have been killed before it synced the folder.
+                let path = self.folder.join(&newest.name);
+                sync_parent(&path).map_err(files::failed("sync", self.folder))?;
+                Ok(Ok(Success {
+                    newest: newest.name.clone(),
+                    lag,
+                    keys_elsewhere: listing.keys_elsewhere,
+                }))
+            }
+            (Some(newest), Err(_)) if newest.is_from_future() => Err(incomplete(&format!(
+                "the name of '{}' has a time in the future, so a restore can't tell which file is \
+                 the newest. Correct the clocks, and move that file out of the folder and off the \
+                 node",
+                self.folder.join(&newest.name).display()
+            ))),
+            (_, lag) => {
+                self.unconfirmed_time = newest.map(|newest| newest.time);
+                Ok(Err(lag.err().unwrap_or_default() + &member_errors(listing)))
+            }
+        }
+    }
+
+    /// Returns the seconds for which the `newest` file may lack changes, or why that is unknown or
+    /// too long. The listing has the age `elapsed`.
+    fn confirmed_lag(
+        &self,
+        listing: &BackupListing,
+        newest: Option<&SnapshotName>,
+        elapsed: Duration,
+    ) -> Result<u64, String> {
+        if !listing.problem.is_empty() {
+            return Err(listing.problem.clone());
+        }
+        let name = &newest
+            .ok_or("the folder has no snapshot of this cluster")?
+            .name;
+
+        let confirmation = listing
+            .members
+            .iter()
+            .filter_map(|member| member.confirmation.as_ref())
+            .filter(|confirmation| confirmation.file == *name)
+            .min_by_key(|confirmation| confirmation.lag)
+            .ok_or_else(|| {
+                format!("no member confirms that {name} has all keys and changes of access")
+            })?;
+
+        let bytes = self.folder.join(name).metadata().map(|file| file.len());
+        if bytes.ok() != Some(confirmation.bytes) {
+            return Err(format!("the folder's {name} differs from the member's"));
+        }
+
+        let lag = confirmation.lag.saturating_add(elapsed.as_secs());
+        if lag > confirmation.lag_max {
+            return Err(format!(
+                "{name} lacks keys or changes of access from the last {}",
+                display_seconds(lag)
+            ));
+        }
+        Ok(lag)
+    }
+
+    /// Copies the listed files that the folder lacks, newest first. Fails only if the folder does.
+    async fn copy_missing(&mut self, source: &BackupSource) -> Result<(), Failure> {
+        self.copy_errors.clear();
+        self.has_missed_file = false;
+
+        let folder = Folder::read(self.folder)?;
+        for (copy, holders) in missing_files(&source.listing, &folder).into_iter().rev() {
+            let mut result = Ok(());
+            for (member, file) in holders {
+                result = self.copy(source, member, file, &copy).await?;
+                if result.is_ok() {
+                    break;
+                }
+            }
+
+            match result {
+                Ok(()) => {}
+                Err(error) if error.status() == Some(404) => self.has_missed_file = true,
+                Err(error) => {
+                    let name = &copy.name;
+                    self.copy_errors
+                        .push(format!("failed to copy {name}: {error}"));
+                    // Don't wait for a silent node again for each file.
+                    if matches!(error, ClientError::Connection { .. }) {
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches `file` from `member` as `copy`. The inner error is a failure of the cluster.
+    async fn copy(
+        &mut self,
+        source: &BackupSource,
+        member: &str,
+        file: &SnapshotFile,
+        copy: &SnapshotName,
+    ) -> Result<Result<(), ClientError>, Failure> {
+        let path = self.folder.join(&copy.name);
+        let mut output = copy::start(&path, file.bytes)?;
+        let differs = || ClientError::InvalidResponse("the size differs from the listing".into());
+
+        let mut left = file.bytes;
+        let mut written = Ok(());
+        let write = async |chunk: &[u8]| {
+            left = left.checked_sub(chunk.len() as u64).ok_or_else(differs)?;
+            written = output.write_all(chunk);
+            written.as_ref().map_err(|_| differs()).copied()
+        };
+        let fetched = self
+            .client
+            .fetch_backup(source, member, &file.name, write)
+            .await;
+        written.map_err(files::failed("write", &path))?;
+
+        match fetched {
+            Ok(bytes) if bytes == file.bytes => {}
+            Ok(_) => return Ok(Err(differs())),
+            Err(error) => return Ok(Err(error)),
+        }
+        if copy::finish(output)? {
+            self.report(&copy.name);
+        }
+
+        if copy.state == SnapshotState::LostKeys {
+            let warning = format!(
+                "{} has keys that the cluster has lost; see 'Scheduled snapshots' in \
+                 operate/backup.md",
+                copy.name
+            );
+            print_labeled_error("WARNING:", &warning);
+        }
+        Ok(Ok(()))
+    }
+
+    /// Adds a record of the admins and essential keys, if they have changed.
+    fn record_names(&mut self, listing: &BackupListing) -> Result<(), Failure> {
+        let Some(current) = &listing.names else {
+            return Ok(());
+        };
+        let folder = Folder::read(self.folder)?;
+        let Some((name, text)) = names::next_record(&folder, &listing.cluster_id, current)? else {
+            return Ok(());
+        };
+
+        let path = self.folder.join(&name);
+        let mut output = copy::start(&path, text.len() as u64)?;
+        output
+            .write_all(text.as_bytes())
+            .map_err(files::failed("write", &path))?;
+        if copy::finish(output)? {
+            self.report(&name);
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, name: &str) {
+        if self.is_verbose {
+            // Ignore the error: a closed pipe must not stop the backup.
+            let _ = Output::detect().print(&format!("added {name}\n"));
+        }
+        self.added.push(name.to_owned());
+    }
+}
+
+/// Returns the name that each missing file gets in the folder, oldest first, with the members that
+/// list the file.
+fn missing_files<'a>(
+    listing: &'a BackupListing,
+    folder: &Folder,
+) -> BTreeMap<SnapshotName, Vec<(&'a str, &'a SnapshotFile)>> {
+    let mut missing = BTreeMap::<_, Vec<_>>::new();
+    for member in &listing.members {
+        for file in member.files.iter().filter(|file| file.bytes > 0) {
+            // A bucket doesn't rename a marked file, so only the listing has the mark.
+            let name = SnapshotName::parse(&file.name).map(|name| name.marked(file.state));
+            if let Some(name) = name.filter(|name| !folder.contains(name)) {
+                missing.entry(name).or_default().push((&*member.name, file));
+            }
+        }
+    }
+    missing
+}
+
+/// Returns the problems of the members, each after a semicolon.
+fn member_errors(listing: &BackupListing) -> String {
+    let mut text = String::new();
+    for member in listing.members.iter().filter(|one| !one.error.is_empty()) {
+        let _ = write!(text, "; {}: {}", member.name, member.error);
+    }
+    escape_for_display(&text).into_owned()
+}
+
+fn incomplete(reason: &str) -> Failure {
+    Failure::Refused(format!("the backup is not complete: {reason}"))
+}

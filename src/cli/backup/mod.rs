@@ -1,0 +1,115 @@
+//! `kes backup`, which copies the scheduled snapshots of a cluster into a folder.
+//!
+//! The nodes write, test and compare their snapshots. [`job`] only fetches them until a member
+//! confirms the folder's newest one, and [`check`] opens that file with archived root keys.
+
+pub(crate) mod args;
+mod check;
+mod copy;
+mod job;
+
+use std::io::Write as _;
+use std::path::Path;
+use std::time::Duration;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::os::files;
+use keswick_base::os::output_file::{IfExists, OutputFile, PUBLIC};
+use keswick_base::text::duration::display_seconds;
+use serde_json::json;
+
+use self::args::BackupArgs;
+use self::job::Job;
+use crate::args::positional::Arguments;
+use crate::failure::Failure;
+use crate::terminal::output::{Output, print_labeled_error};
+use crate::{block_on, block_on_without_ctrl_c_handler, connect};
+
+/// Time in which the nodes usually write an early snapshot.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(90);
+
+const KEYS_ELSEWHERE: &str =
+    "the keys in the cluster's external keystore are not included; back that up as well";
+
+/// Runs `kes backup`.
+pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes backup", &args.rest);
+    let folder = Path::new(arguments.required("folder")?);
+    arguments.finish()?;
+
+    let keys_elsewhere = if args.check {
+        // Let Ctrl-C end the process, because reading the snapshot blocks the thread.
+        block_on_without_ctrl_c_handler(check::run(args, folder))?
+    } else {
+        block_on(back_up(args, folder))?
+    };
+    if keys_elsewhere {
+        print_labeled_error("WARNING:", KEYS_ELSEWHERE);
+    }
+    Ok(())
+}
+
+/// Runs the job, and reports its success. Returns whether to warn of an external keystore.
+async fn back_up(args: &BackupArgs, folder: &Path) -> Result<bool, Failure> {
+    // The alert must also fire for a job that has never succeeded. Ignore the error: it must not
+    // prevent the copies, and recurs after a success.
+    if let Some(file) = args.metrics.as_deref().filter(|file| !file.exists()) {
+        let _ = write_metric(file, folder, 0);
+    }
+
+    let output = Output::detect();
+    let client = connect::connect(&args.connection)?.client;
+    let timeout = args
+        .timeout
+        .map_or(DEFAULT_TIMEOUT, |time| time.to_std().unwrap_or_default());
+    let mut job = Job::new(&client, folder, !args.json)?;
+    let success = Box::pin(job.run(timeout)).await?;
+
+    if let Some(file) = &args.metrics {
+        write_metric(file, folder, Timestamp::now().seconds)?;
+    }
+
+    let newest = folder.join(&success.newest);
+    if args.json {
+        let report = json!({
+            "added": job.added,
+            "newest": newest.to_string_lossy(),
+            "lag_seconds": success.lag,
+            "keys_elsewhere": success.keys_elsewhere,
+        });
+        output.print_json(&report, true)?;
+    } else if output.terminal {
+        let missing = match success.lag {
+            0 => String::new(),
+            lag => format!(", except for the last {}", display_seconds(lag)),
+        };
+        output.print(&format!(
+            "'{}' has all of the cluster's own keys and changes of access{missing}.\n",
+            newest.display()
+        ))?;
+    }
+    Ok(success.keys_elsewhere && (output.terminal || !job.added.is_empty()))
+}
+
+/// Replaces `file` with the Unix `time` of the last success of the job for `folder`.
+fn write_metric(file: &Path, folder: &Path, time: i64) -> Result<(), Failure> {
+    const NAME: &str = "kes_backup_last_success_timestamp_seconds";
+
+    let label = folder
+        .to_string_lossy()
+        .replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n");
+    let text = format!(
+        "# HELP {NAME} Unix time at which kes backup last succeeded, or 0.\n\
+         # TYPE {NAME} gauge\n\
+         {NAME}{{folder=\"{label}\"}} {time}\n"
+    );
+
+    let write = || {
+        let mut output = OutputFile::create(file, PUBLIC, IfExists::Replace)?;
+        output.write_all(text.as_bytes())?;
+        output.publish()
+    };
+    Ok(write().map_err(files::failed("write", file))?)
+}

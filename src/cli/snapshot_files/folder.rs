@@ -1,0 +1,343 @@
+//! A folder with copies of scheduled snapshots, and the choice of its newest one.
+//!
+//! ```text
+//! kes-CLUSTER-TIME[.early].snapshot[.lost-keys|.unverified]   a snapshot
+//! kes-CLUSTER-TIME.names.json                                 admins and essential keys
+//! ```
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::CLOCK_DIFFERENCE_MAX;
+use keswick_base::os::files::{self, FileError};
+use keswick_crypto::at_rest::SnapshotHeader;
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_wire::diagnosis::SnapshotState;
+
+use crate::failure::Failure;
+use crate::terminal::output::print_labeled_error;
+
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+
+/// Maximum number of files that a refusal lists.
+const CANDIDATES_MAX: usize = 20;
+
+/// Returns the cluster ID and the Unix time in `kes-CLUSTER-TIME`, or `None` for any other text.
+pub(super) fn parse_stem(stem: &str) -> Option<(&str, i64)> {
+    let (cluster, time) = stem.strip_prefix("kes-")?.split_once('-')?;
+    let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
+    let time = Offset::UTC.to_timestamp(time).ok()?.as_second();
+
+    let is_id = cluster.len() == 32 && cluster.bytes().all(|digit| digit.is_ascii_hexdigit());
+    (is_id && format_stem(cluster, time) == stem).then_some((cluster, time))
+}
+
+/// Returns `kes-CLUSTER-TIME` for a Unix `time`.
+pub(super) fn format_stem(cluster: &str, time: i64) -> String {
+    let time = jiff::Timestamp::from_second(time).unwrap_or_default();
+    format!("kes-{cluster}-{}", time.strftime(TIME_FORMAT))
+}
+
+/// The name of a scheduled snapshot. Names sort by their time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct SnapshotName {
+    /// Unix time in the name.
+    pub(crate) time: i64,
+    pub(crate) name: String,
+    cluster: String,
+    /// The mark at the end of the name, or `Verified` without one.
+    pub(crate) state: SnapshotState,
+}
+
+impl Ord for SnapshotName {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        (self.time, &self.name).cmp(&(other.time, &other.name))
+    }
+}
+
+impl PartialOrd for SnapshotName {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl SnapshotName {
+    /// Returns `None` unless a node could have chosen `name`, so the result is safe in a path.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let (unmarked, state) = [SnapshotState::LostKeys, SnapshotState::Unverified]
+            .into_iter()
+            .find_map(|state| Some((name.strip_suffix(state.name())?.strip_suffix('.')?, state)))
+            .unwrap_or((name, SnapshotState::Verified));
+        let stem = unmarked.strip_suffix(".snapshot")?;
+        let (cluster, time) = parse_stem(stem.strip_suffix(".early").unwrap_or(stem))?;
+
+        Some(Self {
+            time,
+            name: name.to_owned(),
+            cluster: cluster.to_owned(),
+            state,
+        })
+    }
+
+    /// Returns this name with the mark for `state`, unless it has a mark or needs none.
+    pub(crate) fn marked(self, state: SnapshotState) -> Self {
+        if self.state.is_kept() || !state.is_kept() {
+            return self;
+        }
+        Self {
+            name: format!("{}.{}", self.name, state.name()),
+            state,
+            ..self
+        }
+    }
+
+    /// Returns whether the time in the name is ahead of this machine's clock.
+    pub(crate) fn is_from_future(&self) -> bool {
+        let now = Timestamp::now().seconds;
+        self.time > now.saturating_add_unsigned(CLOCK_DIFFERENCE_MAX.as_secs())
+    }
+}
+
+/// The names of the files in a folder.
+pub(crate) struct Folder {
+    pub(super) path: PathBuf,
+    snapshots: BTreeSet<SnapshotName>,
+    /// All other names.
+    pub(super) others: Vec<String>,
+}
+
+impl Folder {
+    pub(crate) fn read(path: &Path) -> Result<Self, FileError> {
+        let mut folder = Self {
+            path: path.to_owned(),
+            snapshots: BTreeSet::new(),
+            others: Vec::new(),
+        };
+
+        for entry in fs::read_dir(path).map_err(files::failed("read", path))? {
+            let name = entry.map_err(files::failed("read", path))?.file_name();
+            let name = name.to_string_lossy();
+            if let Some(snapshot) = SnapshotName::parse(&name) {
+                folder.snapshots.insert(snapshot);
+            } else {
+                folder.others.push(name.into_owned());
+            }
+        }
+        Ok(folder)
+    }
+
+    pub(crate) fn contains(&self, name: &SnapshotName) -> bool {
+        self.snapshots.contains(name)
+    }
+
+    /// Iterates over the snapshots of `cluster`, newest first.
+    fn snapshots_of<'a>(&'a self, cluster: &str) -> impl Iterator<Item = &'a SnapshotName> {
+        let all = self.snapshots.iter().rev();
+        all.filter(move |file| file.cluster == cluster)
+    }
+
+    /// Returns the newest snapshot of `cluster` that has no mark, if there is one.
+    pub(crate) fn newest(&self, cluster: &str) -> Option<&SnapshotName> {
+        self.snapshots_of(cluster)
+            .find(|file| !file.state.is_kept())
+    }
+
+    /// Returns the snapshot to restore, or the doubt and the candidates. `kept` is the ID of the
+    /// lost cluster, if it is known.
+    fn choose(&self, kept: Option<&str>) -> Result<&SnapshotName, (String, Vec<&SnapshotName>)> {
+        let mut clusters = BTreeSet::new();
+        let newest_of_each = self
+            .snapshots
+            .iter()
+            .rev()
+            .filter(|file| clusters.insert(&file.cluster))
+            .collect::<Vec<_>>();
+        let cluster = match (kept, &newest_of_each[..]) {
+            (_, []) => return Err(("it has no scheduled snapshot".to_owned(), Vec::new())),
+            (Some(kept), _) => kept,
+            (None, [only]) => &only.cluster,
+            (None, _) => {
+                let doubt = "it has snapshots of several clusters".to_owned();
+                return Err((doubt, newest_of_each));
+            }
+        };
+        let Some(newest) = self.newest(cluster) else {
+            let doubt = format!("it has no unmarked snapshot of the cluster {cluster}");
+            return Err((doubt, newest_of_each));
+        };
+
+        let is_doubtful = |file: &&SnapshotName| {
+            file.state == SnapshotState::LostKeys
+                || file.is_from_future()
+                || file.time > newest.time
+        };
+        let doubtful = self
+            .snapshots_of(cluster)
+            .filter(is_doubtful)
+            .collect::<Vec<_>>();
+        let doubt = match doubtful.first() {
+            None => return Ok(newest),
+            Some(file) if file.is_from_future() => {
+                "by this machine's clock, a name has a time in the future, so a file with an \
+                 earlier name may be newer"
+            }
+            Some(file) if file.state == SnapshotState::LostKeys => {
+                "a '.lost-keys' file has keys that newer files may lack. Restore the newest file, \
+                 and then merge the marked one"
+            }
+            Some(_) => "its newest file is marked as '.unverified'",
+        };
+
+        let usual = self.snapshots_of(cluster).find(|file| !is_doubtful(file));
+        Err((
+            doubt.to_owned(),
+            usual.into_iter().chain(doubtful).collect(),
+        ))
+    }
+
+    /// Warns of each snapshot with a name of the user's choice that may be newer than `newest`.
+    fn warn_of_saved_files(&self, newest: &SnapshotName) {
+        let may_be_newer = |path: &PathBuf| {
+            let metadata = path.metadata().ok().filter(fs::Metadata::is_file)?;
+            let header = SnapshotHeader::read(&mut File::open(path).ok()?).ok()?;
+            let modified = Timestamp::from(metadata.modified().ok()?).seconds;
+            Some(modified > newest.time && header.cluster_id.to_string() == newest.cluster)
+        };
+
+        let visible = self.others.iter().filter(|name| !name.starts_with('.'));
+        let paths = visible.map(|name| self.path.join(name));
+        for path in paths.filter(|path| may_be_newer(path) == Some(true)) {
+            let warning = format!(
+                "'{}' is not a scheduled snapshot, but may be newer; to use it, name it",
+                path.display()
+            );
+            print_labeled_error("WARNING:", &warning);
+        }
+    }
+}
+
+/// Returns the `cluster.id` of these nodes, or `None` if they have none or disagree.
+pub(crate) fn cluster_id_of(configs: &[NodeConfig]) -> Option<String> {
+    let mut ids = configs
+        .iter()
+        .filter_map(|config| Some(config.get("cluster.id")?.to_ascii_lowercase()))
+        .filter(|id| !id.is_empty())
+        .collect::<BTreeSet<_>>();
+    ids.pop_first().filter(|_| ids.is_empty())
+}
+
+/// Returns `path`, or the newest snapshot in it if it is a folder. `kept` is the ID of the lost
+/// cluster, if it is known. In doubt, fails and lists the candidates.
+pub(crate) fn choose(path: &Path, kept: Option<&str>) -> Result<PathBuf, Failure> {
+    if path == Path::new("-") || !path.is_dir() {
+        return Ok(path.to_owned());
+    }
+
+    let folder = Folder::read(path)?;
+    let newest = folder.choose(kept).map_err(|(doubt, candidates)| {
+        let mut message = format!(
+            "failed to choose a snapshot in '{}': {doubt}. Name a file instead of the folder",
+            path.display()
+        );
+        if !candidates.is_empty() {
+            message += "; 'kes cluster snapshot show' lists the keys of each:";
+        }
+        for file in candidates.iter().take(CANDIDATES_MAX) {
+            let _ = write!(message, "\n    {}", path.join(&file.name).display());
+        }
+        Failure::Refused(message)
+    })?;
+
+    folder.warn_of_saved_files(newest);
+    Ok(path.join(&newest.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the choice among `files`, or the candidates. `A` and `B` stand for two clusters.
+    fn choice(files: &str, kept: Option<char>) -> Result<String, String> {
+        let id = |letter: char| letter.to_ascii_lowercase().to_string().repeat(32);
+        let expand = |short: &str| {
+            let (cluster, rest) = short.split_at(1);
+            let (year, suffix) = rest.split_at(4);
+            let cluster = id(cluster.parse().expect("a letter"));
+            format!("kes-{cluster}-{year}0101T000000Z{suffix}")
+        };
+        let shorten = |file: &SnapshotName| {
+            let mut files = files.split(' ');
+            files
+                .find(|short| expand(short) == file.name)
+                .expect("a file")
+        };
+
+        let directory = tempfile::tempdir().expect("a folder");
+        for short in files.split(' ') {
+            fs::write(directory.path().join(expand(short)), "").expect("written");
+        }
+        let folder = Folder::read(directory.path()).expect("a listing");
+        match folder.choose(kept.map(id).as_deref()) {
+            Ok(file) => Ok(shorten(file).to_owned()),
+            Err((_, files)) => Err(files.into_iter().map(shorten).collect::<Vec<_>>().join(" ")),
+        }
+    }
+
+    #[test]
+    fn the_newest_file_is_chosen_unless_there_is_a_doubt() {
+        let two_clusters = "A2020.snapshot B2021.snapshot B2019.snapshot.lost-keys";
+        for (files, kept, expected) in [
+            (
+                "A2020.snapshot A2021.early.snapshot A2022.names.json",
+                None,
+                Ok("A2021.early.snapshot"),
+            ),
+            (
+                "A2020.snapshot.unverified A2021.snapshot",
+                None,
+                Ok("A2021.snapshot"),
+            ),
+            (
+                "A2020.snapshot A2021.snapshot.unverified",
+                None,
+                Err("A2020.snapshot A2021.snapshot.unverified"),
+            ),
+            (
+                "A2020.snapshot.lost-keys A2021.snapshot",
+                None,
+                Err("A2021.snapshot A2020.snapshot.lost-keys"),
+            ),
+            (
+                "A2020.snapshot A2999.snapshot",
+                None,
+                Err("A2020.snapshot A2999.snapshot"),
+            ),
+            (two_clusters, None, Err("B2021.snapshot A2020.snapshot")),
+            (two_clusters, Some('A'), Ok("A2020.snapshot")),
+            ("A2020.snapshot", Some('B'), Err("A2020.snapshot")),
+            ("A2020.snapshot.tmp", None, Err("")),
+        ] {
+            let expected = expected.map(str::to_owned).map_err(str::to_owned);
+            assert_eq!(choice(files, kept), expected, "{files}");
+        }
+    }
+
+    #[test]
+    fn a_listed_name_cannot_leave_the_folder() {
+        let valid = format!("kes-{}-20270101T000000Z.snapshot", "a".repeat(32));
+        assert!(SnapshotName::parse(&valid).is_some());
+        for name in [
+            format!("../{valid}"),
+            format!("{valid}/../x"),
+            valid.replace("aaaa-", "/../-"),
+            valid.replace("-2027", "- 2027"),
+        ] {
+            assert_eq!(SnapshotName::parse(&name), None, "{name}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Finds the root keys for a snapshot in a kept directory of `kes init`. `kes backup --check` and
+//! `kes init --from` share this, so that the check predicts the restore.
+
+use std::error::Error;
+use std::fs::File;
+use std::io::BufReader;
+use std::path::Path;
+
+use keswick_base::os::{files, input_file};
+use keswick_base::secret::SecretString;
+use keswick_cluster::{OpenSnapshotError, SealError, read_snapshot};
+use keswick_crypto::at_rest::{Keyring, RootKey, SnapshotHeader};
+use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::directory::root_key_archive;
+use keswick_node::{KeyProtection, RootKeyFile, RootKeySettings};
+use keswick_state_machine::State;
+
+use crate::failure::{Failure, refused};
+use crate::terminal::output::print_labeled_error;
+
+/// A root key file with the keys that a snapshot needs.
+pub(crate) struct FittedKeys {
+    pub(crate) text: SecretString,
+    /// Content of the snapshot. `None` if a key is not plain, or the snapshot comes from a pipe.
+    pub(crate) state: Option<State>,
+}
+
+/// Returns the name and the content of the root key file in the kept folder of the node `config`.
+/// Returns `None` if the configuration has the key itself, or names a variable.
+pub(crate) fn of_node(config: &NodeConfig) -> Result<Option<(String, SecretString)>, Failure> {
+    let Some(path) = config.get("cluster.root_key.file") else {
+        return Ok(None);
+    };
+
+    let file = Path::new(&path).file_name().unwrap_or_default();
+    let content = RootKeyFile::read("--from", &config.directory.join(file)).map_err(|error| {
+        Failure::Refused(format!(
+            "{error}; give the root key of the snapshot with '--root-key'"
+        ))
+    })?;
+    Ok(Some((file.to_string_lossy().into_owned(), content.text)))
+}
+
+/// Adds the former keys that `snapshot` needs to the end of the root key file `text`. They come
+/// from the archive in `kept`. Opens the whole snapshot if all keys are plain.
+pub(crate) fn fit(
+    text: SecretString,
+    kept: Option<&Path>,
+    snapshot: &Path,
+) -> Result<FittedKeys, Failure> {
+    let mut input = input_file::open(snapshot).map_err(files::failed("open", snapshot))?;
+    let header = SnapshotHeader::read(&mut input)
+        .map_err(|error| refused(&format!("{}: {error}", snapshot.display())))?;
+    let mut text = with_key(text, &header.root_key_id.to_string(), kept, snapshot)?;
+
+    let is_file = !input_file::is_standard_input(snapshot) && snapshot.is_file();
+    while let Some(keyring) = plain_keyring(&text).filter(|_| is_file) {
+        let input = File::open(snapshot).map_err(files::failed("open", snapshot))?;
+        let has_key = |id: &str| keyring.keys().iter().any(|key| key.id().to_string() == id);
+        match read_snapshot(BufReader::new(input), keyring.clone()) {
+            Ok(state) => {
+                let state = Some(state);
+                return Ok(FittedKeys { text, state });
+            }
+            // The snapshot was written during a rotation of the root key.
+            Err(OpenSnapshotError::Seal(SealError::UnknownRootKey { key_id, .. }))
+                if !has_key(&key_id) =>
+            {
+                text = with_key(text, &key_id, kept, snapshot)?;
+            }
+            Err(error) => return Err(not_opened(snapshot, &error.to_string())),
+        }
+    }
+    Ok(FittedKeys { text, state: None })
+}
+
+/// Returns the root key file `text` with the key whose ID is `needed`.
+fn with_key(
+    text: SecretString,
+    needed: &str,
+    kept: Option<&Path>,
+    snapshot: &Path,
+) -> Result<SecretString, Failure> {
+    let keys = RootKeyFile::parse("the root key file", text.expose().as_bytes())
+        .map_err(|error| refused(&error.to_string()))?
+        .protections();
+    if keys.iter().any(|key| key.id().to_string() == needed) {
+        return Ok(text);
+    }
+
+    let fits = |key: &KeyProtection| {
+        key.id().to_string() == needed && key.wrapped().is_some() == keys[0].wrapped().is_some()
+    };
+    let archive = kept.map(root_key_archive::read).unwrap_or_default();
+    let found = archive
+        .iter()
+        .flat_map(|(_, file)| file.keys())
+        .find(|(key, _)| fits(key));
+    match found {
+        Some((_, line)) => Ok(SecretString::new([text.expose(), line, "\n"].concat())),
+        None => Err(refused(&format!(
+            "'{}' needs root key {needed}, but the nodes would get {}; use the latest copy of the \
+             directory, or name a file with that key in '--root-key'",
+            snapshot.display(),
+            keys[0].id()
+        ))),
+    }
+}
+
+/// Returns the keys of the root key file `text`, or `None` if one of them is not plain.
+fn plain_keyring(text: &SecretString) -> Option<Keyring> {
+    let keys = text.expose().lines().map(|line| RootKey::parse(line).ok());
+    Keyring::new(keys.collect::<Option<_>>()?).ok()
+}
+
+/// Opens the root keys in `file`, or else those of the node with `config`. Only warns of a key that
+/// stays closed while another one opens, because the snapshot may not need it.
+pub(crate) async fn open(
+    config: Option<&Path>,
+    file: Option<RootKeyFile>,
+) -> Result<Keyring, Box<dyn Error>> {
+    let opened = RootKeySettings::load(config)?.open(file).await?;
+
+    let problems = opened
+        .iter()
+        .filter_map(|key| Some(key.as_ref().err()?.to_string()))
+        .collect::<Vec<_>>();
+    let keys = opened.iter().flatten().map(|opened| opened.key.clone());
+    let keyring = Keyring::new(keys.collect()).map_err(|_| problems.join("; "))?;
+
+    for problem in &problems {
+        print_labeled_error("WARNING:", problem);
+    }
+    Ok(keyring)
+}
+
+pub(crate) fn not_opened(snapshot: &Path, reason: &str) -> Failure {
+    Failure::Refused(format!(
+        "failed to open snapshot '{}': {reason}",
+        snapshot.display()
+    ))
+}

@@ -1,0 +1,77 @@
+//! What a backup job gets from the cluster: the scheduled snapshot files of all members, and the
+//! names of what these files leave out.
+
+use bytes::Bytes;
+use keswick_raft::SnapshotReadError;
+use keswick_state_machine::State;
+use keswick_wire::backup::{BackupListing, UnsavedNames};
+
+use crate::admin::ClusterAdmin;
+
+impl ClusterAdmin {
+    /// Lists the files of all members. Without a quorum, the listing confirms nothing. `newer_than`
+    /// requests a file whose name has a later Unix time.
+    pub async fn backup_listing(&self, newer_than: Option<i64>) -> BackupListing {
+        let raft = self.raft();
+        let (confirmed, members) = tokio::join!(
+            raft.state_with_quorum(),
+            raft.list_snapshot_files(newer_than)
+        );
+        let (state, problem) = match confirmed {
+            Ok(confirmed) => (confirmed.state, None),
+            Err(error) => (raft.local().state(), Some(error.to_string())),
+        };
+
+        BackupListing {
+            cluster_id: state
+                .cluster_id()
+                .map(|id| id.to_string())
+                .unwrap_or_default(),
+            is_unused: problem.is_none() && state.is_unused(),
+            keys_elsewhere: state.keys_elsewhere(),
+            names: problem.is_none().then(|| self.unsaved_names(&state)),
+            problem: problem.unwrap_or_default(),
+            members,
+        }
+    }
+
+    /// Reads the chunk at `offset` of the file `name` of `member`. It is empty at the end of the
+    /// file.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotReadError`] if the member doesn't list the file, or fails.
+    pub async fn read_backup_chunk(
+        &self,
+        member: &str,
+        name: &str,
+        offset: u64,
+    ) -> Result<Bytes, SnapshotReadError> {
+        self.raft()
+            .read_snapshot_file(member, name.to_owned(), offset)
+            .await
+    }
+
+    fn unsaved_names(&self, state: &State) -> UnsavedNames {
+        let mut admins = state
+            .admins()
+            .map(|(_, admin)| admin.name.clone())
+            .collect::<Vec<_>>();
+        admins.sort_unstable();
+
+        let view = self.raft().local().view();
+        UnsavedNames {
+            admins,
+            essential_keys: state
+                .essential_keys()
+                .filter(|(_, mark)| mark.ended_by.is_none())
+                .map(|(name, _)| name.to_owned())
+                .collect(),
+            node_ids: view
+                .members
+                .iter()
+                .map(|member| format!("{:016x}", member.id))
+                .collect(),
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! Offers this node's scheduled snapshot files to backup jobs, and confirms how complete the
+//! newest one is.
+
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use keswick_base::clock::{BootClock, Clock as _};
+use keswick_base::os::os_error;
+use keswick_base::tasks::detached::DetachedWork;
+use keswick_base::tasks::published::Published;
+use keswick_crypto::at_rest::ClusterId;
+use keswick_keystore::bucket::Bucket;
+use keswick_raft::{ConfirmedState, SnapshotFileSource, SnapshotReadError};
+use keswick_wire::backup::{MemberSnapshots, SnapshotConfirmation};
+use keswick_wire::diagnosis::{SnapshotFile, SnapshotState};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+
+use super::SnapshotDestination;
+use crate::snapshot::coverage::SavedKeys;
+
+/// Maximum size of a chunk. It shares the connection between two nodes with forwarded changes.
+const CHUNK_BYTES_MAX: usize = 512 << 10;
+
+/// Maximum number of files in a listing, which must fit into one message between nodes.
+const OFFERED_FILES_MAX: usize = 10_000;
+
+/// Maximum number of threads that read chunks. They stay while a disk hangs.
+const READS_MAX: usize = 2;
+
+/// Time limit for reading one chunk.
+const READ_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// Time after which a file is closed if its next chunk is not requested.
+const OPEN_FILE_IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// What the scheduler has found in its directory or bucket.
+pub(super) struct Offer {
+    pub(super) destination: SnapshotDestination,
+    /// Runtime of the bucket's connections.
+    pub(super) runtime: Handle,
+    pub(super) cluster: ClusterId,
+    /// All files, newest first.
+    pub(super) files: Vec<SnapshotFile>,
+    /// The newest file, if it counts as a backup.
+    pub(super) newest: Option<Arc<NewestFile>>,
+    /// Why the last listing or write has failed, if it has.
+    pub(super) error: Option<String>,
+    /// How long a change may be missing from the newest file.
+    pub(super) lag_max: Duration,
+}
+
+/// The newest file of this node, and what is known about its completeness.
+pub(super) struct NewestFile {
+    file: SnapshotFile,
+    content: Arc<SavedKeys>,
+    known: Mutex<Completeness>,
+}
+
+#[derive(Clone, Copy)]
+struct Completeness {
+    /// Latest time on the [`BootClock`] at which the file lacked nothing, if one is known.
+    as_of: Option<Duration>,
+    /// Log index and result of the last comparison.
+    compared: Option<(Option<u64>, bool)>,
+}
+
+impl NewestFile {
+    /// Describes `file`. If this node has written it, `as_of` is the time of its state on the
+    /// [`BootClock`].
+    pub(super) fn new(
+        file: SnapshotFile,
+        content: Arc<SavedKeys>,
+        as_of: Option<Duration>,
+    ) -> Self {
+        let known = Completeness {
+            as_of,
+            compared: None,
+        };
+        Self {
+            file,
+            content,
+            known: Mutex::new(known),
+        }
+    }
+
+    /// Returns the time since the file last lacked nothing, or `None` if that is unknown.
+    async fn lag(&self, confirmed: ConfirmedState) -> Option<Duration> {
+        let compared = lock(&self.known).compared;
+        let is_complete = match compared {
+            Some((index, result)) if index == confirmed.index => result,
+            _ => Arc::clone(&self.content).covers(confirmed.state).await,
+        };
+
+        let mut known = lock(&self.known);
+        known.compared = Some((confirmed.index, is_complete));
+        if is_complete {
+            known.as_of = known.as_of.max(Some(confirmed.as_of));
+            return Some(Duration::ZERO);
+        }
+        Some(BootClock.elapsed().saturating_sub(known.as_of?))
+    }
+}
+
+enum Availability {
+    NotListedYet,
+    NoSchedule,
+    Listed(Offer),
+}
+
+/// The files that this node offers. Clones share their state.
+#[derive(Clone)]
+pub struct OfferedSnapshots {
+    availability: Published<Availability>,
+    /// Unix time in the name of a job's newest file, if no member could confirm that file.
+    requested_after: Published<Option<i64>>,
+    reads: Arc<Semaphore>,
+    /// The file of the last chunk. A slow job can finish it even if the scheduler removes it.
+    open: Arc<Mutex<Option<OpenFile>>>,
+}
+
+impl Default for OfferedSnapshots {
+    fn default() -> Self {
+        Self {
+            availability: Published::new(Availability::NotListedYet),
+            requested_after: Published::new(None),
+            reads: Arc::new(Semaphore::new(READS_MAX)),
+            open: Arc::default(),
+        }
+    }
+}
+
+impl OfferedSnapshots {
+    /// Replaces the offered files.
+    pub(super) fn publish(&self, mut offer: Offer) {
+        offer
+            .files
+            .retain(|file| file.state != SnapshotState::NotReadBack);
+        offer.files.truncate(OFFERED_FILES_MAX);
+
+        // Keep what is known about an unchanged file.
+        if let Availability::Listed(former) = &**self.availability.load()
+            && let (Some(former), Some(newest)) = (&former.newest, &mut offer.newest)
+            && former.file == newest.file
+            && Arc::ptr_eq(&former.content, &newest.content)
+        {
+            *newest = Arc::clone(former);
+        }
+        self.set(Availability::Listed(offer));
+    }
+
+    /// Offers no files, because the node has no cluster or no schedule.
+    pub(super) fn withdraw(&self, has_schedule: bool) {
+        self.set(if has_schedule {
+            Availability::NotListedYet
+        } else {
+            Availability::NoSchedule
+        });
+    }
+
+    fn set(&self, availability: Availability) {
+        self.availability.publish(availability);
+        lock(&self.open).take_if(|open| open.used_at.elapsed() > OPEN_FILE_IDLE_MAX);
+    }
+
+    /// Returns the Unix time after which a job needs a file, if a job has requested one.
+    pub(super) fn requested_after(&self) -> Option<i64> {
+        **self.requested_after.load()
+    }
+
+    async fn listing(&self, confirmed: Option<ConfirmedState>) -> MemberSnapshots {
+        let mut listing = MemberSnapshots::default();
+        let availability = self.availability.load_full();
+        let offer = match &*availability {
+            Availability::Listed(offer) => offer,
+            Availability::NotListedYet => {
+                "it has not listed its snapshots yet".clone_into(&mut listing.error);
+                return listing;
+            }
+            Availability::NoSchedule => {
+                listing.has_no_schedule = true;
+                return listing;
+            }
+        };
+
+        listing.files.clone_from(&offer.files);
+        listing.error = offer.error.clone().unwrap_or_default();
+        if let (Some(newest), Some(confirmed)) = (&offer.newest, confirmed)
+            && confirmed.state.cluster_id() == Some(offer.cluster)
+            && let Some(lag) = newest.lag(confirmed).await
+        {
+            listing.confirmation = Some(SnapshotConfirmation {
+                file: newest.file.name.clone(),
+                bytes: newest.file.bytes,
+                lag: lag.as_secs() + u64::from(lag.subsec_nanos() > 0),
+                lag_max: offer.lag_max.as_secs(),
+            });
+        }
+        listing
+    }
+
+    /// Reads the chunk at `offset` of the file `name`. Blocks.
+    fn read_chunk(&self, name: String, offset: u64) -> io::Result<Bytes> {
+        let continued = lock(&self.open).take_if(|open| offset > 0 && open.name == name);
+        let mut source = match continued {
+            Some(open) => open.source,
+            None => self.open_listed(&name)?,
+        };
+
+        let chunk = source.read(&name, offset)?;
+        if !chunk.is_empty() {
+            *lock(&self.open) = Some(OpenFile {
+                name,
+                source,
+                used_at: Instant::now(),
+            });
+        }
+        Ok(chunk)
+    }
+
+    fn open_listed(&self, name: &str) -> io::Result<Source> {
+        let Availability::Listed(offer) = &*self.availability.load_full() else {
+            return Err(io::ErrorKind::NotFound.into());
+        };
+        let listed = offer.files.iter().find(|file| file.name == name);
+        let listed = listed.ok_or(io::ErrorKind::NotFound)?;
+
+        match &offer.destination {
+            SnapshotDestination::Directory(path) => {
+                // A link with the name of a snapshot must not reveal another file of this node.
+                let path = path.join(name);
+                if !path.symlink_metadata()?.is_file() {
+                    return Err(io::Error::other("not a regular file"));
+                }
+                File::open(path).map(Source::File)
+            }
+            SnapshotDestination::Bucket(bucket) => Ok(Source::Object {
+                bucket: Arc::clone(bucket),
+                runtime: offer.runtime.clone(),
+                bytes: listed.bytes,
+                rest: (0, Bytes::new()),
+            }),
+        }
+    }
+}
+
+impl SnapshotFileSource for OfferedSnapshots {
+    fn list(
+        &self,
+        confirmed: Option<ConfirmedState>,
+        newer_than: Option<i64>,
+    ) -> BoxFuture<'_, MemberSnapshots> {
+        if newer_than.is_some() {
+            self.requested_after.publish(newer_than);
+        }
+        Box::pin(self.listing(confirmed))
+    }
+
+    fn read(&self, name: String, offset: u64) -> BoxFuture<'_, Result<Bytes, SnapshotReadError>> {
+        let this = self.clone();
+        let reading = async move {
+            let permit = Arc::clone(&this.reads).acquire_owned().await.ok()?;
+            let mut work = DetachedWork::start("snapshots", move || {
+                let _permit = permit;
+                this.read_chunk(name, offset)
+            });
+            work.result_by(READ_TIMEOUT).await?.ok()
+        };
+
+        Box::pin(async move {
+            let result = timeout(READ_TIMEOUT, reading).await.ok().flatten();
+            let result = result.unwrap_or_else(|| Err(io::Error::other("no response in time")));
+            result.map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => SnapshotReadError::NotListed,
+                _ => SnapshotReadError::Failed(os_error::reason(&error)),
+            })
+        })
+    }
+}
+
+/// A file that a job is copying.
+struct OpenFile {
+    name: String,
+    source: Source,
+    used_at: Instant,
+}
+
+enum Source {
+    File(File),
+    Object {
+        bucket: Arc<dyn Bucket>,
+        runtime: Handle,
+        /// Size of the object.
+        bytes: u64,
+        /// Offset and content of what is left of the last part, which is larger than a chunk.
+        rest: (u64, Bytes),
+    },
+}
+
+impl Source {
+    fn read(&mut self, name: &str, offset: u64) -> io::Result<Bytes> {
+        match self {
+            Self::File(file) => {
+                let mut chunk = Vec::new();
+                file.seek(SeekFrom::Start(offset))?;
+                file.take(CHUNK_BYTES_MAX as u64).read_to_end(&mut chunk)?;
+                Ok(chunk.into())
+            }
+            Self::Object { bytes, .. } if offset >= *bytes => Ok(Bytes::new()),
+            Self::Object {
+                bucket,
+                runtime,
+                rest: (start, rest),
+                ..
+            } => {
+                if *start != offset || rest.is_empty() {
+                    let part = runtime.block_on(bucket.get(name, offset));
+                    let part = part.map_err(io::Error::other)?;
+                    *rest = part.ok_or(io::ErrorKind::NotFound)?.bytes.into();
+                }
+
+                let chunk = rest.split_to(rest.len().min(CHUNK_BYTES_MAX));
+                *start = offset + chunk.len() as u64;
+                Ok(chunk)
+            }
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Ignore poisoning: no operation leaves a value half-updated.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,98 @@
+//! Tests what the nodes offer and confirm to a backup job.
+
+use keswick_raft::{ConfirmedState, SnapshotFileSource as _, SnapshotReadError};
+use keswick_wire::backup::MemberSnapshots;
+
+use super::access::{delete_policy, put_policy};
+use super::*;
+
+impl Site {
+    fn offered(&self, node: usize) -> OfferedSnapshots {
+        self.nodes[node].as_ref().expect("a node").offered()
+    }
+
+    /// Returns the listing of `node` after a read barrier.
+    async fn listing(&self, node: usize, newer_than: Option<i64>) -> MemberSnapshots {
+        let confirmed = ConfirmedState {
+            state: self.world.borrow().state.clone(),
+            index: u64::try_from(self.requests).ok(),
+            as_of: BootClock.elapsed(),
+        };
+        self.offered(node).list(Some(confirmed), newer_than).await
+    }
+}
+
+#[tokio::test]
+async fn a_file_is_confirmed_only_up_to_a_time_at_which_it_lacked_nothing() {
+    let mut site = Site::new(3);
+    site.pass(INTERVAL).await;
+    let lag = async |site: &Site| Some(site.listing(0, None).await.confirmation?.lag);
+    assert_eq!(lag(&site).await, Some(0));
+    assert_eq!(site.offered(0).list(None, None).await.confirmation, None);
+
+    site.apply(put_policy("/*", 0));
+    assert!(lag(&site).await > Some(0));
+
+    // A restarted node doesn't know when the change was made.
+    site.run_all_except(Some(0));
+    site.run_all_except(None);
+    site.pass(1).await;
+    assert_eq!(lag(&site).await, None);
+}
+
+#[tokio::test]
+async fn a_job_gets_a_newer_file_than_that_of_a_dead_member() {
+    let mut site = Site::new(3);
+    site.pass(INTERVAL).await;
+
+    // Another node saves a grant while the first one is down, and dies after the revocation.
+    site.run_all_except(Some(0));
+    site.apply(put_policy("/*", 0));
+    site.pass(61).await;
+    let time = site.world.borrow().now;
+    site.apply(delete_policy());
+    let newest = site.files("snapshot").pop().expect("a file");
+    site.run_all_except((1..3).find(|node| newest.starts_with(site.directory(*node))));
+    pass_early_pause(&mut site).await;
+    assert_eq!(site.files("snapshot").last(), Some(&newest));
+
+    for _ in 0..2 {
+        site.listing(0, Some(time)).await;
+        pass_early_pause(&mut site).await;
+    }
+    let files = site.files("snapshot");
+    assert_eq!(files[files.len() - 2], newest, "one file follows");
+    assert_eq!(site.open(&files[files.len() - 1]).counts().policies, 0);
+}
+
+#[tokio::test]
+async fn a_large_file_is_read_in_chunks_even_if_it_is_removed_meanwhile() {
+    for mut site in [Site::new(1), Site::with_bucket().0] {
+        site.world.borrow_mut().state = test_samples::cluster(&site.seals, 100, 14_000);
+        site.pass(INTERVAL).await;
+        let name = site.overview().await.files.remove(0).name;
+        let offered = site.offered(0);
+
+        let mut content = offered.read(name.clone(), 0).await.expect("read").to_vec();
+        let first_bytes = content.len();
+        for _ in 0..=KEEP {
+            site.pass(INTERVAL).await;
+        }
+        while let chunk = offered
+            .read(name.clone(), content.len() as u64)
+            .await
+            .expect("read")
+            && !chunk.is_empty()
+        {
+            content.extend(chunk);
+        }
+
+        assert!(content.len() > 2 * first_bytes);
+        let state = read_snapshot(&content[..], (*site.seals.keyring()).clone());
+        assert_eq!(state.expect("a snapshot").counts().keys, 100);
+        assert_eq!(
+            offered.read(name, 0).await,
+            Err(SnapshotReadError::NotListed)
+        );
+    }
+}

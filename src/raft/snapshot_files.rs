@@ -1,0 +1,123 @@
+//! Lists and relays the scheduled snapshot files of all members, so that a backup job needs to
+//! reach only one node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use keswick_base::clock::{BootClock, Clock as _};
+use keswick_base::limits::BARRIER_TIMEOUT;
+use keswick_wire::backup::MemberSnapshots;
+
+use crate::error::{ClusterError, SnapshotReadError};
+use crate::handle::RaftHandle;
+use crate::members::snapshot_status::ConfirmedState;
+use crate::peers::NodeRef;
+
+/// Time that a member gets for its read barrier, and to compare its newest file.
+const LIST_TIMEOUT: Duration = BARRIER_TIMEOUT.saturating_mul(2);
+
+/// Time that a member gets for one chunk. It may have to download a part of an object first.
+const READ_TIMEOUT: Duration = Duration::from_secs(45);
+
+impl RaftHandle {
+    /// Returns a state with every acknowledged change.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError`] if there is no quorum, or a restore is in progress.
+    pub async fn state_with_quorum(&self) -> Result<ConfirmedState, ClusterError> {
+        let as_of = BootClock.elapsed();
+        self.reads().read_barrier().await?;
+
+        let applied = self.local().storage.applied().load();
+        if applied.state.restore_in_progress().is_some() {
+            return Err(ClusterError::Restoring);
+        }
+        Ok(ConfirmedState {
+            state: applied.state.clone(),
+            index: applied.last_applied.map(|id| id.index),
+            as_of,
+        })
+    }
+
+    /// Returns the files of each member, beginning with this node. `newer_than` requests a file
+    /// whose name has a later Unix time.
+    pub async fn list_snapshot_files(&self, newer_than: Option<i64>) -> Vec<MemberSnapshots> {
+        let view = self.local().view();
+        let others = view.other_members().map(|known| async move {
+            let node = NodeRef::new(known.id, &known.member);
+            let dialer = &self.members().dialer;
+            let listed = dialer
+                .list_snapshot_files(node, newer_than, LIST_TIMEOUT)
+                .await;
+            MemberSnapshots {
+                name: known.member.name.clone(),
+                ..listed.unwrap_or_else(unavailable)
+            }
+        });
+
+        let (own, others) = tokio::join!(self.list_own_files(newer_than), join_all(others));
+        [own].into_iter().chain(others).collect()
+    }
+
+    /// Reads the chunk at `offset` of the file `name` of `member`. It is empty at the end of the
+    /// file.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotReadError`] if the member doesn't list the file, or fails.
+    pub async fn read_snapshot_file(
+        &self,
+        member: &str,
+        name: String,
+        offset: u64,
+    ) -> Result<Bytes, SnapshotReadError> {
+        if member == self.local().settings().name {
+            return self.read_own_file(name, offset).await;
+        }
+
+        let view = self.local().view();
+        let known = view
+            .other_members()
+            .find(|known| known.member.name == member)
+            .ok_or(SnapshotReadError::NotListed)?;
+        let node = NodeRef::new(known.id, &known.member);
+        self.members()
+            .dialer
+            .read_snapshot_file(node, name, offset, READ_TIMEOUT)
+            .await
+    }
+
+    pub(crate) async fn list_own_files(&self, newer_than: Option<i64>) -> MemberSnapshots {
+        let listed = match self.members().snapshot_files.get() {
+            Some(source) => {
+                let confirmed = self.state_with_quorum().await.ok();
+                source.list(confirmed, newer_than).await
+            }
+            None => unavailable("the node is starting".to_owned()),
+        };
+        MemberSnapshots {
+            name: self.local().settings().name.clone(),
+            ..listed
+        }
+    }
+
+    pub(crate) async fn read_own_file(
+        &self,
+        name: String,
+        offset: u64,
+    ) -> Result<Bytes, SnapshotReadError> {
+        match self.members().snapshot_files.get() {
+            Some(source) => source.read(name, offset).await,
+            None => Err(SnapshotReadError::NotListed),
+        }
+    }
+}
+
+fn unavailable(error: String) -> MemberSnapshots {
+    MemberSnapshots {
+        error,
+        ..MemberSnapshots::default()
+    }
+}

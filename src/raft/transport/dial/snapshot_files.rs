@@ -1,0 +1,66 @@
+//! Requests the scheduled snapshot files of another member.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keswick_wire::backup::MemberSnapshots;
+use tonic::Code;
+
+use super::Dialer;
+use super::link::{CallError, request_with_timeout};
+use crate::error::{ClusterError, SnapshotReadError};
+use crate::peers::NodeRef;
+use crate::transport::proto;
+use crate::transport::refusal::cluster_error;
+
+impl Dialer {
+    /// Returns the files of `node`, or why they are unknown.
+    pub(crate) async fn list_snapshot_files(
+        &self,
+        node: NodeRef<'_>,
+        newer_than: Option<i64>,
+        timeout: Duration,
+    ) -> Result<MemberSnapshots, String> {
+        let request = request_with_timeout(proto::ListSnapshotFilesRequest { newer_than }, timeout);
+        let call = self.control(node, timeout, |mut client| async move {
+            client.list_snapshot_files(request).await
+        });
+
+        let response = call.await.map_err(|error| reason(&error))?;
+        serde_json::from_slice(&response.json).map_err(|_| "invalid response".to_owned())
+    }
+
+    /// Reads the chunk at `offset` of the file `name` of `node`.
+    pub(crate) async fn read_snapshot_file(
+        &self,
+        node: NodeRef<'_>,
+        name: String,
+        offset: u64,
+        timeout: Duration,
+    ) -> Result<Bytes, SnapshotReadError> {
+        let request =
+            request_with_timeout(proto::ReadSnapshotFileRequest { name, offset }, timeout);
+        let call = self.control(node, timeout, |mut client| async move {
+            client.read_snapshot_file(request).await
+        });
+
+        match call.await {
+            Err(error) => Err(SnapshotReadError::Failed(reason(&error))),
+            Ok(response) if response.is_missing => Err(SnapshotReadError::NotListed),
+            Ok(response) if response.error.is_empty() => Ok(response.chunk),
+            Ok(response) => Err(SnapshotReadError::Failed(response.error)),
+        }
+    }
+}
+
+fn reason(error: &CallError) -> String {
+    match error {
+        CallError::Failed(status) if status.code() == Code::Unimplemented => {
+            "its release is too old to deliver snapshots; upgrade it".to_owned()
+        }
+        error => match cluster_error(error) {
+            ClusterError::LeaderUnreachable(reason) => reason.text,
+            error => error.to_string(),
+        },
+    }
+}

@@ -1,0 +1,72 @@
+//! Bodies of `/v1/cluster/backup/`, with which `kes backup` copies scheduled snapshots.
+
+use serde::{Deserialize, Serialize};
+
+use crate::diagnosis::SnapshotFile;
+use crate::status::reader;
+
+/// Response body of `/v1/cluster/backup/list`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct BackupListing {
+    /// ID of the cluster. Empty if the node has no cluster yet.
+    pub cluster_id: String,
+    /// Why the node doesn't know the current state of the cluster. Empty if it has a quorum.
+    pub problem: String,
+    /// Whether the cluster has never stored anything, and therefore writes no snapshots.
+    pub is_unused: bool,
+    /// Whether keys are in an external keystore, which snapshots don't include.
+    pub keys_elsewhere: bool,
+    /// What a restore doesn't bring back, or `None` if there is a `problem`.
+    pub names: Option<UnsavedNames>,
+    /// The files of each member. The node that responds comes first.
+    pub members: Vec<MemberSnapshots>,
+}
+
+/// The names of what snapshots leave out.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct UnsavedNames {
+    /// Names of the named admins, sorted.
+    pub admins: Vec<String>,
+    /// Names of the essential keys, sorted.
+    pub essential_keys: Vec<String>,
+    /// IDs of the members' data directories. A restored cluster has none of the former ones.
+    pub node_ids: Vec<String>,
+}
+
+/// The scheduled snapshots in the directory or bucket of one member.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct MemberSnapshots {
+    /// Name of the member.
+    pub name: String,
+    /// Whether the member is known to lack the setting `cluster.snapshots`.
+    pub has_no_schedule: bool,
+    /// Why the member's files are unknown, or why it fails to write new ones. Otherwise empty.
+    pub error: String,
+    /// The files that were read back, newest first.
+    pub files: Vec<SnapshotFile>,
+    /// How complete the member's newest file is. `None` if that is unknown, or without a quorum.
+    pub confirmation: Option<SnapshotConfirmation>,
+}
+
+/// States that a file has every key, policy and identity that the cluster had at a recent time.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct SnapshotConfirmation {
+    /// Name of the file.
+    pub file: String,
+    /// Size of the file.
+    pub bytes: u64,
+    /// Seconds since that time, rounded up. 0 if the file lacks nothing.
+    pub lag: u64,
+    /// Highest `lag` while snapshots are written as usual: 180, or more in a large cluster.
+    pub lag_max: u64,
+}
+
+reader!(parse_backup_listing -> BackupListing, "/v1/cluster/backup/list");
