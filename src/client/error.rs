@@ -306,7 +306,7 @@ impl ClientError {
     }
 
     /// Creates the error for a failed `operation` on the file at `path`.
-    pub(crate) fn file(operation: &'static str, path: &Path, source: io::Error) -> Self {
+    pub fn file(operation: &'static str, path: &Path, source: io::Error) -> Self {
         Self::File {
             operation,
             path: path.to_owned(),

@@ -531,13 +531,17 @@ pub(crate) struct SnapshotSaveArgs {
 /// Restore a snapshot into an empty cluster
 #[derive(Args)]
 #[command(
-    override_usage = "kes cluster snapshot restore [options] <file>",
+    override_usage = "kes cluster snapshot restore [options] <file> | <folder>",
     after_help = "The nodes must have the root key that the snapshot is encrypted with. The \
                   cluster must have no\n\
                   keys, policies or identities; those left by an interrupted restore are \
                   replaced.\n\
-                  The file '-' is standard input.\n\n\
-                  Examples:\n    $ kes cluster snapshot restore kes.snapshot"
+                  The file '-' is standard input. Of a folder, the newest scheduled snapshot is \
+                  restored. The command\n\
+                  prints how to bring back the admins and essential keys that 'kes backup' has \
+                  recorded there.\n\n\
+                  Examples:\n    $ kes cluster snapshot restore kes.snapshot\n    \
+                  $ kes cluster snapshot restore /mnt/backup"
 )]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]

@@ -16,7 +16,6 @@ mod site;
 mod snapshot;
 mod snapshot_bucket;
 mod snapshot_ls;
-mod snapshot_newer;
 mod snapshot_show;
 mod status;
 

@@ -8,14 +8,18 @@ use keswick_base::os::system;
 use keswick_base::stored_name::StoredName;
 use keswick_client::{Client, SavedSnapshot};
 use keswick_cluster::MergeConflict;
+use keswick_deployment::directory::deployed::Deployed;
+use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_wire::cluster::{MergeSummary, SnapshotSummary, TruncatedKeyList};
 
 use super::args::{RestoreArgs, SnapshotMergeArgs};
 use super::snapshot_bucket::{BucketPath, SAVE_CONTEXT};
-use super::snapshot_newer::report_other_snapshots;
 use super::{json_text, rows};
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, print_labeled_error};
+use crate::loaded_directory;
+use crate::snapshot_files::restored::{report_other_snapshots, warn_of_missing_keys};
+use crate::snapshot_files::{folder, names};
+use crate::terminal::output::{Output, print_labeled_error, print_note, print_stderr};
 use crate::terminal::progress::with_progress;
 use crate::terminal::units::size;
 
@@ -139,22 +143,27 @@ fn warnings(summary: &SnapshotSummary) -> Vec<String> {
     warnings
 }
 
-/// Warning for a restore into a cluster whose configuration may lack its external keystore. Clients
-/// would create their keys again.
-const NO_KEYS_WARNING: &str = "no keys were restored, so keep all clients stopped. If the snapshot \
-                               is older than the keys, merge a newer one. If they are in an \
-                               external keystore that these nodes do not use, add the section \
-                               `keystore` on every node, and restore again with empty data \
-                               directories";
+/// Returns the ID of the lost cluster, if the user's directory of `kes init` has it.
+fn kept_cluster_id() -> Option<String> {
+    let directory = loaded_directory::find(None).ok()??;
+    let planned = || Some(Deployed::read(&directory).ok()?.restore?.cluster_id);
+    folder::cluster_id_of(&NodeConfig::read_all(&directory).ok()?).or_else(planned)
+}
 
-/// Restores a snapshot file and returns a summary of its content.
+/// Restores a snapshot file, or the newest one in a folder, and returns a summary of its content.
 pub(super) async fn restore(
     client: &Client,
     output: &Output,
-    path: &Path,
+    given: &Path,
     args: &RestoreArgs,
 ) -> Result<String, Failure> {
-    let object = BucketPath::object(path, args.store.config.as_deref())?;
+    let object = BucketPath::object(given, args.store.config.as_deref())?;
+    let path = &*folder::choose(given, kept_cluster_id().as_deref())?;
+    if path != given && !output.terminal {
+        print_note(&format!("the newest snapshot is '{}'", path.display()));
+    }
+    // Read the records first, because a backup job adds one for the restored cluster.
+    let commands = names::commands_after_restore(path);
 
     let began = Instant::now();
     let restoring = Box::pin(async {
@@ -167,17 +176,15 @@ pub(super) async fn restore(
         .await
         .or_failure("failed to restore snapshot: ")?;
 
-    report_other_snapshots(client, path, object.as_ref(), began).await;
-    if summary.keys == 0
-        && !client
-            .cluster_status()
-            .await
-            .is_ok_and(|status| status.keys_elsewhere)
-    {
-        print_labeled_error("WARNING:", NO_KEYS_WARNING);
-    }
+    let modified = match &object {
+        Some(object) => object.modified().await,
+        None => None,
+    };
+    report_other_snapshots(client, path, modified, began).await;
+    warn_of_missing_keys(client, &summary).await;
 
     if !output.terminal {
+        print_stderr(&commands);
         return json_text(output, &summary);
     }
 
@@ -187,7 +194,8 @@ pub(super) async fn restore(
         ("Identities", summary.identities.to_string()),
     ];
     Ok(format!(
-        "Restored '{}'\n{}Restart the object stores that use this cluster, if there are any.\n",
+        "Restored '{}'\n{}{commands}Restart the object stores that use this cluster, if there are \
+         any.\n",
         path.display(),
         rows(output, &counts)
     ))

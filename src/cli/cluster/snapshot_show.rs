@@ -15,12 +15,12 @@ use serde::Serialize;
 use super::args::SnapshotShowArgs;
 use super::snapshot::label;
 use super::snapshot_bucket::BucketPath;
-use super::snapshot_newer::warn_if_named_in_future;
 use super::{file, json_text, rows};
 use crate::args::positional::Arguments;
 use crate::block_on_without_ctrl_c_handler;
 use crate::failure::Failure;
 use crate::init::ROOT_KEY_FILE;
+use crate::snapshot_files::restored::warn_if_named_in_future;
 use crate::snapshot_files::root_keys;
 use crate::terminal::output::Output;
 

@@ -44,4 +44,6 @@ pub(crate) enum Step {
     AwaitRestart,
     Complete,
     Rotate,
+    DescribeRestore,
+    Restore,
 }

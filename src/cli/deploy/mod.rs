@@ -4,6 +4,7 @@
 //! services, one host at a time, and [`steps`] checks each result.
 
 pub(crate) mod args;
+mod restore;
 mod steps;
 
 use std::io::{self, Read as _};
@@ -64,6 +65,8 @@ pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
         Step::AwaitRestart => steps.await_restart(node?).await,
         Step::Complete => output.print(&steps.complete().await?),
         Step::Rotate => output.print(&steps.rotate().await?),
+        Step::DescribeRestore => output.print(&restore::describe(&args.directory)?),
+        Step::Restore => output.print(&Box::pin(restore::run(&steps)).await?),
     }
 }
 

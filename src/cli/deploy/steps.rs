@@ -32,7 +32,7 @@ impl Steps<'_> {
     }
 
     /// Waits until the cluster responds, and `problem` finds nothing in its status.
-    async fn await_cluster(
+    pub(super) async fn await_cluster(
         &self,
         problem: impl Fn(&ClusterStatus) -> Option<String>,
     ) -> Result<RunningCluster, Failure> {
@@ -210,7 +210,7 @@ impl Steps<'_> {
 
     /// Waits until all members on live hosts are healthy. Fails at once if one of them lacks its
     /// data, because only the operator can repair that.
-    async fn await_health(&self) -> Result<(), Failure> {
+    pub(super) async fn await_health(&self) -> Result<(), Failure> {
         let dead = self.nodes.dead;
         let lacks_data = |member: &MemberStatus| {
             member.absence_cause() == AbsenceCause::OtherDataDirectory

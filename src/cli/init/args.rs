@@ -41,8 +41,9 @@ pub(crate) struct InitArgs {
     /// directory of 'kes init'
     #[arg(long, value_name = "DIR")]
     pub(crate) from: Option<PathBuf>,
-    /// With '--from', first check that the root key fits this snapshot file
-    #[arg(long, value_name = "FILE", requires = "from")]
+    /// With '--from' or '--root-key', check this snapshot, or the newest one in this folder, and
+    /// record it for the playbook restore.yml
+    #[arg(long, value_name = "PATH")]
     pub(crate) snapshot: Option<PathBuf>,
     /// Use the root key in this file. Without '--from', the admin and the certificates are new, as
     /// for a rehearsal

@@ -7,9 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::files;
-use keswick_base::os::input_file;
 use keswick_base::secret::{SecretBytes, SecretString};
-use keswick_crypto::at_rest::SnapshotHeader;
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
 use keswick_deployment::api_key_file::read_api_key;
 use keswick_deployment::directory::POSTPONED_MARKER;
@@ -18,7 +16,7 @@ use keswick_deployment::directory::certificates::{
     encode_certificates, is_signed_by, new_key_pair, read_certificates, trusted_authority,
     verifies,
 };
-use keswick_deployment::directory::deployed::Deployed;
+use keswick_deployment::directory::deployed::{Deployed, PlannedRestore};
 use keswick_deployment::directory::inventory::{self, INVENTORY_FILE};
 use keswick_deployment::directory::layout::{self, PlannedNode};
 use keswick_deployment::directory::node_config::NodeConfig;
@@ -26,12 +24,13 @@ use keswick_deployment::directory::{
     ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, SERVICE_HOME, root_key_archive,
 };
 use keswick_deployment::environment_file::SERVER_CERTIFICATES;
-use keswick_node::{KeyProtection, RootKeyFile};
 
 use super::args::InitArgs;
+use super::snapshot::ChosenSnapshot;
 use super::{ROOT_KEY_FILE, admin_environment, directories, make_certificates_public};
 use crate::failure::{Failure, refused};
 use crate::identity::IdentityError;
+use crate::snapshot_files::{folder, root_keys};
 use crate::terminal::output::{print_labeled_error, print_warnings, with_warnings};
 
 /// The cluster that was prepared.
@@ -39,6 +38,8 @@ pub(super) struct Prepared {
     pub(super) nodes: Vec<PlannedNode>,
     /// Whether a configuration has a [`POSTPONED_MARKER`].
     pub(super) has_postponed_settings: bool,
+    /// Path of the snapshot that was recorded for the playbook, if any.
+    pub(super) snapshot: Option<PathBuf>,
 }
 
 /// Writes the new `directory`, which is absolute, from the directory `kept`. `root_key` replaces
@@ -71,6 +72,7 @@ pub(super) fn prepare(
             .collect(),
         authority: trusted_authority(kept)?,
         trusted: read_certificates(&kept.join(SERVER_CERTIFICATES))?,
+        snapshot: chosen_snapshot(args, &configs)?,
         files: BTreeMap::new(),
         warnings: Vec::new(),
     };
@@ -88,7 +90,7 @@ pub(super) fn prepare(
         let model = on_same_host.unwrap_or(index % former.len());
         let mut config = configs[model].clone();
 
-        new.add_root_key(&mut config, node, root_key, args.snapshot.as_deref())?;
+        new.add_root_key(&mut config, node, root_key)?;
         new.add_key_pair(&mut config, &former[model], node)?;
         move_data(&mut config, &former[model], node)?;
         if args.audit && config.get("audit.file.path").is_none() {
@@ -143,12 +145,37 @@ pub(super) fn prepare(
             files::read(&kept.join(INVENTORY_FILE))?,
         );
     }
-    new.write(Path::new(directory), &nodes)?;
+    let snapshot = new.write(Path::new(directory), &nodes)?;
 
     Ok(Prepared {
         nodes,
         has_postponed_settings,
+        snapshot,
     })
+}
+
+fn chosen_snapshot(
+    args: &InitArgs,
+    configs: &[NodeConfig],
+) -> Result<Option<ChosenSnapshot>, Failure> {
+    let kept_id = folder::cluster_id_of(configs);
+    args.snapshot
+        .as_deref()
+        .map(|given| ChosenSnapshot::new(given, kept_id.as_deref()))
+        .transpose()
+}
+
+/// Records in the new directory `root` that its `nodes` wait for a restore, of the `planned` file
+/// if there is one.
+pub(super) fn await_restore(
+    root: &Path,
+    nodes: &[PlannedNode],
+    planned: Option<PlannedRestore>,
+) -> Result<(), Failure> {
+    Ok(Deployed::edit(root, |deployed| {
+        deployed.awaits_restore = nodes[0].home.is_none();
+        deployed.restore = planned;
+    })?)
 }
 
 /// Returns the path at which `node` finds the `file` of its directory.
@@ -210,6 +237,7 @@ struct NewDirectory<'a> {
     lost_hosts: Vec<String>,
     authority: Option<Authority>,
     trusted: Vec<Certificate>,
+    snapshot: Option<ChosenSnapshot>,
     /// Contents by their path in the directory.
     files: BTreeMap<PathBuf, SecretBytes>,
     warnings: Vec<String>,
@@ -228,35 +256,24 @@ impl NewDirectory<'_> {
         config: &mut NodeConfig,
         node: &PlannedNode,
         given: Option<&SecretString>,
-        snapshot: Option<&Path>,
     ) -> Result<(), Failure> {
-        let (file, content) = match (
-            given,
-            config.get("cluster.root_key.file").map(PathBuf::from),
-        ) {
-            (Some(given), _) => (ROOT_KEY_FILE.to_owned(), given.clone()),
-            (None, None) if snapshot.is_some() => {
+        let found = match given {
+            Some(given) => Some((ROOT_KEY_FILE.to_owned(), given.clone())),
+            None => root_keys::of_node(config)?,
+        };
+
+        let (file, content) = match (found, &mut self.snapshot) {
+            (Some((file, content)), Some(snapshot)) => {
+                (file, snapshot.fit(&content, Some(self.kept))?)
+            }
+            (Some(found), None) => found,
+            (None, Some(_)) => {
                 return Err(refused(
                     "'--snapshot' needs a root key file; name it in '--root-key'",
                 ));
             }
             // The configuration has the key itself, or names a variable.
             (None, None) => return Ok(()),
-            (None, Some(path)) => {
-                let file = path.file_name().unwrap_or_default();
-                let content =
-                    RootKeyFile::read("--from", &config.directory.join(file)).map_err(|error| {
-                        Failure::Refused(format!(
-                            "{error}; give the root key of the snapshot with '--root-key'"
-                        ))
-                    })?;
-                (file.to_string_lossy().into_owned(), content.text)
-            }
-        };
-
-        let content = match snapshot {
-            Some(snapshot) => self.with_key_of(snapshot, content)?,
-            None => content,
         };
         self.add_text(node, &file, content.expose());
         config.set("cluster.root_key.file", &installed_path(node, &file))?;
@@ -351,42 +368,6 @@ impl NewDirectory<'_> {
         Ok(())
     }
 
-    /// Returns the root key `file` with the key that `snapshot` needs. A former key comes from the
-    /// archive, and is added as the last line.
-    fn with_key_of(&self, snapshot: &Path, file: SecretString) -> Result<SecretString, Failure> {
-        let mut input = input_file::open(snapshot).map_err(files::failed("open", snapshot))?;
-        let header = SnapshotHeader::read(&mut input);
-        let needed = header
-            .map_err(|error| refused(&format!("{}: {error}", snapshot.display())))?
-            .root_key_id;
-
-        let keys = RootKeyFile::parse(ROOT_KEY_FILE, file.expose().as_bytes());
-        let keys = keys
-            .map_err(|error| refused(&error.to_string()))?
-            .protections();
-        if keys.iter().any(|key| key.id() == needed) {
-            return Ok(file);
-        }
-
-        let fits = |key: &KeyProtection| {
-            key.id() == needed && key.wrapped().is_some() == keys[0].wrapped().is_some()
-        };
-        let archive = root_key_archive::read(self.kept);
-        match archive
-            .iter()
-            .flat_map(|(_, file)| file.keys())
-            .find(|(key, _)| fits(key))
-        {
-            Some((_, line)) => Ok(SecretString::new([file.expose(), line, "\n"].concat())),
-            None => Err(refused(&format!(
-                "'{}' needs root key {needed}, but the nodes would get {}; use the latest copy of \
-                 the directory, or name a file with that key in '--root-key'",
-                snapshot.display(),
-                keys[0].id()
-            ))),
-        }
-    }
-
     /// Warns of kept snapshots, which the new cluster will not see, and of root keys that differ
     /// and are not replaced.
     fn check_kept_files(&mut self, configs: &[NodeConfig], replaces_root_key: bool) {
@@ -444,7 +425,14 @@ impl NewDirectory<'_> {
         Ok(())
     }
 
-    fn write(&self, root: &Path, nodes: &[PlannedNode]) -> Result<(), Failure> {
+    /// Writes the directory. Returns the path of the snapshot that it has recorded, if any.
+    fn write(&self, root: &Path, nodes: &[PlannedNode]) -> Result<Option<PathBuf>, Failure> {
+        let planned = self
+            .snapshot
+            .as_ref()
+            .map_or(Ok(None), ChosenSnapshot::plan)?;
+        let recorded = planned.as_ref().map(|planned| planned.file.clone());
+
         let paths = Vec::from_iter(self.files.keys().map(|file| root.join(file)));
         let contents = paths
             .iter()
@@ -456,14 +444,12 @@ impl NewDirectory<'_> {
         for (_, file) in root_key_archive::read(self.kept) {
             root_key_archive::add(root, &file)?;
         }
-        Deployed::edit(root, |deployed| {
-            deployed.awaits_restore = nodes[0].home.is_none();
-        })?;
+        await_restore(root, nodes, planned)?;
         print_warnings(inventory::update(root, None));
 
         for warning in &self.warnings {
             print_labeled_error("WARNING:", warning);
         }
-        Ok(())
+        Ok(recorded)
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod from_directory;
 pub(crate) mod renew;
 mod root_key_report;
 pub(crate) mod save_id;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +26,7 @@ use keswick_deployment::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
     new_key_pair,
 };
-use keswick_deployment::directory::inventory::{self, deploy_command};
+use keswick_deployment::directory::inventory::{self, deploy_command, playbook_command};
 use keswick_deployment::directory::layout::PlannedNode;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::{
@@ -36,7 +37,8 @@ use keswick_deployment::environment_file::{
 };
 use keswick_node::RootKeyFile;
 
-use self::from_directory::Prepared;
+use self::from_directory::{Prepared, await_restore};
+use self::snapshot::ChosenSnapshot;
 use super::args::InitArgs;
 use super::args::positional::Arguments;
 use super::failure::Failure;
@@ -59,6 +61,10 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         let message =
             format!("use '--nodes {given}' for a number of nodes, or './{given}' for a directory");
         return Err(arguments.usage(message));
+    }
+
+    if args.snapshot.is_some() && args.from.is_none() && args.root_key.is_none() {
+        return Err(arguments.usage("'--snapshot' needs '--from' or '--root-key'"));
     }
 
     let (root, directory) = absolute_directory(Path::new(given))?;
@@ -96,9 +102,16 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
     let generated = || {
         RootKey::generate().map(|key| SecretString::new([key.to_text().expose(), "\n"].concat()))
     };
-    let root_key = root_key
+    let mut root_key = root_key
         .map_or_else(generated, Ok)
         .map_err(IdentityError::from)?;
+
+    let mut planned = None;
+    if let Some(given) = &args.snapshot {
+        let mut snapshot = ChosenSnapshot::new(given, None)?;
+        root_key = snapshot.fit(&root_key, None)?;
+        planned = snapshot.plan()?;
+    }
 
     files::create_tree(
         &directories(&root, &nodes),
@@ -113,7 +126,18 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
             "the audit log is off; use 'kes init --audit', or see 'Turn it on' in operate/audit.md",
         );
     }
-    Ok(instructions(&nodes, &shown) + note)
+    if args.snapshot.is_none() {
+        return Ok(instructions(&nodes, &shown) + note);
+    }
+
+    let snapshot = planned.as_ref().map(|planned| planned.file.clone());
+    await_restore(&root, &nodes, planned)?;
+    let prepared = Prepared {
+        nodes,
+        has_postponed_settings: false,
+        snapshot,
+    };
+    Ok(restore_instructions(&prepared, &shown, true) + note)
 }
 
 /// Returns the directories that have to be created for the `nodes` in `root`, parents first.
@@ -213,8 +237,18 @@ fn start_command(
     }
 }
 
-/// Returns the first two steps of the instructions. `directory` is quoted for a shell.
-fn start_steps(nodes: &[PlannedNode], directory: &str, after_deployment: &str) -> String {
+/// Returns the instruction to deploy `directory`, which is quoted for a shell.
+fn deployment(directory: &str) -> String {
+    format!(
+        "Deploy the cluster with Ansible, and the path of the .deb or .rpm package:\n\n    \
+         {} -e kes_package=FILE\n\n",
+        deploy_command(directory)
+    )
+}
+
+/// Returns the first two steps of the instructions. On hosts, they follow the alternative
+/// `with_ansible`. `directory` is quoted for a shell.
+fn start_steps(nodes: &[PlannedNode], directory: &str, with_ansible: &str) -> String {
     let starts = String::from_iter(nodes.iter().map(|node| start_command(node, directory)));
     let place = match nodes[0].home {
         Some(_) => "in a terminal of its own",
@@ -222,11 +256,7 @@ fn start_steps(nodes: &[PlannedNode], directory: &str, after_deployment: &str) -
     };
     let with_ansible = match nodes[0].home {
         Some(_) => String::new(),
-        None => format!(
-            "Deploy the cluster with Ansible, and the path of the .deb or .rpm package:\n\n    \
-             {} -e kes_package=FILE\n\n{after_deployment}Or do it by hand:\n\n",
-            deploy_command(directory)
-        ),
+        None => format!("{with_ansible}Or do it by hand:\n\n"),
     };
     format!(
         "{with_ansible}1. Start each node {place}:\n\n{starts}\n\
@@ -260,7 +290,7 @@ fn instructions(nodes: &[PlannedNode], directory: &str) -> String {
          {directory}/admin.apikey     permits everything\n    \
          {directory}/authority.key    signs the certificates that clients trust; no node or client \
          needs it\n\n{}3. {}",
-        start_steps(nodes, directory, ""),
+        start_steps(nodes, directory, &deployment(directory)),
         save_id_step(nodes, directory)
     )
 }
@@ -270,6 +300,7 @@ fn restore_instructions(
     Prepared {
         nodes,
         has_postponed_settings,
+        snapshot,
     }: &Prepared,
     directory: &str,
     has_given_key: bool,
@@ -299,16 +330,25 @@ fn restore_instructions(
         false => "",
     };
 
+    let file = snapshot
+        .as_ref()
+        .map(|path| shell_word(&path.to_string_lossy()));
+    let with_ansible = match &file {
+        Some(file) => format!(
+            "Deploy the cluster and restore {file} with Ansible, and the path of the .deb or .rpm \
+             package:\n\n    {} -e kes_package=FILE\n\n",
+            playbook_command(directory, "restore")
+        ),
+        None => deployment(directory) + "Then do steps 2 and 3 below, and repeat that command.\n",
+    };
+
     format!(
         "Created {directory} for a restore. Stop the former cluster for good, and give the nodes \
          empty data directories.\n\
          {if_outdated}\n{}3. Restore the latest snapshot:\n\n    \
-         kes cluster snapshot restore FILE\n\n4. {}{last_step}",
-        start_steps(
-            nodes,
-            directory,
-            "Then do steps 2 and 3 below, and repeat that command.\n"
-        ),
+         kes cluster snapshot restore {}\n\n4. {}{last_step}",
+        start_steps(nodes, directory, &with_ansible),
+        file.as_deref().unwrap_or("FILE"),
         save_id_step(nodes, directory)
     )
 }

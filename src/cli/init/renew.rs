@@ -512,7 +512,12 @@ impl Directory<'_> {
         let with_ansible = match self.nodes.iter().all(|node| node.is_local) {
             true => String::new(),
             false => format!(
-                "\nOr install all files with Ansible:\n\n    {}\n",
+                "\n{} all files with Ansible:\n\n    {}\n",
+                if self.uses_playbooks() {
+                    "Install"
+                } else {
+                    "Or install"
+                },
                 deploy_command(&shell_word(&self.path.to_string_lossy()))
             ),
         };
@@ -524,10 +529,16 @@ impl Directory<'_> {
         ))
     }
 
+    /// Returns whether a playbook has deployed the directory.
+    fn uses_playbooks(&self) -> bool {
+        Deployed::read(self.path)
+            .is_ok_and(|deployed| deployed.nodes.values().any(|node| !node.files.is_empty()))
+    }
+
     /// Returns the end of the message about `node`: how to install its key pair, if that is needed.
     fn installation(&self, node: &Node) -> String {
         let PlannedNode { name, host, .. } = &node.place;
-        if node.is_local {
+        if node.is_local || self.uses_playbooks() {
             return "\n".to_owned();
         }
 

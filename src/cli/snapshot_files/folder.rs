@@ -203,10 +203,8 @@ impl Folder {
     /// Warns of each snapshot with a name of the user's choice that may be newer than `newest`.
     fn warn_of_saved_files(&self, newest: &SnapshotName) {
         let may_be_newer = |path: &PathBuf| {
-            let metadata = path.metadata().ok().filter(fs::Metadata::is_file)?;
-            let header = SnapshotHeader::read(&mut File::open(path).ok()?).ok()?;
-            let modified = Timestamp::from(metadata.modified().ok()?).seconds;
-            Some(modified > newest.time && header.cluster_id.to_string() == newest.cluster)
+            let modified = Timestamp::from(path.metadata().ok()?.modified().ok()?).seconds;
+            Some(modified > newest.time && cluster_id_in(path)? == newest.cluster)
         };
 
         let visible = self.others.iter().filter(|name| !name.starts_with('.'));
@@ -219,6 +217,14 @@ impl Folder {
             print_labeled_error("WARNING:", &warning);
         }
     }
+}
+
+/// Returns the cluster ID in the snapshot at `path`, or `None` unless that is a regular file with
+/// the header of a snapshot.
+pub(crate) fn cluster_id_in(path: &Path) -> Option<String> {
+    path.metadata().ok().filter(fs::Metadata::is_file)?;
+    let header = SnapshotHeader::read(&mut File::open(path).ok()?).ok()?;
+    Some(header.cluster_id.to_string())
 }
 
 /// Returns the `cluster.id` of these nodes, or `None` if they have none or disagree.

@@ -1,15 +1,22 @@
 //! The records of named admins and essential keys in a backup folder. Snapshots leave both out.
 
+use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use keswick_base::clock::Timestamp;
+use keswick_base::name::{is_valid_key_name, is_valid_name};
+use keswick_base::os::atomic_file::parent_of;
 use keswick_base::os::files;
+use keswick_base::text::quoting::shell_word;
 use keswick_wire::backup::UnsavedNames;
 
-use super::folder::{Folder, format_stem, parse_stem};
+use super::folder::{Folder, cluster_id_in, format_stem, parse_stem};
 use crate::failure::Failure;
 
 const SUFFIX: &str = ".names.json";
+
+/// Maximum number of records that a restore reads.
+const RECORDS_READ_MAX: usize = 1000;
 
 /// Returns the Unix time and the path of each record of `cluster`, newest first.
 fn records(folder: &Folder, cluster: &str) -> Vec<(i64, PathBuf)> {
@@ -25,8 +32,16 @@ fn records(folder: &Folder, cluster: &str) -> Vec<(i64, PathBuf)> {
     records
 }
 
+/// Returns the record at `path`, or `None` if it is unreadable or has an invalid name. Anyone who
+/// can write to the folder can have changed it.
 fn read(path: &Path) -> Option<UnsavedNames> {
-    serde_json::from_slice(files::read(path).ok()?.expose()).ok()
+    let names: UnsavedNames = serde_json::from_slice(files::read(path).ok()?.expose()).ok()?;
+    let is_valid = names.admins.iter().all(|name| is_valid_name(name))
+        && names
+            .essential_keys
+            .iter()
+            .all(|name| is_valid_key_name(name));
+    is_valid.then_some(names)
 }
 
 /// Returns the name and the content of a new record with the `current` names, or `None` if the
@@ -58,4 +73,77 @@ pub(crate) fn next_record(
 
     let text = serde_json::to_string_pretty(current).map_err(Failure::Json)?;
     Ok(Some((stem + SUFFIX, text + "\n")))
+}
+
+/// Returns the commands that bring back the admins and marks which are recorded beside `snapshot`.
+/// The text is empty if there are none.
+pub(crate) fn commands_after_restore(snapshot: &Path) -> String {
+    let Some((cluster, folder)) =
+        cluster_id_in(snapshot).zip(Folder::read(parent_of(snapshot)).ok())
+    else {
+        return String::new();
+    };
+
+    let mut text = String::new();
+    let mut history = Vec::new();
+    for (time, path) in records(&folder, &cluster).iter().take(RECORDS_READ_MAX) {
+        match read(path) {
+            Some(names) => history.push((*time, names)),
+            None if history.is_empty() => {
+                let _ = writeln!(
+                    text,
+                    "The record '{}' is damaged, and is left out.",
+                    path.display()
+                );
+            }
+            None => {}
+        }
+    }
+
+    if let Some((time, admins)) = last_list(&history, |names| &names.admins) {
+        let _ = writeln!(
+            text,
+            "Snapshots contain no named admins. These were recorded at {time}; grant those whom \
+             you still trust:"
+        );
+        for name in admins {
+            let _ = writeln!(
+                text,
+                "    kes access grant {} --preset admin",
+                shell_word(name)
+            );
+        }
+    }
+    if let Some((time, keys)) = last_list(&history, |names| &names.essential_keys) {
+        let _ = writeln!(
+            text,
+            "Snapshots contain no marks of essential keys. These were recorded at {time}:"
+        );
+        for name in keys {
+            let _ = writeln!(
+                text,
+                "    kes cluster essential-key add {}",
+                shell_word(name)
+            );
+        }
+    }
+    text
+}
+
+/// Returns the newest `list` in `history` with its time, or `None` if an admin has emptied it. A
+/// list that an earlier restore has emptied doesn't count: that cluster had none of the former
+/// nodes.
+fn last_list(
+    history: &[(i64, UnsavedNames)],
+    list: fn(&UnsavedNames) -> &Vec<String>,
+) -> Option<(Timestamp, &[String])> {
+    let position = history
+        .iter()
+        .position(|(_, names)| !list(names).is_empty())?;
+    let (time, names) = &history[position];
+
+    let was_emptied = history[..position]
+        .last()
+        .is_some_and(|(_, next)| next.node_ids.iter().any(|id| names.node_ids.contains(id)));
+    (!was_emptied).then(|| (Timestamp::from_seconds(*time), &list(names)[..]))
 }

@@ -2,7 +2,7 @@
 //! by hand or from another copy, so the playbooks don't overwrite it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use keswick_base::os::files;
 use keswick_wire::cluster::MemberStatus;
@@ -18,8 +18,25 @@ const RECORD_FILE: &str = "deployed.json";
 pub struct Deployed {
     /// Whether `kes init --from` has written the directory, and no snapshot was restored yet.
     pub awaits_restore: bool,
+    /// The snapshot that `kes init` has checked for a restore, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<PlannedRestore>,
     /// The nodes by name.
     pub nodes: BTreeMap<String, DeployedNode>,
+}
+
+/// The snapshot that the playbook `restore.yml` restores.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlannedRestore {
+    /// Absolute path of the file.
+    pub file: PathBuf,
+    /// SHA-256 digest of the file, in hex.
+    pub sha256: String,
+    /// ID of the cluster in the file.
+    pub cluster_id: String,
+    /// Whether the playbook has begun to restore the file into an empty cluster.
+    pub is_begun: bool,
 }
 
 /// What is known about one node.

@@ -24,7 +24,12 @@ const HEADER: &str = "# Hosts for the playbooks. 'kes cluster add' and 'remove' 
 
 /// Returns the command that deploys `directory`, which is quoted for a shell.
 pub fn deploy_command(directory: &str) -> String {
-    format!("ansible-playbook -i {directory}/{INVENTORY_FILE} {PLAYBOOKS}/deploy.yml")
+    playbook_command(directory, "deploy")
+}
+
+/// Returns the command that runs the playbook `name` for `directory`, which is quoted for a shell.
+pub fn playbook_command(directory: &str, name: &str) -> String {
+    format!("ansible-playbook -i {directory}/{INVENTORY_FILE} {PLAYBOOKS}/{name}.yml")
 }
 
 /// Gives each node of `directory` an entry, except the `removed` one. Creates a missing inventory.

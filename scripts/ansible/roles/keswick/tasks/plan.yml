@@ -36,8 +36,14 @@
 - name: Stop for a host that does not respond
   ansible.builtin.fail:
     msg: >-
-      {{ kes_pinged.msg | trim }}. Nothing was changed. If this host is dead, deploy.yml can leave it out:
+      {{ kes_pinged.msg | trim }}. Nothing was changed.
+      {% if 'Host key verification failed' in kes_pinged.msg -%}
+      If you have reinstalled this host, run 'ssh-keygen -R {{ ansible_host | default(inventory_hostname) }}', and log in once
+      to accept its new ssh host key.
+      {%- else -%}
+      If this host is dead, deploy.yml can leave it out:
       add '-e kes_dead_hosts={{ (kes_dead + [inventory_hostname]) | join(',') }}'.
+      {%- endif %}
   when: kes_pinged is unreachable
 
 - name: Inspect the host

@@ -11,8 +11,8 @@ use keswick_base::limits::CLOCK_DIFFERENCE_MAX;
 use keswick_client::Client;
 use keswick_cluster::scheduled_snapshot_time;
 use keswick_diagnosis::Observations;
+use keswick_wire::cluster::RestoreSummary;
 
-use super::snapshot_bucket::BucketPath;
 use crate::diagnose::survey_failure;
 use crate::terminal::output::print_labeled_error;
 
@@ -25,6 +25,14 @@ const REHEARSAL_ADVICE: &str = "If the original cluster is still running, stop t
                                 because its snapshots displace the real ones; see 'Rehearse a \
                                 restore' in operate/restore.md";
 
+/// Warning for a restore into a cluster whose configuration may lack its external keystore. Clients
+/// would create their keys again.
+const NO_KEYS_WARNING: &str = "no keys were restored, so keep all clients stopped. If the snapshot \
+                               is older than the keys, merge a newer one. If they are in an \
+                               external keystore that these nodes do not use, add the section \
+                               `keystore` on every node, and restore again with empty data \
+                               directories";
+
 /// The files that the nodes had before the restore.
 struct EarlierFiles {
     /// Unix time, path and node of the newest file, if there is any.
@@ -33,12 +41,24 @@ struct EarlierFiles {
     is_complete: bool,
 }
 
-/// Prints what the operator must know about other snapshots. The restore of `path`, which is
-/// `object` if it is a URL, has started at `began`.
-pub(super) async fn report_other_snapshots(
+/// Warns if the restore that `summary` describes has brought back no keys.
+pub(crate) async fn warn_of_missing_keys(client: &Client, summary: &RestoreSummary) {
+    if summary.keys == 0
+        && !client
+            .cluster_status()
+            .await
+            .is_ok_and(|status| status.keys_elsewhere)
+    {
+        print_labeled_error("WARNING:", NO_KEYS_WARNING);
+    }
+}
+
+/// Prints what the operator must know about other snapshots. The restore of `path` has started at
+/// `began`. If `path` is a URL, `modified` is the Unix time of its object.
+pub(crate) async fn report_other_snapshots(
     client: &Client,
     path: &Path,
-    object: Option<&BucketPath>,
+    modified: Option<i64>,
     began: Instant,
 ) {
     warn_if_named_in_future(path);
@@ -58,10 +78,7 @@ pub(super) async fn report_other_snapshots(
     let Some((time, file, node)) = files.newest else {
         return;
     };
-    match time_of(path, object)
-        .await
-        .is_some_and(|restored| time > restored)
-    {
+    match time_of(path, modified).is_some_and(|restored| time > restored) {
         true => print_labeled_error(
             "WARNING:",
             &format!(
@@ -81,7 +98,7 @@ pub(super) async fn report_other_snapshots(
 
 /// Warns if the name of the scheduled snapshot at `path` has a time in the future. Such a file
 /// sorts after all later ones.
-pub(super) fn warn_if_named_in_future(path: &Path) {
+pub(crate) fn warn_if_named_in_future(path: &Path) {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let now = Timestamp::now().seconds;
     let limit = now.saturating_add_unsigned(CLOCK_DIFFERENCE_MAX.as_secs());
@@ -100,18 +117,14 @@ pub(super) fn warn_if_named_in_future(path: &Path) {
 
 /// Returns the Unix time of the restored snapshot, or `None` if it came from a pipe. A copy may
 /// have a later time.
-async fn time_of(path: &Path, object: Option<&BucketPath>) -> Option<i64> {
-    match (
-        scheduled_snapshot_time(&path.file_name()?.to_string_lossy()),
-        object,
-    ) {
-        (Some(time), _) => Some(time),
-        (None, Some(object)) => object.modified().await,
-        (None, None) => {
-            let file = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
-            Some(Timestamp::from(file.modified().ok()?).seconds)
-        }
-    }
+fn time_of(path: &Path, modified: Option<i64>) -> Option<i64> {
+    let of_file = || {
+        let file = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
+        Some(Timestamp::from(file.modified().ok()?).seconds)
+    };
+    scheduled_snapshot_time(&path.file_name()?.to_string_lossy())
+        .or(modified)
+        .or_else(of_file)
 }
 
 async fn earlier_files(client: &Client, began: Instant) -> EarlierFiles {

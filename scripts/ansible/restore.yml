@@ -1,0 +1,36 @@
+# Installs the hosts, and restores the snapshot that `kes init --snapshot` has checked. After a failure, repeat the same
+# command. See operate/restore.md in the manual.
+#
+#     ansible-playbook -i kes-cluster/inventory.yml restore.yml -e kes_package=FILE
+---
+- name: Check the snapshot
+  hosts: kes
+  gather_facts: false
+  any_errors_fatal: true
+  tasks:
+    - name: Check the snapshot
+      ansible.builtin.import_role:
+        name: keswick
+        tasks_from: check-snapshot
+
+- name: Start an empty cluster
+  ansible.builtin.import_playbook: roles/update-hosts.yml
+  vars:
+    kes_job: deploy
+
+- name: Restore the snapshot, and deploy the cluster's ID
+  ansible.builtin.import_playbook: roles/update-hosts.yml
+  vars:
+    kes_first_step: restore
+    kes_job: deploy
+    kes_is_continued: true
+
+- name: Report the restore
+  hosts: kes
+  gather_facts: false
+  tasks:
+    - name: Show what is left to do
+      ansible.builtin.debug:
+        msg: "{{ kes_changes.stdout_lines + kes_changes.stderr_lines | reject('match', 'Waiting') | list + kes_restore.stdout_lines }}"
+      run_once: true
+      when: not ansible_check_mode

@@ -1,0 +1,110 @@
+//! The steps of `restore.yml`, which restores the snapshot that `kes init` has checked.
+
+use std::io;
+use std::path::Path;
+use std::time::Instant;
+
+use keswick_client::{Client, ClientError};
+use keswick_deployment::directory::deployed::{Deployed, PlannedRestore};
+use keswick_deployment::directory::running_cluster::RunningCluster;
+use keswick_wire::cluster::{ClusterHealth, ClusterStatus, RestoreSummary};
+
+use super::steps::Steps;
+use crate::failure::{Failure, OrFailure, refused};
+use crate::snapshot_files::digest::DigestReader;
+use crate::snapshot_files::names;
+use crate::snapshot_files::restored::{report_other_snapshots, warn_of_missing_keys};
+
+const HAS_CHANGED: &str = "the file has changed since 'kes init' checked it";
+
+fn planned(directory: &Path) -> Result<PlannedRestore, Failure> {
+    Deployed::read(directory)?.restore.ok_or_else(|| {
+        refused(
+            "the directory names no snapshot; write a new one with 'kes init --from KEPT \
+             --snapshot PATH'",
+        )
+    })
+}
+
+/// Checks the snapshot before any host is changed. Returns what to show after the restore.
+pub(super) fn describe(directory: &Path) -> Result<String, Failure> {
+    let planned = planned(directory)?;
+    let file = planned.file.display();
+    if !planned.is_begun && DigestReader::open(&planned.file)?.finish()? != planned.sha256 {
+        return Err(refused(&format!("{file}: {HAS_CHANGED}")));
+    }
+
+    let commands = names::commands_after_restore(&planned.file);
+    Ok(format!(
+        "The cluster was restored from '{file}'.\n{commands}"
+    ))
+}
+
+/// Restores the snapshot, unless an earlier run has, and saves the cluster's ID in the directory.
+/// Returns the changes in words.
+pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
+    let directory = steps.nodes.directory;
+    let planned = planned(directory)?;
+
+    // A new cluster sets its feature level only a moment after it has a leader.
+    let is_not_ready = |status: &ClusterStatus| {
+        let is_ready = status.health == ClusterHealth::Restoring
+            || (status.has_quorum() && status.level != Some(0));
+        (!is_ready).then(|| "there is no quorum, or no feature level yet".to_owned())
+    };
+    let RunningCluster { client, status, .. } = steps.await_cluster(is_not_ready).await?;
+
+    let is_restoring = status.health == ClusterHealth::Restoring;
+    if !is_restoring && status.keys + status.policies > 0 {
+        if planned.is_begun && status.cluster_id == planned.cluster_id {
+            return steps.complete().await;
+        }
+        return Err(Failure::Refused(
+            "the hosts run a cluster that has data, so nothing was restored. If you have restored \
+             it yourself, run deploy.yml. Otherwise see 'Your setup differs' in operate/restore.md"
+                .to_owned(),
+        ));
+    }
+    if !is_restoring {
+        steps.await_health().await?;
+    }
+
+    Deployed::edit(directory, |deployed| {
+        deployed.restore = Some(PlannedRestore {
+            is_begun: true,
+            ..planned.clone()
+        });
+    })?;
+    let began = Instant::now();
+    let summary = upload(&client, &planned).await?;
+    Deployed::edit(directory, |deployed| deployed.awaits_restore = false)?;
+
+    report_other_snapshots(&client, &planned.file, None, began).await;
+    warn_of_missing_keys(&client, &summary).await;
+    Ok(format!(
+        "restored {} keys, {} policies and {} identities\n{}",
+        summary.keys,
+        summary.policies,
+        summary.identities,
+        steps.complete().await?
+    ))
+}
+
+/// Restores the `planned` file. Stops before the cluster changes if the file has another digest.
+async fn upload(client: &Client, planned: &PlannedRestore) -> Result<RestoreSummary, Failure> {
+    let mut file = DigestReader::open(&planned.file)?;
+    let next_part = async || {
+        let part = file.next_part().and_then(|part| {
+            if part.is_empty() && file.digest() != planned.sha256 {
+                return Err(io::Error::other(HAS_CHANGED));
+            }
+            Ok(part)
+        });
+        part.map_err(|source| ClientError::file("read", &planned.file, source))
+    };
+
+    client
+        .restore_snapshot_from(next_part)
+        .await
+        .or_failure("failed to restore the snapshot: ")
+}

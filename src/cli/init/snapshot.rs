@@ -1,0 +1,84 @@
+//! `kes init --snapshot`: checks the snapshot of a restore, and records it for the playbook.
+
+use std::path::{Path, PathBuf};
+
+use keswick_base::os::{files, input_file};
+use keswick_base::secret::SecretString;
+use keswick_deployment::directory::deployed::PlannedRestore;
+
+use crate::failure::Failure;
+use crate::snapshot_files::digest::DigestReader;
+use crate::snapshot_files::{folder, root_keys};
+use crate::terminal::output::{print_labeled_error, print_note};
+
+/// The snapshot that the new cluster will restore.
+pub(super) struct ChosenSnapshot {
+    path: PathBuf,
+    /// Each root key file that was checked, and the same file with all keys that the snapshot
+    /// needs.
+    checked: Vec<(SecretString, SecretString)>,
+    /// Whether the whole file was decrypted, and not only its header was read.
+    is_opened: bool,
+}
+
+impl ChosenSnapshot {
+    /// Takes the file `given`, or the newest one in that folder. `kept_id` is the ID of the lost
+    /// cluster, if it is known.
+    pub(super) fn new(given: &Path, kept_id: Option<&str>) -> Result<Self, Failure> {
+        let path = folder::choose(given, kept_id)?;
+        if let Some((kept, found)) = kept_id.zip(folder::cluster_id_in(&path))
+            && kept != found
+        {
+            let warning = format!(
+                "the snapshot is from the cluster {found}, but the kept directory has the ID {kept}"
+            );
+            print_labeled_error("WARNING:", &warning);
+        }
+
+        Ok(Self {
+            path,
+            checked: Vec::new(),
+            is_opened: false,
+        })
+    }
+
+    /// Returns the root key file `text` with the keys that the snapshot needs. Former keys come
+    /// from the archive in `kept`.
+    pub(super) fn fit(
+        &mut self,
+        text: &SecretString,
+        kept: Option<&Path>,
+    ) -> Result<SecretString, Failure> {
+        let is_same = |(known, _): &&(SecretString, _)| known.expose() == text.expose();
+        if let Some((_, fitted)) = self.checked.iter().find(is_same) {
+            return Ok(fitted.clone());
+        }
+
+        let fitted = root_keys::fit(text.clone(), kept, &self.path)?;
+        self.is_opened |= fitted.state.is_some();
+        self.checked.push((text.clone(), fitted.text.clone()));
+        Ok(fitted.text)
+    }
+
+    /// Returns the record for the playbook, or `None` if the snapshot comes from a pipe.
+    pub(super) fn plan(&self) -> Result<Option<PlannedRestore>, Failure> {
+        let cluster_id = folder::cluster_id_in(&self.path)
+            .filter(|_| !input_file::is_standard_input(&self.path));
+        let file = std::path::absolute(&self.path).map_err(files::failed("open", &self.path))?;
+        let Some(cluster_id) = cluster_id.filter(|_| file.to_str().is_some()) else {
+            return Ok(None);
+        };
+
+        if !self.is_opened {
+            print_note(
+                "the root key is wrapped or split, so only the snapshot's header was checked",
+            );
+        }
+        Ok(Some(PlannedRestore {
+            sha256: DigestReader::open(&file)?.finish()?,
+            file,
+            cluster_id,
+            is_begun: false,
+        }))
+    }
+}

@@ -1,0 +1,57 @@
+//! The digest by which a playbook recognizes the snapshot that `kes init` has checked.
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use keswick_base::os::files::{self, FileError};
+use keswick_wire::cluster::RESTORE_CHUNK_BYTES_MAX;
+use sha2::{Digest as _, Sha256};
+
+/// Reads a file in parts, and computes its SHA-256 digest.
+pub(crate) struct DigestReader<'a> {
+    path: &'a Path,
+    file: File,
+    digest: Sha256,
+}
+
+impl<'a> DigestReader<'a> {
+    pub(crate) fn open(path: &'a Path) -> Result<Self, FileError> {
+        Ok(Self {
+            path,
+            file: File::open(path).map_err(files::failed("open", path))?,
+            digest: Sha256::new(),
+        })
+    }
+
+    /// Returns the next part, which is empty at the end of the file.
+    pub(crate) fn next_part(&mut self) -> io::Result<Vec<u8>> {
+        let mut part = Vec::new();
+        (&self.file)
+            .take(RESTORE_CHUNK_BYTES_MAX as u64)
+            .read_to_end(&mut part)?;
+        self.digest.update(&part);
+        Ok(part)
+    }
+
+    /// Returns the digest of the parts so far, in hex.
+    pub(crate) fn digest(&self) -> String {
+        let mut text = String::new();
+        for byte in self.digest.clone().finalize() {
+            let _ = write!(text, "{byte:02x}");
+        }
+        text
+    }
+
+    /// Reads the rest of the file, and returns its digest in hex.
+    pub(crate) fn finish(mut self) -> Result<String, FileError> {
+        let path = self.path;
+        while !self
+            .next_part()
+            .map_err(files::failed("read", path))?
+            .is_empty()
+        {}
+        Ok(self.digest())
+    }
+}
