@@ -21,19 +21,13 @@ const SUCCESSOR: &str = "needs hosts and MinIO: cluster-tests/rigs/object-store/
 /// Command blocks that are not run here: page, start of the block, and reason.
 const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     ("deploy/cluster.md", "ansible-playbook", PLAYBOOK),
-    ("operate/backup.md", "(umask 077", PLAYBOOK),
+    ("operate/backup.md", "ansible-playbook", PLAYBOOK),
+    ("operate/backup.md", "rsync ", PLAYBOOK),
     ("operate/backup.md", "for node in", PLAYBOOK),
-    ("operate/backup.md", "(kes access ls", PLAYBOOK),
-    ("operate/backup.md", "archive=", PLAYBOOK),
     ("operate/certificates.md", "ansible-playbook", PLAYBOOK),
     ("operate/members.md", "ansible-playbook", PLAYBOOK),
     ("operate/restore.md", "ansible-playbook", PLAYBOOK),
-    ("operate/restore.md", "kes access grant alice", PLAYBOOK),
-    (
-        "operate/restore.md",
-        "kes cluster snapshot save /mnt",
-        PLAYBOOK,
-    ),
+    ("operate/restore.md", "rsync ", PLAYBOOK),
     ("operate/root-key.md", "kes cluster root-key new", PLAYBOOK),
     ("operate/upgrades.md", "ansible-playbook", PLAYBOOK),
     ("operate/restore.md", "printf ", DISTRIBUTED),
@@ -172,7 +166,6 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     ),
     ("operate/restore.md", "mkdir kept", MOVE),
     ("operate/restore.md", ". kes-cluster/admin.env", MOVE),
-    ("operate/restore.md", "kes access grant minio", MOVE),
     (
         "deploy/one-machine.md",
         "",

@@ -19,7 +19,7 @@ files=$(mktemp -d)
 trap 'scripts/testing/isolate.sh rm -rf "$files" 2>/dev/null || echo "you can delete $files"' EXIT
 strip -o "$files/kes" "${program:-$target/release/kes}"
 write_documentation "$files/kes" "$(rustc --print host-tuple)" "$files"
-cp scripts/packages/{kes.service,kes-sidecar@.service,config.yml} "$files"
+cp scripts/packages/{kes*,config.yml} "$files"
 
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 write_debian_files <(echo "* Built from $(git describe --always --dirty).") "$files"

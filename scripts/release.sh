@@ -83,7 +83,7 @@ step "files"
 mkdir -p "$dist" "$work/debian"
 files=$work/files
 write_documentation "$(program "$(dpkg --print-architecture)")" x86_64-unknown-linux-gnu "$files"
-cp scripts/packages/{kes.service,kes-sidecar@.service,config.yml} "$files"
+cp scripts/packages/{kes*,config.yml} "$files"
 # Make the permissions independent of the umask of the checkout.
 chmod -R u=rwX,go=rX "$files"
 

@@ -48,6 +48,7 @@ impl Operator<'_> {
             ("/var/lib/kes/data", format!("{own}/data")),
             ("/var/backups/kes", format!("{own}/backups")),
             ("/etc/kes/", format!("{own}/")),
+            ("/etc/kes-access", format!("{own}/access")),
             ("/var/log/kes", format!("{own}/log")),
             ("/mnt/backup", backups),
             ("kes-2026-12-01", "kes-2*".to_owned()),
@@ -278,6 +279,18 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
     assert_ne!(aws_secrets(operator), replaced, "no secret was replaced");
 }
 
+/// Returns the replacements for a restore of the file `snapshot`, with the directory `kept/kes-cluster`.
+pub(super) fn kept_places(snapshot: &str) -> Vec<(String, String)> {
+    let places = [
+        ("/mnt/safe/2026-12-01-120000", "kept"),
+        ("/mnt/backup/kes-2026-12-01", snapshot),
+        ("/mnt/backup", snapshot),
+    ];
+    places
+        .map(|(there, here)| (there.to_owned(), here.to_owned()))
+        .into()
+}
+
 /// Restores the saved snapshot on another machine, while the cluster of `real` keeps running.
 fn rehearse_restore(real: &Reader<'_>) {
     let mut reader = Reader::new(real.manual);
@@ -286,7 +299,7 @@ fn rehearse_restore(real: &Reader<'_>) {
             "kes init".to_owned(),
             format!("kes init --port {}", free_ports(2)),
         ),
-        ("/mnt/backup/kes-2026-12-01".to_owned(), "kes-2*".to_owned()),
+        ("/mnt/backup".to_owned(), "kes-2*".to_owned()),
     ];
     reader.assert_works(&format!(
         "cp '{}'/{{node1/root.key,backups/kes-2*}} .",

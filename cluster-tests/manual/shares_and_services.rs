@@ -47,11 +47,14 @@ pub(super) fn follow(manual: &Manual) {
     site.start_with_each_way();
 
     site.reader.stop_servers();
+    site.reader.assert_works(
+        "check='kes backup --check after.snapshot --from kes-cluster'
+        if $check; then exit 1; fi; $check --config kes-cluster/node1/config.yml",
+    );
     site.reader.assert_works("mkdir kept; mv kes-cluster kept");
-    site.reader.places.push((
-        "/mnt/backup/kes-2026-12-01".to_owned(),
-        "after.snapshot".to_owned(),
-    ));
+    site.reader
+        .places
+        .extend(super::cluster::kept_places("after.snapshot"));
     site.reader
         .run_block("operate/restore.md", "kes init --from");
     site.start();

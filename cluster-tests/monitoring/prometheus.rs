@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -72,6 +73,10 @@ struct MonitoredSetup {
     audited: Server,
     leader: usize,
     prometheus: Prometheus,
+    /// File of `kes backup --metrics`.
+    textfile: std::path::PathBuf,
+    /// Serves `textfile`, as the node exporter does.
+    _exporter: FakeServer,
     /// Set to stop the load.
     is_over: Arc<AtomicBool>,
     load: JoinSet<()>,
@@ -182,7 +187,16 @@ impl MonitoredSetup {
         ops.write("prometheus.crt", certificate);
         ops.write("prometheus.key", key);
         ops.write("alerts.yml", shorten_alert_durations(RULES));
-        ops.write("prometheus.yml", configuration(&ports));
+        let textfile = ops.path("kes-backup.prom");
+        let exporter = FakeServer::start(move |_: &FakeRequest| {
+            FakeResponse::text(200, &std::fs::read_to_string(&textfile).unwrap_or_default())
+                .header("Content-Type", "text/plain")
+        });
+        let exporter_job = format!(
+            "  - job_name: node\n    static_configs: [{{ targets: ['{}'] }}]\n",
+            exporter.url().trim_start_matches("http://")
+        );
+        ops.write("prometheus.yml", configuration(&ports) + &exporter_job);
         let prometheus = Prometheus::start(&ops);
         Self {
             cluster,
@@ -190,6 +204,8 @@ impl MonitoredSetup {
             audited,
             leader,
             prometheus,
+            textfile: ops.path("kes-backup.prom"),
+            _exporter: exporter,
             is_over: Arc::default(),
             load: JoinSet::new(),
             seen: BTreeSet::new(),
@@ -706,6 +722,9 @@ async fn every_query_has_data_and_every_alert_fires() {
     reject_a_certificate(&mut stage).await;
     create_many_keys(&mut stage).await;
     restart_with_little_memory(&mut stage).await;
+    let job = format!("backup copies --metrics {}", stage.textfile.display());
+    stage.cluster.nodes[stage.leader].kes_error(&job);
+    stage.until_firing(&["KesBackupTooOld"]).await;
     schedule_snapshots_without_a_directory(&mut stage);
     lose_a_root_key(&mut stage).await;
     stage

@@ -30,6 +30,12 @@ contents:
   - src: ${FILES}/kes-sidecar@.service
     dst: /usr/lib/systemd/system/kes-sidecar@.service
     expand: true
+  - src: ${FILES}/kes-backup.service
+    dst: /usr/lib/systemd/system/kes-backup.service
+    expand: true
+  - src: ${FILES}/kes-backup.timer
+    dst: /usr/lib/systemd/system/kes-backup.timer
+    expand: true
   # The server reads its copy in /etc/kes, which postinstall.sh makes.
   - src: ${FILES}/config.yml
     dst: /usr/share/keswick/config.yml

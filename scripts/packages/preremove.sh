@@ -14,6 +14,7 @@ fi
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
     own_services | xargs -r -d '\n' systemctl disable --now
+    systemctl disable --now kes-backup.timer
 fi
 
 # A drop-in file can make the package's unit start another program. That service still needs the unit.

@@ -127,6 +127,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write scheduled snapshots."
           runbook: src/docs/repair/alerts.md#kessnapshotfailing
+      # The metric comes from `kes backup --metrics`, through the node exporter of the backup machine.
+      - alert: KesBackupTooOld
+        expr: >-
+          time() - kes_backup_last_success_timestamp_seconds > 600
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The backup in {{ $labels.folder }} on {{ $labels.instance }} has not succeeded for 15 minutes."
+          runbook: src/docs/repair/alerts.md#kesbackuptooold
       - alert: KesFollowerLagging
         expr: >-
           kes_raft_follower_lag_entries{job="kes"} > 1000

@@ -43,7 +43,7 @@ follow() { # PAGE TITLE [NUMBER]...
     local number numbers=("${@:3}") script
     mkdir -p mnt/{backup,safe}
     script=$(for number in "${numbers[@]:-0}"; do commands "$root/src/docs/$1" "$2" sh "$number" || exit; done)
-    script=$(sed -E "s,node([0-9]|\{1\.\.3\})\.example\.org,10.77.0.1\1,g; s,/mnt/,mnt/,g; s,/usr/share/,unpacked&,
+    script=$(sed -E "s,node([0-9]|\{1\.\.3\})\.example\.org,10.77.0.1\1,g; s,backup\.example\.org,10.77.0.16,; s,2026-12-01-120000,${copy:-},; s,/mnt/,mnt/,g; s,/usr/share/,unpacked&,
         s,keswick\.deb,${package:-new.deb},; s,keswick-former\.deb,old.deb,; s,^ansible-playbook,& -e kes_pause=0," <<<"$script")
     RSYNC_RSH="ssh -F $work/ssh.conf" paste_into "${shell:-bash}" "$script" </dev/null 2>&1 | tee -a all.log >last.log
 }
@@ -368,22 +368,29 @@ missing_routes() {
 
 restore() {
     stop_load
+    boot 6
+    follows operate/backup.md 'Set up the backup' 1 2
+    kes access grant leaky --keys 'key-*' && kes access grant alice --preset admin && rm -r alice-access
+    kes key rotate minio-default && echo last | mc pipe --quiet store/bucket/last
     new_data_key last
-    retry 180 prints 'without a backup: 0' kes cluster snapshot ls
-    follows operate/backup.md 'What to keep' 1 2 5
-    # Cron runs its jobs with sh.
-    shell='sh' follows operate/backup.md 'What to keep' 3
-    grep -q '^minio ' mnt/safe/admins-and-marks-*
+    retry 240 prints 'without a backup: 0' kes cluster snapshot ls
+    kes access revoke leaky
+
+    # Only the timer copies the files.
+    local revoked
+    revoked=$(date -u +%Y%m%dT%H%M%SZ)
+    has_later_copy() { [[ $(find host6/root/var/lib/kes-backup -name '*.snapshot' | sed 's/.*-//' | sort | tail -n 1) > ${revoked}~ ]]; }
+    retry 240 has_later_copy
+    chroot --userspec=admin host6/root grep -Eq '^kes_backup_last_success_timestamp_seconds.* [1-9]' /var/cache/kes-backup/kes-backup.prom
+
+    follows operate/backup.md 'Set up the backup' 3 5
     # The search exits with 1 if an earlier job has killed a node, because that leaves a gap in its log.
     { kes audit search mnt/safe/audit-* || true; } >audit.txt
     grep -q 'create  *key-last' audit.txt
-    cp "$(find mnt/backup -name '*.snapshot' | sort | tail -n 1)" mnt/backup/kes-2026-12-01
-    if follow operate/backup.md 'What to keep' 4; then
-        grep -q key-last last.log
-    else
+    if ! follow operate/backup.md 'Set up the backup' 4; then
         grep -q "opens only with service 'bao'" last.log
-        cp mnt/backup/kes-2026-12-01 host1/root/srv/copy
-        prints key-last on 1 kes cluster snapshot show /srv/copy
+        cp -a mnt host1/root/srv
+        prints Opened on 1 kes backup --check /srv/mnt/backup --from /srv/mnt/safe/"$(cd mnt/safe && echo 2*)"/kes-cluster --config /etc/kes/config.yml
     fi
 
     for number in 1 2 3; do on $number systemctl stop kes && on $number "sh -c 'mv /var/lib/kes/data* /srv'"; done
@@ -392,13 +399,16 @@ restore() {
 
     for number in 1 2 3; do destroy $number && boot $number; done
     rm -r kes-cluster
-    tar -xf mnt/safe/*.tar && mkdir kept && mv kes-cluster kept
     # The other blocks need hosts with MinIO. `rigs/object-store/distributed.py` runs them.
-    follows operate/restore.md 'Restore a snapshot' 2 3 4 5
-    kes key create my-key
-    follows operate/restore.md 'Restore a snapshot' 6 7 10
+    copy=$(cd mnt/safe && echo 2*) follows operate/restore.md 'Restore a snapshot' 2 3 4 5
+    grep -q 'kes access grant alice --preset admin' last.log
+    changes_no_host succeeds restore
+    # shellcheck source=/dev/null
+    (. leaky-access/env && ! kes key dek key-last) || fail "the revoked client is back"
+    on 6 systemctl start kes-backup
     grep -q "^  id: $(healthy | jq .cluster_id)" host3/root/etc/kes/config.yml
     retry 60 prints first mc cat store/bucket/first
+    prints last mc cat store/bucket/last
 }
 
 for job in "${chosen[@]}"; do

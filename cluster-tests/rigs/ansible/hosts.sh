@@ -119,7 +119,7 @@ pack() { # KES PACKAGE [VERSION [SOURCES]]
     rm -rf "$files"
     mkdir -p "$files"/{man,completions,doc,ansible}
     touch "$files"/{LICENSE,copyright,changelog.Debian.gz,man/kes.1,doc/index,completions/{kes.bash,_kes,kes.fish}}
-    cp "$sources"/scripts/packages/{kes.service,kes-sidecar@.service,config.yml} "$sources/scripts/read-snapshot.py" "$files"
+    cp "$sources"/scripts/packages/{kes*,config.yml} "$sources/scripts/read-snapshot.py" "$files"
     cp -R "$sources"/scripts/ansible/* "$files/ansible"
     strip -o "$files/kes" "$1"
     sed '/^rpm:/,/^deb:/s/: xz/: gzip:0/; s/: xz/: none/' "$sources/scripts/packages/nfpm.yaml" >"$work/nfpm.yaml"

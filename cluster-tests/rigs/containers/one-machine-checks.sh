@@ -162,10 +162,10 @@ life_cycle() {
     step "a new machine has only the backup, and starts with a release"
     compose down -v
     mkdir ~/new-store
-    cp -r kes-cluster minio-access kes-snapshots ./*.yml ~/new-store
+    cp -r kes-cluster minio-access kes-backup ./*.yml ~/new-store
     cd ~/new-store
     # The snapshot of another cluster, whose ID sorts last.
-    echo other >kes-snapshots/kes-ffffffffffffffffffffffffffffffff-20200101T000000Z.snapshot
+    echo other >kes-backup/kes-ffffffffffffffffffffffffffffffff-20200101T000000Z.snapshot
     # The release's command line lacks KES_API_KEY_FILE, so it keeps the current image.
     docker tag keswick:production keswick:cli
     echo 'services: { kes: { image: "keswick:cli" } }' >compose.override.yml

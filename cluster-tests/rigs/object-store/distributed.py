@@ -458,7 +458,7 @@ def restore(site: Site) -> None:
     """Loses all nodes, and restores a scheduled snapshot that is older than MinIO's API key."""
     script = commands("6. Check the backup").strip() + " --json"
     wait_for("a backup of all keys", lambda: re.search(r'without_verified_backup": *0', attempt(script).stdout), seconds=300)
-    shell(f"cp {max(Path('kes-cluster').glob('node*/**/kes-*.snapshot'), key=lambda file: file.name)} backup")
+    shell("kes backup backup")
     api_key(site)
 
     for machine in site.cluster.machines:
@@ -466,15 +466,16 @@ def restore(site: Site) -> None:
     shell("find kes-cluster -name '*.snapshot' -delete; rm -r kes-cluster/*/data; mkdir kept; mv kes-cluster kept")
 
     def block(number: int) -> str:
-        return re.sub(r"/mnt/backup/kes-2\S+", "backup", commands("Restore a snapshot", number, "operate/restore.md"))
+        text = commands("Restore a snapshot", number, "operate/restore.md")
+        return re.sub(r"/mnt/safe/[0-9-]+", "kept", text).replace("/mnt/backup", "backup")
 
-    # The blocks that are left out need Ansible, or don't concern MinIO. `rigs/ansible/check.sh` runs them.
+    # The blocks that are left out need hosts with Ansible. `rigs/ansible/check.sh` runs them.
     site.paste(block(1))
-    shell(block(2))
+    shell(block(3))
     site.cluster.boot()
-    shell(block(4) + block(7))
-    site.paste(block(8))
-    assert_readable(attempt(block(9)).stdout)
+    shell("kes cluster snapshot restore backup\n" + block(5))
+    site.paste(block(6))
+    assert_readable(attempt(block(7)).stdout)
 
     shell(commands("After a repair, restart MinIO", 1))
     assert_readable(attempt(commands("After a repair, restart MinIO", 2)).stdout)

@@ -43,8 +43,9 @@ def move(init: str) -> None:
     node.stop()
 
     cluster = Cluster(block(2))
+    # The playbook needs systemd. `rigs/ansible/check.sh` runs it.
+    shell("kes cluster status --wait; kes cluster snapshot restore moved.snapshot")
     shell(block(3))
-    shell(block(4))
     assert Path("minio-access/apikey").read_text() == api_key
 
     cluster.machines[0].node.kill()

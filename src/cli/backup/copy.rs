@@ -73,7 +73,8 @@ pub(super) fn start(path: &Path, bytes: u64) -> Result<OutputFile, FileError> {
             && disk.free_bytes < reserved_bytes(disk).saturating_add(bytes)
         {
             return Err(io::Error::other(format!(
-                "less than {} would be left on the disk",
+                "less than {} would be left on the disk; see 'Delete old copies' in \
+                 operate/backup.md",
                 size(reserved_bytes(disk))
             )));
         }

@@ -102,6 +102,12 @@ impl<'a> Job<'a> {
                     "the server is not part of a cluster, or runs release 0.9.0 or older",
                 ));
             }
+            Err(error) if error.status() == Some(403) => {
+                return Err(incomplete(&format!(
+                    "{error}. The job needs 'kes access grant --preset backup'. If it had that, \
+                     check that the cluster has not lost its data"
+                )));
+            }
             listed => listed.or_failure("failed to list the snapshots: ")?,
         };
         let listing = &source.listing;

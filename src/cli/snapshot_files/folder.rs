@@ -136,7 +136,7 @@ impl Folder {
     }
 
     /// Iterates over the snapshots of `cluster`, newest first.
-    fn snapshots_of<'a>(&'a self, cluster: &str) -> impl Iterator<Item = &'a SnapshotName> {
+    fn snapshots_of(&self, cluster: &str) -> impl Iterator<Item = &SnapshotName> {
         let all = self.snapshots.iter().rev();
         all.filter(move |file| file.cluster == cluster)
     }

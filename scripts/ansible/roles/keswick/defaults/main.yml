@@ -3,6 +3,8 @@
 kes_package: ""
 # Path of the file with the new root key, for rotate-root-key.yml.
 kes_new_root_key: ""
+# Directory with the credentials of the backup job, for backup.yml.
+kes_access: backup-access
 # Which side wins if a host has files that the directory has not deployed: "hosts" or "directory".
 kes_keep: ""
 # Names of the hosts that deploy.yml leaves out, separated by commas.

@@ -13,6 +13,7 @@ kes_step:
   - --dead={{ kes_dead | join(',') }}
   - --serving={{ 'restart' if kes_restart_serving | bool else 'keep' }}
 kes_package_path: "{{ kes_package and kes_package | expanduser | realpath }}"
+kes_access_path: "{{ kes_access | expanduser | realpath }}"
 kes_uploaded_package: /var/cache/keswick{{ kes_package_path | splitext | last }}
 kes_plan: "{{ kes_planned.stdout | from_json }}"
 kes_host: "{{ kes_plan.hosts[inventory_hostname] }}"
