@@ -24,7 +24,7 @@ use crate::members::survey::MemberObjection;
 use crate::membership::Membership;
 use crate::membership::majority::VoterChange;
 use crate::membership::wildcard_addresses::check_address;
-use crate::membership::writes::as_write;
+use crate::membership::writes::{after_joining, as_write};
 use crate::peers::{NodeDescription, NodeRef, PeerClient};
 use crate::requests::barrier::until_applied;
 use crate::requests::retry;
@@ -272,7 +272,7 @@ impl Membership {
             .record_new_member(id, &member, described.settings, &described.site)
             .await;
         if as_voter {
-            log_id = self.make_voter(id, false).await?;
+            log_id = self.make_voter(id, false).await.map_err(after_joining)?;
         }
 
         Ok(log_id)

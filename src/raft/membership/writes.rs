@@ -7,11 +7,22 @@ use crate::membership::changes::MembershipError;
 
 /// Parts of the messages with which a leader reports a change that it has begun. Other nodes
 /// receive these errors only as text.
-const UNFINISHED: [&str; 3] = [
+const UNFINISHED: [&str; 4] = [
     "this membership change is still in progress",
     "Until then nothing can be changed",
     "has not won the election",
+    ONLY_LEARNER,
 ];
+
+const ONLY_LEARNER: &str = "the node has joined, but only as a learner";
+
+/// Adds to the `error` of a promotion that the first step of the join has taken effect.
+pub(super) fn after_joining(mut error: MembershipError) -> MembershipError {
+    if let MembershipError::Conflict(text) | MembershipError::Unreachable(text) = &mut error {
+        *text = format!("{ONLY_LEARNER}: {text}");
+    }
+    error
+}
 
 /// Runs a `step` that changes the membership here or at the leader.
 ///
@@ -33,4 +44,22 @@ pub(super) async fn as_write<T>(
         write.settle(false);
     }
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_base::effects::Effects;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refused_promotion_is_a_partial_change_only_after_a_join() {
+        let refusal = || MembershipError::Unreachable("no majority".to_owned());
+        for (error, is_partial) in [(refusal(), false), (after_joining(refusal()), true)] {
+            let effects = Effects::default();
+            let step = as_write(async { Err::<(), _>(error) });
+            assert!(effects.track(step).await.is_err());
+            assert_eq!(effects.has_unsettled_write(), is_partial);
+        }
+    }
 }
