@@ -149,6 +149,38 @@ fn different_changes_of_a_key_have_different_records() {
 }
 
 #[test]
+fn a_revocation_prints_the_options_of_the_grant_and_names_a_policy_that_still_serves() {
+    let (cluster, _server) = NewCluster::running();
+    for options in [
+        "--preset sign --keys 'a*,b'",
+        "--preset encrypt --keys 'c*' --kv 'secret/c/*'",
+        "--preset object-store --keys 'd*' --default-key d1",
+    ] {
+        cluster.succeeds(&format!("kes access grant app --reuse {options}"));
+        let printed = prints(&cluster, "kes access revoke app", &[options]);
+        assert!(!printed.contains("WARNING"), "{printed}");
+    }
+
+    cluster.succeeds(
+        r#"kes access grant billing --keys b
+        echo "policy: {outage: {allow: [/v1/status], identities: [$(kes identity of billing-access/apikey)]}}" >>"$1/node1/config.yml"
+        kes reload"#,
+    );
+    let warning = r#"still has access, through the policy "outage""#;
+    prints(&cluster, "kes access revoke billing", &[warning]);
+}
+
+#[test]
+fn a_grant_with_another_preset_names_the_default_key_that_it_drops() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds(&format!(
+        "{GRANT} minio --keys 'minio*' --default-key minio-old"
+    ));
+    let grant = "kes access grant minio --preset encrypt --force";
+    prints(&cluster, grant, &["--default-key minio-old"]);
+}
+
+#[test]
 fn missing_rights_for_a_check_give_a_note_and_no_question() {
     let (cluster, _server) = NewCluster::running();
     cluster.succeeds(

@@ -39,6 +39,10 @@ fn a_search_counts_the_uses_on_all_nodes_and_names_each_gap() {
     );
     assert!(rows(&cluster, "--operation log/search").contains("app log/search - denied 3"));
     cluster.fails("kes audit search --operation dek", "generate");
+    for (key, has_note) in [("alias/k", true), ("secret/data/k", true), ("k", false)] {
+        let printed = cluster.output(&format!("kes audit search --key {key}"));
+        assert_eq!(printed.contains("matches no alias"), has_note, "{printed}");
+    }
 
     cluster.fails(
         r#"mkdir copy; cp "$1"/node2/audit.jsonl copy; kes audit search copy "$1"/node2"#,

@@ -39,7 +39,9 @@ fn a_revoked_admin_loses_requests_and_streams_on_all_nodes() {
         stream
     });
 
-    let revoked = cluster.succeeds(". bob-access/env; kes access revoke alice");
+    let revoked = cluster.succeeds(
+        ". bob-access/env; kes access revoke alice 2>note; grep 'search --client alice' note",
+    );
     assert!(
         revoked.contains("    policy app") && revoked.contains("with policy app"),
         "{revoked}"
@@ -54,6 +56,7 @@ fn a_revoked_admin_loses_requests_and_streams_on_all_nodes() {
 
     cluster.succeeds("(. app-access/env; kes key dek k); kes audit search --client alice --operation rotate | grep '^(admin:alice)'");
     cluster.fails("kes access grant alice --preset admin", "was revoked");
+    cluster.succeeds("kes identity rm $(kes identity of bob-access/apikey) 2>note; grep 'search --client bob' note");
 }
 
 #[test]

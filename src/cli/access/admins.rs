@@ -158,6 +158,15 @@ impl Grants {
     }
 }
 
+/// Says where to find all that the removed admin `name` has granted.
+pub(crate) fn note_remaining_grants(name: &str) {
+    print_note(&format!(
+        "what the admin has granted stays valid. Policies and identities name only who has \
+         written or assigned them last, so a list of these grants may be incomplete; see \
+         'kes audit search --client {name}'"
+    ));
+}
+
 /// Revokes the admin `name`, and lists the grants that outlive this admin.
 pub(super) async fn revoke(
     client: &Client,
@@ -192,6 +201,7 @@ pub(super) async fn revoke(
         ))?,
     };
 
+    note_remaining_grants(name);
     if has_policy {
         let warning = format!(
             "the policy {} and its identities stay; to remove them, repeat this command",

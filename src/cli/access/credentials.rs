@@ -28,7 +28,7 @@ use crate::identity::{IdentityError, api_key_line, key_pair};
 use crate::server::args::SIDECAR_CONFIG;
 use crate::terminal::output::{print_labeled_error, print_note};
 
-const API_KEY_FILE: &str = "apikey";
+pub(super) const API_KEY_FILE: &str = "apikey";
 
 const TRUST_ORIGIN: &str = "they are those of KES_CA_FILE, or else those of the system";
 

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::policies::{Policies, SEARCH_TIMEOUT, rules_of};
 use super::preset::{Preset, default_key, keys_of, recorded_default_key, with_default_key};
+use super::variable_files::VariableFiles;
 use crate::failure::{Failure, OrFailure as _};
 use crate::terminal::output::{print_labeled_error, print_note};
 use crate::unchecked::{OrReport as _, Unchecked};
@@ -228,6 +229,23 @@ pub(super) async fn warn_if_missing(client: &Client, name: &str) {
         let warning = format!(
             "the default key '{name}' does not exist, so MinIO will create it. If this MinIO has \
              encrypted data, do not start it until its key is here"
+        );
+        print_labeled_error("WARNING:", &warning);
+    }
+}
+
+/// Warns that a grant for another kind of client drops the default key, if the `policy` or the
+/// `files` have one.
+pub(super) fn warn_of_dropped(policy: Option<&PolicyResponse>, files: &VariableFiles) {
+    let recorded = policy.and_then(|policy| recorded_default_key(&policy.allow));
+    let implied = policy.and_then(of_policy);
+    let in_files = files.default_keys().first().copied();
+
+    if let Some(key) = recorded.or(in_files).or(implied.as_deref()) {
+        let warning = format!(
+            "this grant drops the object store's default key '{key}', so 'kes key rm' will not \
+             warn of it, and a later grant may choose another one. To bring it back, grant with \
+             '--preset object-store --default-key {key}'"
         );
         print_labeled_error("WARNING:", &warning);
     }

@@ -3,7 +3,7 @@
 //! The server has no state for applications. An application is a policy of the same name, and the
 //! identities that have it.
 
-mod admins;
+pub(crate) mod admins;
 pub(crate) mod args;
 mod client_kind;
 mod credentials;
@@ -18,20 +18,26 @@ mod trust;
 mod users;
 mod variable_files;
 
+use std::path::{Path, PathBuf};
+
 use keswick_base::name::is_valid_name;
+use keswick_base::os::system;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
+use keswick_deployment::api_key_file::read_api_key;
 use keswick_wire::error::POLICY_NOT_FOUND;
 use keswick_wire::policy::PolicyResponse;
 use serde_json::json;
 
 use self::args::{AccessCommand, RevokeArgs};
-use self::preset::Preset;
+use self::credentials::API_KEY_FILE;
+use self::preset::{Preset, keys_of};
 use super::args::positional::Arguments;
-use super::connect::{self, rights::existing_policy};
+use super::connect;
+use super::connect::rights::{existing_identity, existing_policy};
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, print_labeled_error, print_note};
-use super::unchecked::OrReport as _;
+use super::unchecked::{OrReport as _, Unchecked};
 use super::unconfirmed;
 
 /// Runs `kes access`.
@@ -64,19 +70,71 @@ async fn login_roles_of(client: &Client, name: &str) -> Vec<String> {
         .unwrap_or_default()
 }
 
+/// Returns where the credentials of the application `name` are, unless `--out` is given.
+fn usual_directory(name: &str) -> PathBuf {
+    format!("{name}-access").into()
+}
+
 /// Prints what a later grant needs to know about the deleted `policy`.
 fn note_how_to_grant_again(policy: &PolicyResponse) {
-    if Preset::of(policy).is_none() {
+    let Some(preset) = Preset::of(policy) else {
         let rules = json!({ "allow": policy.allow.0, "deny": policy.deny.0 });
         print_note(&format!(
             "the policy was a custom one. To give the access back, first create it again with \
              these rules: {rules}"
         ));
-    } else if let Some(key) = default_keys::of_policy(policy) {
-        print_note(&format!(
-            "this was the policy of an object store. To give the access back without its \
-             directory, add '--preset object-store --default-key {key}' to the grant"
-        ));
+        return;
+    };
+
+    // '--kv' would activate rules that have given no access.
+    let mut kv = secrets::patterns_of(policy);
+    kv.retain(|_| !policy.kv_rules_inactive);
+
+    let options = [
+        ("--preset", preset.name().to_owned()),
+        ("--keys", keys_of(policy).join(",")),
+        ("--kv", kv.join(",")),
+        (
+            "--default-key",
+            default_keys::of_policy(policy).unwrap_or_default(),
+        ),
+    ];
+    let options = options
+        .iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(option, value)| format!("{option} {}", system::SHELL.word(value)))
+        .collect::<Vec<_>>();
+    print_note(&format!(
+        "to give the same access back, grant it with: {}",
+        options.join(" ")
+    ));
+}
+
+/// Warns if the API key in `file` has access without the deleted policy `name`.
+///
+/// A policy of the configuration hides an identity's assignment in the cluster, so only this file
+/// shows that the identity belongs to the application.
+async fn warn_if_still_served(client: &Client, name: &str, file: &Path) {
+    let find = async {
+        let key = read_api_key(file).map_err(|error| Unchecked::Unavailable(error.to_string()))?;
+        let identity = key.identity();
+        let found = existing_identity(client, identity.as_str()).await?;
+        Ok::<_, Unchecked>(found.map(|found| (identity, found.policy)))
+    };
+
+    let question = "whether a policy of the configuration file still serves the application";
+    if let Some(Some((identity, policy))) = find.await.or_report(question)
+        && !policy.is_empty()
+        && policy != name
+    {
+        let warning = format!(
+            "the identity {identity} of '{}' still has access, through the policy {}. Remove it \
+             from that policy in the configuration file and run 'kes reload', or, if the policy \
+             is the cluster's, run 'kes identity rm'",
+            file.display(),
+            quote(&policy)
+        );
+        print_labeled_error("WARNING:", &warning);
     }
 }
 
@@ -126,6 +184,11 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
 
     if let Some(Some(policy)) = policy.or_report("which rules the policy had") {
         note_how_to_grant_again(&policy);
+    }
+
+    let key_file = usual_directory(name).join(API_KEY_FILE);
+    if existed || key_file.exists() {
+        warn_if_still_served(&client, name, &key_file).await;
     }
 
     let roles = login_roles_of(&client, name).await;

@@ -86,6 +86,12 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
     }
 
     print_period(&query);
+    if matches.is_empty && !args.key.is_empty() {
+        print_note(
+            "'--key' matches no alias, but the name of its key, which 'kes access ls --key \
+             alias/NAME' shows. Name a secret as MOUNT/PATH, without 'data/' or 'metadata/'",
+        );
+    }
     for client in matches.unseen_clients {
         print_note(&format!(
             "no matching record names the client {}; give a name from 'kes access ls', at least 8 \

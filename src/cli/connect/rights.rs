@@ -4,6 +4,7 @@
 use keswick_access::authz::policy::Policy;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
+use keswick_wire::identity::IdentityDescription;
 use keswick_wire::policy::PolicyResponse;
 use keswick_wire::routes;
 
@@ -53,5 +54,19 @@ pub(crate) async fn existing_policy(
     match client.get_policy(name).await {
         Err(error) if error.is_api(404, POLICY_NOT_FOUND) => Ok(None),
         policy => Ok(Some(policy?)),
+    }
+}
+
+/// Describes `identity`. Returns `None` if it has no access.
+pub(crate) async fn existing_identity(
+    client: &Client,
+    identity: &str,
+) -> Result<Option<IdentityDescription>, Unchecked> {
+    Rights::of(client)
+        .await?
+        .require(routes::IDENTITY_DESCRIBE, identity)?;
+    match client.describe_identity(identity).await {
+        Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => Ok(None),
+        description => Ok(Some(description?)),
     }
 }

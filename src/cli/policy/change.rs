@@ -14,6 +14,7 @@ use keswick_base::secret::SecretBytes;
 use keswick_base::text::quoting::quote;
 use keswick_base::text::{decoding, user_input};
 use keswick_client::ClientError;
+use keswick_wire::audit_search::admin_of_policy;
 use keswick_wire::policy::{Patterns, PolicyResponse};
 use keswick_wire::policy_request::{WritePolicyRequest, parse_policy_request};
 use keswick_wire::released_texts::is_policy_in_use;
@@ -21,9 +22,11 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
+use crate::access::admins::note_remaining_grants;
 use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
-use crate::connect::{self, rights::existing_policy};
+use crate::connect;
+use crate::connect::rights::{existing_identity, existing_policy};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{print_labeled_error, report_change};
 use crate::unchecked::OrReport as _;
@@ -213,10 +216,22 @@ pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
     change_each(&client, &args.rest, async |identity| {
         let identity = user_input::trim_input(identity);
         let context = format!("failed to remove identity {}: ", quote(identity));
+        let former = existing_identity(&client, identity).await;
         client
             .delete_identity(identity)
             .await
             .or_failure(&context)?;
+
+        match former {
+            Ok(Some(former)) => {
+                if let Some(name) = admin_of_policy(&former.policy) {
+                    note_remaining_grants(name);
+                }
+            }
+            Err(gap) if gap.is_unfinished() => gap.report("whether the identity was an admin"),
+            // A user who lacks the right is no admin, and so has not removed one.
+            _ => {}
+        }
 
         let line = format!("Removed identity {}", quote(identity));
         report_change(args.json, &line, &json!({ "identity": identity }))

@@ -9,7 +9,7 @@ mod plan;
 mod report;
 mod wanted;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
@@ -18,7 +18,7 @@ use keswick_client::Client;
 use super::args::GrantArgs;
 use super::credentials::Credentials;
 use super::preset::{self, Preset};
-use super::{admins, application, secrets};
+use super::{admins, application, secrets, usual_directory};
 use crate::args::positional::Arguments;
 use crate::failure::{Failure, OrFailure};
 use crate::loaded_directory::connect_to_all;
@@ -103,11 +103,6 @@ async fn warn_of_expanded_patterns(client: &Client, keys: &[&str]) {
             print_labeled_error("WARNING:", &warning);
         }
     }
-}
-
-/// Returns where the credentials of the application `name` are, unless `--out` is given.
-fn usual_directory(name: &str) -> PathBuf {
-    format!("{name}-access").into()
 }
 
 fn usage(message: impl Into<String>) -> Failure {

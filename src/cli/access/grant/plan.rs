@@ -69,6 +69,9 @@ impl Grant<'_> {
         if let Some(policy) = &policy {
             wanted.warn_of_withdrawn_keys(self.client, policy).await;
         }
+        if wanted.default_key.is_none() {
+            default_keys::warn_of_dropped(policy.as_ref(), &credentials.variables);
+        }
 
         let has_sidecar = credentials.sidecar.is_some();
         let rule_changes = self.rule_changes(policy.as_ref(), &wanted.rules, has_sidecar)?;
