@@ -6,7 +6,9 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
-use keswick_base::os::device::DiskSpace;
+use keswick_base::disk_budget::DiskBudget;
+use keswick_base::os::atomic_file::parent_of;
+use keswick_base::os::device::{DiskSpace, device_of};
 use keswick_base::os::files::{self, FileError};
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE, sync_parent};
 use keswick_base::os::{image_volume, system};
@@ -19,18 +21,26 @@ const TEMPORARY_NAME: &str = ".kes-backup";
 /// Time without a write after which an unfinished file belongs to no running job.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10 * 60);
 
-/// Returns the space that the job leaves free on `disk`.
-///
-/// The job can't tell whether a node has its database there, so it leaves a node's reserve on
-/// every disk that is large enough for a node.
-fn reserved_bytes(disk: DiskSpace) -> u64 {
-    const NODE_RESERVE_BYTES: u64 = 256 << 20;
+/// Data directory of a node that the packages have installed.
+const PACKAGED_DATA_DIRECTORY: &str = "/var/lib/kes/data";
 
-    if disk.total_bytes > NODE_RESERVE_BYTES {
-        NODE_RESERVE_BYTES
-    } else {
-        0
+/// Space that the job leaves for a node whose data directory it doesn't know.
+const UNKNOWN_NODE_BYTES: u64 = 256 << 20;
+
+/// Returns the space that the job leaves free on `disk`, which has `folder`. It stops before a node
+/// on that disk has to give up its own snapshots.
+fn reserved_bytes(folder: &Path, disk: DiskSpace) -> u64 {
+    if disk.total_bytes <= UNKNOWN_NODE_BYTES {
+        return 0;
     }
+
+    let data = Path::new(PACKAGED_DATA_DIRECTORY);
+    let budget = if data.exists() && device_of(data) == device_of(folder) {
+        DiskBudget::of(data)
+    } else {
+        DiskBudget::default()
+    };
+    UNKNOWN_NODE_BYTES.max(budget.snapshot_warning_bytes())
 }
 
 /// Creates `folder` if only it is missing, and removes the unfinished files of killed jobs.
@@ -69,13 +79,13 @@ pub(super) fn start(path: &Path, bytes: u64) -> Result<OutputFile, FileError> {
 
         // Some network file systems don't report their space.
         let disk = system::disk_space_of_file(file.as_file()).ok();
-        if let Some(disk) = disk.filter(|disk| reserved_bytes(*disk) > 0)
-            && disk.free_bytes < reserved_bytes(disk).saturating_add(bytes)
+        let reserved = disk.map_or(0, |disk| reserved_bytes(parent_of(path), disk));
+        if reserved > 0 && disk.is_some_and(|disk| disk.free_bytes < reserved.saturating_add(bytes))
         {
             return Err(io::Error::other(format!(
                 "less than {} would be left on the disk; see 'Delete old copies' in \
                  operate/backup.md",
-                size(reserved_bytes(disk))
+                size(reserved)
             )));
         }
         Ok(file)
