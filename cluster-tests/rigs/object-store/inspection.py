@@ -343,8 +343,8 @@ def default_key(site: Site) -> None:
     Report("store/rule").finding("store_key_unusable")
 
     restart(site.store)
-    report = Report("store/auto").expect("store_config_unreadable", "store_key_unprotected", "unreadable_objects")
-    report.follow("store_config_unreadable")
+    report = Report("store/auto").expect("store_config_unreadable", "store_key_replaced", "store_key_unprotected", "unreadable_objects")
+    report.follow("store_key_replaced")
     report.follow("store_key_unprotected")
     restart(site.store)
     Report("store --all-objects").expect()

@@ -33,10 +33,21 @@ pub(super) fn rules(report: &StoreReport) -> Outcome {
 
 fn without_rule(report: &StoreReport, bucket: &str) -> Outcome {
     let message = "the bucket has no encryption rule, so it can get plain text";
+    // The store names no key for an object with SSE-S3.
+    let has_sse_s3 = report
+        .buckets
+        .iter()
+        .any(|scan| scan.name == bucket && scan.groups.contains_key(&ObjectState::Encrypted(None)));
+    let (caveat, rule) = if has_sse_s3 {
+        ("", "sse-s3".to_owned())
+    } else {
+        let key = system::SHELL.word(report.settings.default_key().unwrap_or("KEY"));
+        let caveat = " Clients that compare ETags with MD5 sums need 'sse-s3' instead.";
+        (caveat, format!("sse-kms {key}"))
+    };
     let action = format!(
-        "if the bucket is replicated, its target first needs a key of this name, or the \
-         replication stops. Then run: mc encrypt set sse-kms {} {}",
-        system::SHELL.word(report.settings.default_key().unwrap_or("KEY")),
+        "if the bucket is replicated, its target first needs a key of the same name, or the \
+         replication stops.{caveat} Then run: mc encrypt set {rule} {}",
         system::SHELL.word(&format!("{}/{bucket}", report.scope.alias))
     );
     Outcome::failed(Finding::new(
@@ -200,4 +211,30 @@ fn with_examples(group: &ObjectGroup, outcome: Outcome) -> Outcome {
 
 fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advised_rule_keeps_the_etags_of_a_bucket_with_sse_s3() {
+        let advice = |key: Option<&str>| {
+            let mut bucket = BucketScan {
+                name: "data".to_owned(),
+                has_ended: true,
+                ..BucketScan::default()
+            };
+            bucket.add_sound(&ObjectState::Encrypted(key.map(str::to_owned)), 1);
+            let mut report = StoreReport::of_sound_minio();
+            let rules = &mut report.settings.rules;
+            rules.insert(bucket.name.clone(), Ok(BucketRule::None));
+            report.buckets.push(bucket);
+            report.problems().remove(0).action
+        };
+
+        assert!(advice(None).ends_with("mc encrypt set sse-s3 store/data"));
+        let for_kms = advice(Some("key"));
+        assert!(for_kms.contains("ETags") && for_kms.contains("set sse-kms minio-default"));
+    }
 }

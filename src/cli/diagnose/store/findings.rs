@@ -3,17 +3,19 @@
 
 use keswick_diagnosis::Severity::Critical;
 use keswick_diagnosis::{Finding, Severity};
-use keswick_providers::aws::inspection::{Gap, KeyServer, KmsStatus, LOG_ENTRIES_MAX};
+use keswick_providers::aws::inspection::{
+    Gap, KeyServer, KmsStatus, LOG_ENTRIES_MAX, TIERS_FAILURE,
+};
 
 use super::checklist::{Checklist, Outcome, Part, advice};
-use super::keys::STATIC_KEY;
+use super::keys::{MERGE, RESTART, STATIC_KEY};
 use super::log::Logs;
 use super::report::StoreReport;
 use super::{bucket_findings, key_findings};
 
 /// The step that replaces the check of a log.
 const SEARCH_LOG: &str = "search what that server has logged since its start for 'Unable to \
-                          initialize', and then add '--skip-log'";
+                          initialize' and 'SYSTEM.bootstrap', and then add '--skip-log'";
 
 /// Returns the results for a store that has responded.
 pub(super) fn checklist(report: &StoreReport) -> Checklist {
@@ -22,7 +24,7 @@ pub(super) fn checklist(report: &StoreReport) -> Checklist {
         Part::KeyServer => key_server(report),
         Part::Log => log(report),
         Part::KeysInStore => key_findings::in_store(report),
-        Part::KeysInCluster => key_findings::in_cluster(report),
+        Part::KeysInCluster => key_findings::in_cluster(report).and(report.former_keys.outcome()),
         Part::Rules => bucket_findings::rules(report),
         Part::Objects => bucket_findings::objects(report),
     })
@@ -143,17 +145,23 @@ fn start_failure(report: &StoreReport, logs: &Logs) -> Outcome {
         return Outcome::passed();
     };
 
-    let message = format!(
-        "MinIO has logged '{logged}': it may run without users or settings, and store new objects \
-         in plain text"
-    );
-    let action = report.repair_of_objects(report.settings.default_key());
-    let action = action.unwrap_or_else(|| {
-        format!(
-            "restart MinIO. If the message returns, bring back its former default key or version; \
-             see 'After a repair, restart MinIO' in deploy/minio.md. {STATIC_KEY}"
+    let (effect, usual_action) = if logged == TIERS_FAILURE {
+        (
+            "it may run without its remote tiers, whose objects are then unreadable",
+            format!("do not rotate the default key; {MERGE}. {RESTART}"),
         )
-    });
+    } else {
+        (
+            "it may run without users or settings, and store new objects in plain text",
+            format!(
+                "restart MinIO. If the message returns, bring back its former default key or \
+                 version; see 'After a repair, restart MinIO' in deploy/minio.md. {STATIC_KEY}"
+            ),
+        )
+    };
+    let message = format!("MinIO has logged '{logged}': {effect}");
+    let action = report.repair_of_objects(report.settings.default_key());
+    let action = action.unwrap_or(usual_action);
     Outcome::failed(Finding::new(
         Critical,
         "store_config_unreadable",
@@ -187,4 +195,58 @@ fn missing_logs(logs: &Logs) -> Outcome {
         )
     });
     full.chain(unread).collect()
+}
+
+#[cfg(test)]
+impl StoreReport {
+    /// Returns the findings other than notes, and asserts that the verdict agrees with them.
+    pub(super) fn problems(&self) -> Vec<Finding> {
+        let checklist = checklist(self);
+        let mut problems = checklist.diagnosis().findings.clone();
+        problems.retain(|finding| finding.severity != Severity::Note);
+        assert_eq!(checklist.diagnosis().ok, problems.is_empty());
+        problems
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_providers::aws::inspection::{BucketRule, ObjectState};
+
+    use super::super::counts::BucketScan;
+    use super::*;
+
+    #[test]
+    fn a_store_that_is_no_minio_passes_with_a_note() {
+        let mut report = StoreReport::of_sound_minio();
+        report.settings.kms = Ok(KmsStatus::OtherStore);
+        report.settings.key_problems.clear();
+        let rule = BucketRule::Key("minio-default".to_owned());
+        report.settings.rules.insert("data".to_owned(), Ok(rule));
+        let mut bucket = BucketScan {
+            name: "data".to_owned(),
+            has_ended: true,
+            ..BucketScan::default()
+        };
+        bucket.add_sound(&ObjectState::Encrypted(None), 1);
+        report.buckets.push(bucket);
+
+        let checklist = checklist(&report);
+        let findings = &checklist.diagnosis().findings;
+        assert!(checklist.diagnosis().result().is_ok() && report.problems().is_empty());
+        assert!(findings.iter().any(|note| note.code == "store_not_minio"));
+    }
+
+    #[test]
+    fn a_start_without_tiers_is_critical_and_needs_a_merge() {
+        let mut report = StoreReport::of_sound_minio();
+        report.settings.logs = Some(Logs {
+            start_failure: Some(TIERS_FAILURE),
+            ..Logs::default()
+        });
+
+        let problem = &report.problems()[0];
+        assert_eq!(problem.severity, Critical);
+        assert!(problem.action.contains("kes cluster snapshot merge"));
+    }
 }

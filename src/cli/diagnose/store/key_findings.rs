@@ -7,7 +7,7 @@ use keswick_providers::aws::inspection::KmsStatus;
 use keswick_wire::key::{KeyDescription, KeyVersionDescription};
 
 use super::checklist::Outcome;
-use super::keys::{ClusterKey, repair_of_version};
+use super::keys::{ClusterKey, addition_of_removed_key, repair_of_version};
 use super::report::StoreReport;
 
 /// Judges whether MinIO can use each key.
@@ -41,7 +41,9 @@ pub(super) fn in_cluster(report: &StoreReport) -> Outcome {
         };
         match &in_cluster.current {
             Ok(Some(key)) if report.settings.default_key() == Some(name) => {
-                state(report, key, purpose).and(default_key(report, key))
+                state(report, key, purpose)
+                    .and(replacement(name, in_cluster))
+                    .and(default_key(report, key))
             }
             Ok(Some(key)) => state(report, key, purpose).and(retired_versions(key, purpose)),
             Ok(None) => missing(report, name, purpose, in_cluster),
@@ -119,6 +121,18 @@ fn state(report: &StoreReport, key: &KeyDescription, purpose: &str) -> Outcome {
     }
 }
 
+/// Judges whether the default key has taken the name of a removed key. MinIO creates a missing
+/// default key at its start.
+fn replacement(name: &str, in_cluster: &ClusterKey) -> Outcome {
+    if !in_cluster.has_removed_key {
+        return Outcome::passed();
+    }
+    let message = "the default key has replaced a removed key of the same name, which MinIO may \
+                   need for its users, settings and objects";
+    let action = addition_of_removed_key(name);
+    Outcome::failed(Finding::new(Warning, "store_key_replaced", message, action))
+}
+
 /// Judges the protection and the versions of MinIO's default key.
 fn default_key(report: &StoreReport, key: &KeyDescription) -> Outcome {
     let name = &key.name;
@@ -185,4 +199,19 @@ fn numbers(key: &KeyDescription, is_wanted: fn(&KeyVersionDescription) -> bool) 
     let wanted = key.versions.iter().filter(|version| is_wanted(version));
     let numbers: Vec<_> = wanted.map(|version| version.version.to_string()).collect();
     (!numbers.is_empty()).then(|| numbers.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_default_key_is_reported_without_the_log() {
+        let mut report = StoreReport::of_sound_minio();
+        assert!(report.problems().is_empty());
+
+        let key = report.cluster_keys.get_mut("minio-default").unwrap();
+        key.has_removed_key = true;
+        assert_eq!(report.problems()[0].code, "store_key_replaced");
+    }
 }

@@ -11,8 +11,12 @@ use keswick_wire::key::{KeyDescription, KeyVersionDescription};
 use crate::identity::assignments::CONCURRENT_REQUESTS;
 
 /// The step after the repair of a key.
-const RESTART: &str =
+pub(super) const RESTART: &str =
     "Then restart the store; see 'After a repair, restart MinIO' in deploy/minio.md";
+
+/// The step for a version that a restore has lost.
+pub(super) const MERGE: &str = "if a restore has lost a key version, try a newer snapshot with \
+                                'kes cluster snapshot merge --dry-run FILE', and then merge it";
 
 /// The step for a key that the cluster has never had.
 pub(super) const STATIC_KEY: &str = "If MinIO has had a static key (MINIO_KMS_SECRET_KEY), import \
@@ -23,7 +27,7 @@ pub(super) struct ClusterKey {
     /// The current key, `None` if there is none, or why that is unknown.
     pub(super) current: Result<Option<KeyDescription>, ClientError>,
     /// Whether a removed key of this name is known to be restorable.
-    has_removed_key: bool,
+    pub(super) has_removed_key: bool,
     /// Versions that clients have recently asked for in vain, as far as the cluster reports them.
     refused_versions: BTreeSet<u32>,
 }
@@ -150,9 +154,17 @@ impl ClusterKey {
             .filter(|version| self.refused_versions.contains(&version.version));
         let for_version = refused.find_map(|version| repair_of_version(name, version));
 
-        let for_removed_key = || format!("run 'kes key restore --add {name}'. {RESTART}");
+        let for_removed_key = || format!("{MERGE}. Otherwise, {}", addition_of_removed_key(name));
         for_version.or_else(|| self.has_removed_key.then(for_removed_key))
     }
+}
+
+/// Returns the steps that add the removed key `name` to the current key of that name.
+pub(super) fn addition_of_removed_key(name: &str) -> String {
+    format!(
+        "if the store has used the removed key of this name, run 'kes key restore --add {name}'. \
+         That cannot be undone, so never add a compromised key. {RESTART}"
+    )
 }
 
 /// Returns the steps that make `version` of the key `name` usable, or `None` if it is usable.
@@ -171,5 +183,36 @@ pub(super) fn repair_of_version(name: &str, version: &KeyVersionDescription) -> 
              restore it into a separate cluster; see operate/restore.md"
         )),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+impl ClusterKey {
+    /// Returns an enabled key that is protected against removal.
+    pub(super) fn protected(name: &str, has_removed_key: bool) -> Self {
+        Self {
+            current: Ok(Some(KeyDescription {
+                name: name.to_owned(),
+                deletion_protected: true,
+                ..KeyDescription::default()
+            })),
+            has_removed_key,
+            refused_versions: BTreeSet::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_harmless_merge_comes_before_the_final_addition_of_a_removed_key() {
+        let steps = ClusterKey::protected("a", true).repair_of_objects("a");
+        let steps = steps.unwrap();
+
+        let (before, after) = steps.split_once("kes key restore --add a").unwrap();
+        assert!(before.contains("merge --dry-run"));
+        assert!(after.contains("cannot be undone") && after.contains("compromised"));
     }
 }

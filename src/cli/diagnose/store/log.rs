@@ -16,7 +16,7 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// What the logs of all servers have shown.
 #[derive(Default)]
 pub(super) struct Logs {
-    /// The message with which a server has logged a start without its configuration or users.
+    /// The message with which a server has logged a start without its settings, users or tiers.
     pub(super) start_failure: Option<&'static str>,
     /// Why the log is unreadable at the store's address, or why the servers are unknown.
     pub(super) gap: Option<Gap>,

@@ -1,13 +1,14 @@
 //! `kes diagnose --store`: asks an object store whether its objects are encrypted and readable.
 //!
-//! `target` finds the store. `settings` and `scan` query it, and `keys` queries the cluster.
-//! `findings` judges the resulting `report`, and gives each part of the `checklist` its result. The
-//! requests are in `providers::aws::inspection`.
+//! `target` finds the store. `settings` and `scan` query it, and `keys` and `former_keys`
+//! query the cluster. `findings` judges the resulting `report`, and gives each part of the
+//! `checklist` its result. The requests are in `providers::aws::inspection`.
 
 mod bucket_findings;
 mod checklist;
 mod counts;
 mod findings;
+mod former_keys;
 mod journal;
 mod key_findings;
 mod keys;
@@ -31,6 +32,7 @@ use keswick_http_client::Roots;
 use keswick_providers::aws::inspection::{Gap, InspectedStore, KmsStatus, ObjectState, Obstacle};
 
 use self::counts::{BucketScan, ObjectGroup};
+use self::former_keys::FormerKeys;
 use self::journal::{Journal, ScanHeader};
 use self::keys::ClusterKey;
 use self::problem_file::ProblemFile;
@@ -71,6 +73,11 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         keys::look_up(&client, settings.keys().into_keys().collect()),
         can_protect_keys(&client)
     );
+    let former_keys = if can_protect_keys {
+        Box::pin(FormerKeys::find(&client, &settings)).await
+    } else {
+        FormerKeys::default()
+    };
 
     let scanner = Scanner::new(&store, &settings, &scope.prefix, args, problems);
     let mut journal = args.resume.as_deref().map(Journal::open).transpose()?;
@@ -111,6 +118,7 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         is_resumable: journal.is_some(),
         continued_from,
         cluster_keys,
+        former_keys,
         can_protect_keys,
     };
     conclude(&report, problems, journal, args)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use keswick_providers::aws::inspection::Gap;
 
 use super::counts::BucketScan;
+use super::former_keys::FormerKeys;
 use super::keys::ClusterKey;
 use super::settings::StoreSettings;
 use super::target::Scope;
@@ -36,6 +37,7 @@ pub(super) struct StoreReport {
     pub(super) continued_from: Option<String>,
     /// The keys of the settings and of unreadable objects, by name.
     pub(super) cluster_keys: BTreeMap<String, ClusterKey>,
+    pub(super) former_keys: FormerKeys,
     /// Whether the server can protect keys against removal.
     pub(super) can_protect_keys: bool,
 }
@@ -54,5 +56,42 @@ impl StoreReport {
     /// or the cluster shows no reason why they aren't.
     pub(super) fn repair_of_objects(&self, key: Option<&str>) -> Option<String> {
         self.cluster_keys.get(key?)?.repair_of_objects(key?)
+    }
+}
+
+#[cfg(test)]
+impl StoreReport {
+    /// Returns the report about a MinIO without faults or buckets, whose log was skipped.
+    pub(super) fn of_sound_minio() -> Self {
+        use keswick_providers::aws::inspection::{KeyServer, KmsStatus};
+
+        let name = || "minio-default".to_owned();
+        Self {
+            address: "https://store".to_owned(),
+            is_unverified: false,
+            scope: Scope {
+                alias: "store".to_owned(),
+                bucket: None,
+                prefix: String::new(),
+            },
+            settings: StoreSettings {
+                kms: Ok(KmsStatus::Configured(KeyServer {
+                    default_key: name(),
+                    endpoints: [("https://sidecar".to_owned(), true)].into(),
+                    is_static: false,
+                })),
+                logs: None,
+                bucket_gap: None,
+                rules: BTreeMap::new(),
+                key_problems: [(name(), Ok(None))].into(),
+            },
+            buckets: Vec::new(),
+            coverage: Coverage::Sample,
+            is_resumable: false,
+            continued_from: None,
+            cluster_keys: [(name(), ClusterKey::protected(&name(), false))].into(),
+            former_keys: FormerKeys::default(),
+            can_protect_keys: true,
+        }
     }
 }

@@ -28,6 +28,9 @@ const LOG_BYTES_MAX: usize = 16 << 20;
 /// Starts of the messages that MinIO logs if it can't decrypt its configuration, or its users.
 const START_FAILURES: [&str; 2] = ["Unable to initialize config", "Unable to initialize IAM"];
 
+/// Start of the message that MinIO logs during its start if it can't decrypt its list of tiers.
+pub const TIERS_FAILURE: &str = "failed to decrypt ciphertext";
+
 /// Header of MinIO's health check with the number of drives that a write needs.
 const WRITE_QUORUM: HeaderName = HeaderName::from_static("x-minio-write-quorum");
 
@@ -36,7 +39,7 @@ const WRITE_QUORUM: HeaderName = HeaderName::from_static("x-minio-write-quorum")
 pub struct LogView {
     /// A hash of each entry.
     pub entries: Vec<u64>,
-    /// The message with which a server has logged a start without its configuration or its users.
+    /// The message with which a server has logged a start without its settings, users or tiers.
     pub start_failure: Option<&'static str>,
 }
 
@@ -121,8 +124,15 @@ impl InspectedStore {
 
 /// Parses a log. Returns `None` if `text` is something else, or lacks entries that could matter.
 fn log_view(text: &str) -> Option<LogView> {
-    let is_logged = |start: &&str| text.contains(&format!("\"message\":\"{start}"));
-    let start_failure = START_FAILURES.into_iter().find(is_logged);
+    let has_message = |text: &str, start: &str| text.contains(&format!("\"message\":\"{start}"));
+    // The read of an object can fail with the same message as the start.
+    let lacks_tiers = text.lines().any(|line| {
+        line.contains("\"name\":\"SYSTEM.bootstrap\"") && has_message(line, TIERS_FAILURE)
+    });
+    let start_failure = START_FAILURES
+        .into_iter()
+        .find(|start| has_message(text, start))
+        .or(lacks_tiers.then_some(TIERS_FAILURE));
 
     // MinIO sends a blank whenever it has no entry to send. The last line may be cut off.
     let has_caught_up = text.lines().any(|line| line.starts_with(' '));
@@ -139,6 +149,18 @@ fn log_view(text: &str) -> Option<LogView> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_decryption_counts_only_during_the_start() {
+        let failure = |api: &str| {
+            let error = r#""error":{"message":"failed to decrypt ciphertext (kms.Error)"}"#;
+            let log = format!("{{\"api\":{{\"name\":\"{api}\"}},{error}}}\n ");
+            log_view(&log).unwrap().start_failure
+        };
+
+        assert_eq!(failure("SYSTEM.bootstrap"), Some(TIERS_FAILURE));
+        assert_eq!(failure("GetObject"), None);
+    }
 
     #[test]
     fn a_log_counts_only_if_minio_has_reached_its_end() {

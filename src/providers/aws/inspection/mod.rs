@@ -27,7 +27,7 @@ use serde::Deserialize;
 
 pub use self::gap::{Gap, Obstacle};
 pub use self::listing::{BucketRule, ObjectVersion, PageMarker, VersionPage};
-pub use self::log::{LOG_ENTRIES_MAX, LogView};
+pub use self::log::{LOG_ENTRIES_MAX, LogView, TIERS_FAILURE};
 pub use self::minio::{KeyServer, KmsStatus};
 pub use self::objects::{ObjectReading, ObjectState};
 use super::credentials::Credentials;

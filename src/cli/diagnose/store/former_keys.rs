@@ -1,0 +1,150 @@
+//! Finds disabled and removed keys that may have been MinIO's default key. MinIO needs such a key
+//! only at its next start, so nothing else shows the fault in time.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use keswick_client::{Client, ClientError};
+use keswick_diagnosis::{Finding, Severity};
+use tokio::time::timeout;
+
+use super::checklist::Outcome;
+use super::settings::StoreSettings;
+use crate::access::default_keys::DefaultKeys;
+use crate::identity::assignments::CONCURRENT_REQUESTS;
+
+/// Timeout of the search, which takes one request for each key of the cluster.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The result of the search.
+#[derive(Default)]
+pub(super) struct FormerKeys {
+    disabled: Vec<String>,
+    removed: Vec<String>,
+    /// Why the search has ended early, if it has.
+    gap: Option<String>,
+}
+
+impl FormerKeys {
+    /// Searches the keys that `settings` don't name. Finds none for a store without a default key.
+    pub(super) async fn find(client: &Client, settings: &StoreSettings) -> Self {
+        let mut found = Self::default();
+        if let Some(default_key) = settings.default_key() {
+            let search = found.search(client, settings, default_key);
+            found.gap = match timeout(SEARCH_TIMEOUT, search).await {
+                Ok(result) => result.err().map(|error| error.to_string()),
+                Err(_) => Some("timed out".to_owned()),
+            };
+        }
+        found
+    }
+
+    async fn search(
+        &mut self,
+        client: &Client,
+        settings: &StoreSettings,
+        default_key: &str,
+    ) -> Result<(), ClientError> {
+        let known = settings.keys();
+        let mut names = client.list_keys("*").await?;
+        names.retain(|name| !known.contains_key(&**name));
+        names.sort_unstable();
+
+        let stores = DefaultKeys::find(client).await;
+        let requests = names
+            .iter()
+            .map(|name| async move { (name, client.describe_key_with_versions(name).await) });
+        let mut keys = stream::iter(requests).buffered(CONCURRENT_REQUESTS);
+        let mut disabled = Vec::new();
+        while let Some((name, key)) = keys.next().await {
+            match key {
+                Ok(key) if key.state == "disabled" => disabled.push(name),
+                // The key was just removed, or it is reserved for the server or another admin.
+                Ok(_)
+                | Err(ClientError::Api {
+                    status: 403 | 404, ..
+                }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        for name in disabled {
+            if is_named_as_default(name, default_key) || stores.warn_if_needed(client, name).await {
+                self.disabled.push(name.clone());
+            }
+        }
+
+        // A removed key has lost its protection, so only its name is left as a sign.
+        let removed = client.deleted_keys("*").await?.into_iter();
+        self.removed = removed
+            .map(|key| key.name)
+            .filter(|name| is_named_as_default(name, default_key))
+            .filter(|name| !known.contains_key(&**name) && names.binary_search(name).is_err())
+            .collect();
+        self.removed.dedup();
+        Ok(())
+    }
+
+    /// Judges the keys that were found. They are warnings, because no server records former
+    /// default keys.
+    pub(super) fn outcome(&self) -> Outcome {
+        let disabled = self.disabled.iter();
+        let disabled = disabled.map(|name| warning(name, "disabled", "enable"));
+        let removed = self.removed.iter();
+        let removed = removed.map(|name| warning(name, "removed", "restore"));
+        let outcome: Outcome = disabled.chain(removed).collect();
+
+        match &self.gap {
+            None => outcome,
+            Some(cause) => outcome.with_note(
+                "store_former_keys_unknown",
+                format!("could not search for former default keys: {cause}"),
+                "if MinIO has had another default key, check it with 'kes key info'; see 'Rights' \
+                 in repair/stores.md",
+            ),
+        }
+    }
+}
+
+fn warning(name: &str, state: &str, verb: &str) -> Outcome {
+    let message = format!(
+        "a {state} key may have been the default key. If so, MinIO loses its users and settings at \
+         its next start"
+    );
+    let action = format!("if MinIO has ever run with it, run 'kes key {verb} {name}'");
+    let finding = Finding::new(Severity::Warning, "store_former_key", message, action);
+    Outcome::failed(finding).about_key(Some(name))
+}
+
+/// Returns whether `kes access grant` derives the default key `name` from a pattern that also
+/// matches the `current` default key.
+fn is_named_as_default(name: &str, current: &str) -> bool {
+    name.strip_suffix("default")
+        .is_some_and(|start| current.starts_with(start.trim_end_matches('-')))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::report::StoreReport;
+    use super::*;
+
+    #[test]
+    fn a_former_default_key_fails_the_check_before_the_restart() {
+        let mut report = StoreReport::of_sound_minio();
+        report.former_keys.disabled.push("old".to_owned());
+        report.former_keys.removed.push("older".to_owned());
+
+        let [disabled, removed] = &report.problems()[..] else {
+            panic!("expected two problems");
+        };
+        assert_eq!(disabled.severity, Severity::Warning);
+        assert!(disabled.action.contains("kes key enable old"));
+        assert!(removed.action.contains("kes key restore older"));
+    }
+
+    #[test]
+    fn only_the_name_of_this_stores_first_default_key_is_a_sign() {
+        assert!(is_named_as_default("minio-default", "minio-new"));
+        assert!(!is_named_as_default("other-default", "minio-new"));
+        assert!(!is_named_as_default("minio-data", "minio-new"));
+    }
+}
