@@ -200,7 +200,7 @@ impl Game {
         for (_, fact) in &self.facts {
             match fact {
                 Fact::Version(name, _) => {
-                    drop(self.cluster.succeeds(&format!("kes key dek {name}")))
+                    self.cluster.succeeds(&format!("kes key dek {name}"));
                 }
                 Fact::Revoked(name) => self.cluster.fails(
                     &format!(". {name}-access/env; kes key dek rotated"),

@@ -89,7 +89,7 @@ async fn write_random_policies(node: &Node, rng: &mut Rng, prefix: &str) -> Vec<
         let [allow, deny] =
             counts.map(|count| BTreeSet::from_iter((0..count).map(|_| random_rule(rng, &routes))));
         let rules = json!({"allow": allow, "deny": deny});
-        println!("{name}: {rules}");
+        eprintln!("{name}: {rules}");
         post(&node.dial(), &format!("/v1/policy/write/{name}"), &rules).await;
     }
     names

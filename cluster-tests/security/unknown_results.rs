@@ -209,7 +209,7 @@ impl Game {
             match fault {
                 Fault::DeafLeader => self.network.set(follower, leader, LinkMode::Hold),
                 Fault::MuteFollowers => {
-                    (0..3).for_each(|to| self.network.set(follower, to, LinkMode::Hold))
+                    (0..3).for_each(|to| self.network.set(follower, to, LinkMode::Hold));
                 }
                 Fault::IsolatedLeader => self.network.set_both(follower, leader, mode),
                 Fault::Partition => self.network.set_all(mode),

@@ -52,7 +52,7 @@ pub(crate) async fn fetch(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
 
     // Read the first chunk now, while a failure can still get its own status.
     let first = read(0);
-    let first = async move { first.await.map_err(ApiError::SnapshotNotRead) };
+    let first = Box::pin(async move { first.await.map_err(ApiError::SnapshotNotRead) });
     let first = run_audited_with(api, request, |_: &Bytes| message, first).await?;
 
     let rest = stream::try_unfold((first.len() as u64, permit), move |(offset, permit)| {
