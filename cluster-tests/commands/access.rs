@@ -56,7 +56,12 @@ fn an_application_gets_only_its_keys_until_its_access_ends() {
     cluster.fails(GRANT, "was revoked");
     cluster.succeeds(&format!("{GRANT} --out new; . new/env; kes key dek app-1"));
     cluster.fails(&as_app("kes key dek app-1"), DENIED);
-    cluster.succeeds(&format!("{GRANT} --reuse; {}", as_app("kes key dek app-1")));
+    let reused = cluster.output(&format!("{GRANT} --reuse"));
+    assert!(
+        reused.contains("If you have replaced that API key"),
+        "{reused}"
+    );
+    cluster.succeeds(&as_app("kes key dek app-1"));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::access::credentials::Written;
 use crate::access::default_keys;
 use crate::access::preset::with_default_key;
 use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::print_labeled_error;
 
 /// What a grant has done.
 pub(super) struct Outcome {
@@ -78,6 +79,17 @@ impl Grant<'_> {
         if !plan.is_assigned {
             self.client.assign_policy(self.name, self.identity).await?;
             changes.push("gave the identity access".to_owned());
+
+            // After a restore, the directory may come from a copy with a replaced API key.
+            if plan.has_policy && !plan.credentials.is_new {
+                let warning = format!(
+                    "the API key in '{}' had no access, although its policy exists. If you have \
+                     replaced that API key, run 'kes identity rm {}', and use the newer directory",
+                    self.directory.display(),
+                    self.identity
+                );
+                print_labeled_error("WARNING:", &warning);
+            }
         }
         Ok(changes)
     }

@@ -43,6 +43,7 @@
       {%- else -%}
       If this host is dead, deploy.yml can leave it out:
       add '-e kes_dead_hosts={{ (kes_dead + [inventory_hostname]) | join(',') }}'.
+      For a restore on other hosts, repeat 'kes init --from' with '--hosts'.
       {%- endif %}
   when: kes_pinged is unreachable
 
