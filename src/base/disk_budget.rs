@@ -239,7 +239,7 @@ mod tests {
             format!("at most {} MiB", UPLOAD_BYTES_MAX / MIB),
             format!("a third of it and {} MiB", SHRINKING_BYTES_MIN / MIB),
         ] {
-            assert!(manual.contains(&row), "limits.md lacks '{row}'");
+            assert!(manual.contains(&row), "the manual lacks '{row}'");
         }
     }
 }

@@ -214,7 +214,7 @@ fn differences_between_members_are_found() {
     for (severity, needed) in [(Warning, 80), (Critical, 101)] {
         check(&[(severity, "memory_limit")], |node| {
             facts(node).needed_memory = Some(needed);
-            facts(node).memory_limits = [("absent".to_owned(), 100)].into();
+            facts(node).memory_limits = [("absent".to_owned(), 100), ("c".to_owned(), 200)].into();
         });
     }
     check(&[(Warning, "memory_limit")], |node| {

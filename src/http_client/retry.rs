@@ -147,16 +147,16 @@ mod tests {
     }
 
     #[test]
-    fn the_only_server_error_without_an_effect_is_a_marked_503() {
+    fn only_a_marked_server_error_is_without_an_effect() {
         for status in [500, 502, 503, 504] {
-            let mut marked = response_with_status(status, None).expect("a response");
+            let unmarked = response_with_status(status, None);
+            assert!(!is_retry_allowed(RetryPolicy::IfNoEffect, &unmarked));
+
+            let mut marked = unmarked.expect("a response");
             marked
                 .headers
                 .insert(NO_EFFECT_HEADER, HeaderValue::from_static("true"));
-            assert_eq!(
-                is_retry_allowed(RetryPolicy::IfNoEffect, &Ok(marked)),
-                status == 503
-            );
+            assert!(is_retry_allowed(RetryPolicy::IfNoEffect, &Ok(marked)));
         }
     }
 

@@ -6,7 +6,6 @@ Run it as root, through `scripts/testing/isolate.sh --loopback`. The events `rem
 
 import argparse
 import itertools
-import json
 import os
 import re
 import statistics

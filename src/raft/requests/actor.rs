@@ -66,7 +66,7 @@ pub(crate) struct Proposer {
     log_turn: LogTurn,
 }
 
-/// Shared while this node writes an entry as the leader, and exclusive while such writes are paused.
+/// Shared while this node writes an entry as the leader, and exclusive while those writes pause.
 type LogTurn = Arc<RwLock<()>>;
 
 impl Proposer {

@@ -345,8 +345,8 @@ impl NodeServer {
     }
 }
 
-/// Returns the number of entries in front of the leader's first one, or 0 if no read waits for them.
-/// After the leader's first commit, a node that lags far behind keeps its reserve.
+/// Returns the number of entries in front of the leader's first one, or 0 if no read waits for
+/// them. After the leader's first commit, a node that lags far behind keeps its reserve.
 fn end_of_former_leaders(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     let is_of_leader = |log_id: LogId| log_id.leader_id == request.vote.leader_id;
     let entries = &request.entries;
@@ -357,8 +357,8 @@ fn end_of_former_leaders(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     }
 }
 
-/// Returns the number of entries up to the last revocation. Returns 0 if the request lacks committed
-/// entries, so that a node that lags far behind keeps its reserve.
+/// Returns the number of entries up to the last revocation. Returns 0 if the request lacks
+/// committed entries, so that a node that lags far behind keeps its reserve.
 fn end_of_revocations(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     let entries = &request.entries;
     if entries.last().map(|last| last.log_id) < request.leader_commit {

@@ -49,6 +49,9 @@ async fn a_job_gets_a_newer_file_than_that_of_a_dead_member() {
     site.run_all_except(Some(0));
     site.apply(put_policy("/*", 0));
     site.pass(61).await;
+    // Let the first node announce its file, or the third one would find a regular file due.
+    site.run_all_except(None);
+    site.pass(1).await;
     let time = site.world.borrow().now;
     site.apply(delete_policy());
     let newest = site.files("snapshot").pop().expect("a file");
