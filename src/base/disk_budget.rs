@@ -56,7 +56,8 @@ pub enum DiskUse {
 pub struct DiskBudget {
     /// Size of the database's files.
     pub database_bytes: u64,
-    /// Size of the copy that a rewrite of the database is writing.
+    /// Size of further copies of the state: the one that a rewrite of the database is writing, and
+    /// those that large changes have left in the database.
     pub copy_bytes: u64,
     /// Size of the largest Raft snapshot.
     pub raft_snapshot_bytes: u64,
@@ -70,6 +71,19 @@ impl DiskBudget {
             database_bytes: sizes(DATABASE_DIR).fold(0, u64::saturating_add),
             copy_bytes: sizes(COPY_DIR).fold(0, u64::saturating_add),
             raft_snapshot_bytes: sizes(RAFT_SNAPSHOTS_DIR).max().unwrap_or(0),
+        }
+    }
+
+    /// Counts the part of the database that far exceeds `new_bytes`, the estimate for a new one, as
+    /// copies. That part has already taken free space, and must not raise the reserve too.
+    #[must_use]
+    pub fn with_new_database(self, new_bytes: u64) -> Self {
+        let excess = self
+            .database_bytes
+            .saturating_sub(new_bytes + new_bytes / 3);
+        Self {
+            copy_bytes: self.copy_bytes.saturating_add(excess),
+            ..self
         }
     }
 
@@ -190,6 +204,24 @@ mod tests {
 
         budget.copy_bytes = budget.database_bytes;
         assert!(budget.allows(DiskUse::Change, 0, free - output));
+    }
+
+    #[test]
+    fn the_copies_of_large_changes_stop_no_change_with_the_planned_space() {
+        let state = 150 * MIB;
+        let budget = DiskBudget {
+            database_bytes: 3 * state,
+            ..DiskBudget::default()
+        };
+
+        // The manual plans 320 MiB plus three times the database. Two copies have been written.
+        let free = 320 * MIB + state;
+        assert!(!budget.allows(DiskUse::Change, 0, free));
+        assert!(
+            budget
+                .with_new_database(state)
+                .allows(DiskUse::Change, 0, free)
+        );
     }
 
     #[test]

@@ -504,7 +504,8 @@ impl StorageHandle {
             let space = system::disk_space(db.dir().path()).map_err(DbError::io(action))?;
 
             Ok(DiskStats {
-                budget: DiskBudget::of(db.dir().path()),
+                budget: DiskBudget::of(db.dir().path())
+                    .with_new_database(new_database_bytes(&self.applied.load().state)),
                 snapshot_bytes: self.images.bytes(),
                 snapshot_written: self.images.newest_write_time(),
                 free_bytes: self.disk.free_bytes(space.free_bytes),
