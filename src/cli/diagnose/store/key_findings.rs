@@ -124,7 +124,7 @@ fn state(report: &StoreReport, key: &KeyDescription, purpose: &str) -> Outcome {
 /// Judges whether the default key has taken the name of a removed key. MinIO creates a missing
 /// default key at its start.
 fn replacement(name: &str, in_cluster: &ClusterKey) -> Outcome {
-    if !in_cluster.has_removed_key {
+    if !in_cluster.is_recreated {
         return Outcome::passed();
     }
     let message = "the default key has replaced a removed key of the same name, which MinIO may \
@@ -211,7 +211,7 @@ mod tests {
         assert!(report.problems().is_empty());
 
         let key = report.cluster_keys.get_mut("minio-default").unwrap();
-        key.has_removed_key = true;
+        key.is_recreated = true;
         assert_eq!(report.problems()[0].code, "store_key_replaced");
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream};
+use keswick_base::clock::Timestamp;
 use keswick_base::name::is_valid_key_name;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::KEY_NOT_FOUND;
@@ -28,6 +29,9 @@ pub(super) struct ClusterKey {
     pub(super) current: Result<Option<KeyDescription>, ClientError>,
     /// Whether a removed key of this name is known to be restorable.
     pub(super) has_removed_key: bool,
+    /// Whether the current key was created after the removal of such a key. A migration also
+    /// leaves a removed key, which is a copy of the older, current one.
+    pub(super) is_recreated: bool,
     /// Versions that clients have recently asked for in vain, as far as the cluster reports them.
     refused_versions: BTreeSet<u32>,
 }
@@ -79,6 +83,7 @@ impl ClusterKey {
             return Self {
                 current: Ok(None),
                 has_removed_key: false,
+                is_recreated: false,
                 refused_versions: BTreeSet::new(),
             };
         }
@@ -88,7 +93,16 @@ impl ClusterKey {
             client.deleted_keys(name)
         );
         // Ignore an error of the listing: it only makes the advice less specific.
-        let mut removed = removed.into_iter().flatten();
+        let seconds = |time: &str| Timestamp::parse_rfc3339(time).map(|time| time.seconds);
+        let first_removal = removed
+            .into_iter()
+            .flatten()
+            .filter(|key| key.name == name && key.purge_in_hours.is_some())
+            .map(|key| seconds(&key.deleted_at))
+            .min();
+        let is_recreated = current.as_ref().is_ok_and(|key| {
+            first_removal.is_some_and(|removal| removal <= seconds(&key.created_at))
+        });
         Self {
             current: match current {
                 Ok(key) => Ok(Some(KeyDescription {
@@ -100,7 +114,8 @@ impl ClusterKey {
                 }
                 Err(error) => Err(error),
             },
-            has_removed_key: removed.any(|key| key.name == name && key.purge_in_hours.is_some()),
+            has_removed_key: first_removal.is_some(),
+            is_recreated,
             refused_versions: BTreeSet::new(),
         }
     }
@@ -197,6 +212,7 @@ impl ClusterKey {
                 ..KeyDescription::default()
             })),
             has_removed_key,
+            is_recreated: false,
             refused_versions: BTreeSet::new(),
         }
     }
