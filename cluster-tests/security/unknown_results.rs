@@ -236,7 +236,7 @@ impl Game {
         };
         let leader = self.cluster.leader().await;
 
-        // Over slow links, many changes are under way when the fault begins.
+        // Over slow links, many changes are in flight when the fault begins.
         let (mean, jitter) = (Duration::from_millis(40), Duration::from_millis(10));
         self.network.set_all(LinkMode::Delay { mean, jitter });
         let sent = self.send(changes, 300);

@@ -26,7 +26,7 @@ use crate::unchecked::{OrReport as _, Unchecked};
 /// The policies of the object stores, from which their default keys follow.
 pub(crate) struct DefaultKeys {
     stores: Policies,
-    /// Whether the user has been told that a check is incomplete.
+    /// Whether an incomplete check has been reported.
     has_reported_gap: Cell<bool>,
 }
 
