@@ -56,14 +56,18 @@ impl AbsenceCause {
 
     /// Returns the name used in JSON.
     pub fn as_str(self) -> &'static str {
-        let known = Self::NAMES.into_iter().find(|(cause, _)| *cause == self);
-        known.map_or("other", |(_, name)| name)
+        Self::NAMES
+            .into_iter()
+            .find(|(cause, _)| *cause == self)
+            .map_or("other", |(_, name)| name)
     }
 
     /// Returns the cause with this `name` in JSON.
     pub fn named(name: &str) -> Self {
-        let known = Self::NAMES.into_iter().find(|(_, known)| *known == name);
-        known.map_or(Self::Other, |(cause, _)| cause)
+        Self::NAMES
+            .into_iter()
+            .find(|(_, known)| *known == name)
+            .map_or(Self::Other, |(cause, _)| cause)
     }
 
     /// Combines this cause with its description.

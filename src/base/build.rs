@@ -17,9 +17,12 @@ const ROOT: &str = "../..";
 /// Returns the paths from which the program is built, relative to the repository.
 fn sources() -> Vec<String> {
     let entries = std::fs::read_dir(Path::new(ROOT).join("src"));
-    let names = entries.into_iter().flatten().flatten();
-    let names = names.filter_map(|entry| entry.file_name().into_string().ok());
-    let code = names.filter(|name| name != "docs" && name != "README.md");
+    let code = entries
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter(|name| name != "docs" && name != "README.md");
 
     let mut sources = Vec::from(["Cargo.toml", "Cargo.lock", "proto"].map(str::to_owned));
     sources.extend(code.map(|name| format!("src/{name}")));

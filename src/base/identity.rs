@@ -53,9 +53,10 @@ impl Identity {
     /// normalized. Any other text is used unchanged.
     pub fn from_user_input(text: &str) -> Self {
         let meant = user_input::trim_input(text);
-        match meant.len() == DIGITS && meant.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            true => Self::from(meant.to_ascii_lowercase()),
-            false => Self::from(text),
+        if meant.len() == DIGITS && meant.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            Self::from(meant.to_ascii_lowercase())
+        } else {
+            Self::from(text)
         }
     }
 

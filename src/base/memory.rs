@@ -87,8 +87,9 @@ impl MemoryBudgets {
     /// that would fit. As the state grows, the budgets shrink to shares that fit together.
     pub fn within(limit: Option<u64>, state_bytes: u64) -> Self {
         let limit = limit.unwrap_or(u64::MAX);
-        let spare = limit.saturating_sub(predicted_peak(state_bytes));
-        let spare = spare.max(SPARE_BYTES_MIN);
+        let spare = limit
+            .saturating_sub(predicted_peak(state_bytes))
+            .max(SPARE_BYTES_MIN);
         let unshared = limit.saturating_sub(IDLE_BYTES + 4 * state_bytes);
 
         let share = |sixteenths: u64| (spare / 16 * sixteenths).max(unshared);
@@ -110,8 +111,10 @@ mod tests {
     #[test]
     fn the_budgets_of_a_large_state_fit_beside_its_peak() {
         let limit = 1024 * MIB;
-        let states = (256..).map(|mebibytes| mebibytes * MIB);
-        let accepted = Vec::from_iter(states.take_while(|state| needed_bytes(*state) <= limit));
+        let accepted = (256..)
+            .map(|mebibytes| mebibytes * MIB)
+            .take_while(|state| needed_bytes(*state) <= limit)
+            .collect::<Vec<_>>();
         assert!(accepted.len() > 500);
 
         for state in accepted {

@@ -121,8 +121,10 @@ pub fn dotted_name_of_entry(entry: &str) -> Option<String> {
     let (hyphenated, dots) = entry.strip_suffix('-')?.rsplit_once(DOTS_SEPARATOR)?;
     let dots = u128::from_str_radix(dots, 16).ok()?;
 
-    let characters = hyphenated.chars().take(NAME_BYTES_MAX).enumerate();
-    let name: String = characters
+    let name: String = hyphenated
+        .chars()
+        .take(NAME_BYTES_MAX)
+        .enumerate()
         .map(|(position, character)| {
             if dots >> position & 1 == 1 {
                 '.'

@@ -48,6 +48,9 @@ mod tests {
         tokio::time::advance(Duration::from_secs(2)).await;
         events.record(EVENTS_MAX);
         assert_eq!(events.within(Duration::from_secs(1)), [EVENTS_MAX]);
-        assert_eq!(events.within(Duration::MAX), Vec::from_iter(1..=EVENTS_MAX));
+        assert_eq!(
+            events.within(Duration::MAX),
+            (1..=EVENTS_MAX).collect::<Vec<_>>()
+        );
     }
 }

@@ -201,8 +201,10 @@ impl KeyVersion {
     /// Returns whether both versions have the same HMAC key, which identifies a first version even
     /// after it is erased.
     pub fn has_same_hmac_key(&self, other: &Self) -> bool {
-        let keys = self.hmac.as_ref().zip(other.hmac.as_ref());
-        keys.is_some_and(|(key, other)| key.bytes() == other.bytes())
+        self.hmac
+            .as_ref()
+            .zip(other.hmac.as_ref())
+            .is_some_and(|(key, other)| key.bytes() == other.bytes())
     }
 
     /// Returns the stored form, which is base64 text.

@@ -62,8 +62,7 @@ pub(crate) fn combine(points: &[Point]) -> Key256 {
 /// Evaluates the Lagrange basis polynomial for the x-coordinate `at` at x = 0. `all` yields every
 /// point's x-coordinate.
 fn lagrange_coefficient(at: u8, all: impl Iterator<Item = u8>) -> u8 {
-    let others = all.filter(|other| *other != at);
-    others.fold(1, |weight, other| {
+    all.filter(|other| *other != at).fold(1, |weight, other| {
         product(weight, product(other, inverse(other ^ at)))
     })
 }

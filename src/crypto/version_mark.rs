@@ -27,10 +27,11 @@ pub fn version_of(ciphertext: &[u8]) -> u32 {
     let Some((rest, number)) = ciphertext.split_last_chunk() else {
         return FIRST_VERSION;
     };
-    match rest.ends_with(&MARK) {
+    if rest.ends_with(&MARK) {
         // Version 0 is never written.
-        true => u32::from_be_bytes(*number).max(FIRST_VERSION),
-        false => FIRST_VERSION,
+        u32::from_be_bytes(*number).max(FIRST_VERSION)
+    } else {
+        FIRST_VERSION
     }
 }
 

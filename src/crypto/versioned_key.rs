@@ -169,8 +169,9 @@ impl VersionedKey {
 
     /// Returns the highest version number of this key.
     pub fn highest_version(&self) -> u32 {
-        let last = self.later.last();
-        last.map_or(FIRST_VERSION, |version| version.number)
+        self.later
+            .last()
+            .map_or(FIRST_VERSION, |version| version.number)
     }
 
     /// Returns whether version `number` exists in this key, or in a removed key that was merged
@@ -254,8 +255,9 @@ impl VersionedKey {
         }
 
         let mut added = self.added.iter();
-        let opened = added.find_map(|added| added.open(ciphertext, context).ok());
-        opened.ok_or(NotAuthentic)
+        added
+            .find_map(|added| added.open(ciphertext, context).ok())
+            .ok_or(NotAuthentic)
     }
 
     fn active_later_version(&self) -> Option<&LaterVersion> {
@@ -263,10 +265,11 @@ impl VersionedKey {
     }
 
     fn version(&self, number: u32) -> Option<&LaterVersion> {
-        let place = self
-            .later
-            .binary_search_by_key(&number, |version| version.number);
-        self.later.get(place.ok()?)
+        self.later.get(
+            self.later
+                .binary_search_by_key(&number, |version| version.number)
+                .ok()?,
+        )
     }
 }
 

@@ -40,9 +40,10 @@ pub enum Security {
 impl Security {
     /// Returns the security of a connection to `url`.
     pub fn of_url(url: &str) -> Self {
-        match url.starts_with("https:") {
-            true => Self::Tls,
-            false => Self::Plain,
+        if url.starts_with("https:") {
+            Self::Tls
+        } else {
+            Self::Plain
         }
     }
 }
@@ -78,23 +79,26 @@ struct Lookups {
 impl Lookups {
     /// Returns the time until the running lookup has this `age`, or zero if no lookup is running.
     fn time_until(&self, age: Duration) -> Duration {
-        let running = self.began.filter(|_| self.is_running);
-        running.map_or(Duration::ZERO, |began| age.saturating_sub(began.elapsed()))
+        self.began
+            .filter(|_| self.is_running)
+            .map_or(Duration::ZERO, |began| age.saturating_sub(began.elapsed()))
     }
 
     /// Returns how long a new connection waits for the running lookup.
     fn connection_wait(&self, security: Security) -> Duration {
-        match self.addresses.is_empty() || security == Security::Plain {
-            true => self.time_until(Duration::MAX),
-            false => self.time_until(FRESH_ADDRESSES_WAIT),
+        if self.addresses.is_empty() || security == Security::Plain {
+            self.time_until(Duration::MAX)
+        } else {
+            self.time_until(FRESH_ADDRESSES_WAIT)
         }
     }
 
     /// Returns how long a prefetch waits for the running lookup.
     fn prefetch_wait(&self) -> Duration {
-        match self.is_first() {
-            true => self.time_until(PREFETCH_WAIT),
-            false => Duration::ZERO,
+        if self.is_first() {
+            self.time_until(PREFETCH_WAIT)
+        } else {
+            Duration::ZERO
         }
     }
 
@@ -225,18 +229,20 @@ impl Name {
             address.set_port(port);
         }
 
-        match addresses.is_empty() {
-            true => Err(self.error().unwrap_or_else(|| self.unfinished())),
-            false => Ok(addresses),
+        if addresses.is_empty() {
+            Err(self.error().unwrap_or_else(|| self.unfinished()))
+        } else {
+            Ok(addresses)
         }
     }
 
     /// Returns why the current addresses are unknown, or `None` if the last lookup has succeeded.
     pub(crate) fn error(&self) -> Option<LookupError> {
         let state = self.state();
-        match state.is_first() {
-            true => Some(self.unfinished()),
-            false => state.error.clone(),
+        if state.is_first() {
+            Some(self.unfinished())
+        } else {
+            state.error.clone()
         }
     }
 

@@ -136,10 +136,12 @@ impl Resolver {
     fn start(&self, host: &str, interval: Duration) -> Result<Arc<Name>, LookupError> {
         let mut names = self.names();
         if names.len() >= NAMES_MAX && !names.contains_key(host) {
-            let idle_times = names
+            let Some((_, oldest)) = names
                 .iter()
-                .map(|(host, name)| (name.idle_time(), host.clone()));
-            let Some((_, oldest)) = idle_times.max().filter(|(time, _)| !time.is_zero()) else {
+                .map(|(host, name)| (name.idle_time(), host.clone()))
+                .max()
+                .filter(|(time, _)| !time.is_zero())
+            else {
                 let error = io::Error::other("too many lookups are in progress");
                 return Err(LookupError::failed(host, &error));
             };

@@ -33,8 +33,9 @@ fn address(host: u8, port: u16) -> SocketAddr {
 }
 
 fn respond(responses: &Responses, hosts: &[u8]) {
-    let addresses = hosts.iter().map(|host| address(*host, 0));
-    responses.send(Ok(addresses.collect())).expect("sent");
+    responses
+        .send(Ok(hosts.iter().map(|host| address(*host, 0)).collect()))
+        .expect("sent");
 }
 
 /// Returns a port at which 127.0.0.1 drops all connection requests while the other value lives.

@@ -94,9 +94,10 @@ impl Console {
 
 impl Shared {
     fn format(&self) -> Format {
-        match self.is_json.load(Ordering::Relaxed) {
-            true => Format::Json,
-            false => Format::Text,
+        if self.is_json.load(Ordering::Relaxed) {
+            Format::Json
+        } else {
+            Format::Text
         }
     }
 }

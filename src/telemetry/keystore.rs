@@ -62,8 +62,11 @@ pub struct KeystoreCallStats {
 
 impl KeystoreStats {
     fn count_calls(&self, is_counted: fn(&KeystoreCallStats) -> bool) -> u64 {
-        let counted = self.calls.iter().filter(|call| is_counted(call));
-        counted.map(|call| call.times.count()).sum()
+        self.calls
+            .iter()
+            .filter(|call| is_counted(call))
+            .map(|call| call.times.count())
+            .sum()
     }
 
     pub(crate) fn add_to(&self, families: &mut MetricFamilyBuilder) {
@@ -212,8 +215,9 @@ mod tests {
         let text = |figures: &KeystoreStats| {
             let mut families = MetricFamilyBuilder::default();
             figures.add_to(&mut families);
-            let encoded = TextEncoder::new().encode_to_string(&families.into_inner());
-            encoded.expect("text")
+            TextEncoder::new()
+                .encode_to_string(&families.into_inner())
+                .expect("text")
         };
         for line in [
             "kes_keystore_up 1",

@@ -137,8 +137,9 @@ impl EffectiveLevels {
         }
 
         let mut configured = self.configured.modules.iter();
-        let own = configured.find(|(configured, _)| *configured == module);
-        own.map_or(self.configured.default, |(_, severity)| *severity)
+        configured
+            .find(|(configured, _)| *configured == module)
+            .map_or(self.configured.default, |(_, severity)| *severity)
     }
 
     /// Returns a copy with the temporary level `change` added. Drops expired changes and any
@@ -165,16 +166,20 @@ mod tests {
     fn the_modules_are_the_folders_of_the_source() {
         let (source, mut named) = (concat!(env!("CARGO_MANIFEST_DIR"), "/.."), BTreeSet::new());
         let folders = |path: &str| {
-            let entries = std::fs::read_dir(path).expect("a folder").flatten();
-            let folders = entries.filter(|entry| entry.path().is_dir());
-            Vec::from_iter(folders.filter_map(|entry| entry.file_name().into_string().ok()))
+            let folders = std::fs::read_dir(path)
+                .expect("a folder")
+                .flatten()
+                .filter(|entry| entry.path().is_dir());
+            folders
+                .filter_map(|entry| entry.file_name().into_string().ok())
+                .collect::<Vec<_>>()
         };
         for name in folders(source)
             .iter()
             .filter(|name| !["docs", "test_services"].contains(&name.as_str()))
         {
-            let manifest = std::fs::read_to_string(format!("{source}/{name}/Cargo.toml"));
-            let manifest = manifest.expect("every folder of code is a crate");
+            let manifest = std::fs::read_to_string(format!("{source}/{name}/Cargo.toml"))
+                .expect("every folder of code is a crate");
             let root = manifest
                 .split('"')
                 .nth(1)

@@ -251,12 +251,11 @@ impl Metrics {
 
         let cluster = figures.cluster.as_ref();
         let certificates = cluster.map_or(&[][..], |cluster| &cluster.certificates);
-        let certificates = Vec::from_iter(
-            certificates
-                .iter()
-                .copied()
-                .chain(figures.resources.expiries()),
-        );
+        let certificates = certificates
+            .iter()
+            .copied()
+            .chain(figures.resources.expiries())
+            .collect::<Vec<_>>();
         self.tls.add_to(&mut families, &certificates);
 
         figures.resources.add_to(&mut families);

@@ -145,11 +145,12 @@ impl MemberStatus {
     /// Returns the copies inside the member's data directory. An erasure or a root key rotation
     /// counts as unfinished until the operator deletes them.
     pub fn blocking_copies(&self) -> impl Iterator<Item = &String> {
-        let copies = self.other_copies.iter();
-        copies.filter(|path| match &self.copies_in_data_directory {
-            Some(inside) => inside.contains(path),
-            None => released_texts::is_in_data_directory(path),
-        })
+        self.other_copies
+            .iter()
+            .filter(|path| match &self.copies_in_data_directory {
+                Some(inside) => inside.contains(path),
+                None => released_texts::is_in_data_directory(path),
+            })
     }
 
     /// Returns why the member doesn't respond, also for older releases.

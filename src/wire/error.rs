@@ -123,9 +123,10 @@ pub fn error_message(status: u16, content_type: &str, body: &[u8]) -> String {
     let Ok(refusal) = lenient::read::<Refusal>(body) else {
         return raw();
     };
-    let message = match refusal.error.is_empty() {
-        true => refusal.message,
-        false => refusal.error,
+    let message = if refusal.error.is_empty() {
+        refusal.message
+    } else {
+        refusal.error
     };
 
     match (status, message.as_str()) {

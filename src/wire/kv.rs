@@ -55,8 +55,9 @@ pub enum ListingKind {
 impl ListingKind {
     /// Parses the value of the query parameter `kind`. Returns `None` for an unknown one.
     pub fn parse(text: &str) -> Option<Self> {
-        let mut all = [Self::Current, Self::Removed, Self::Destroyed].into_iter();
-        all.find(|kind| kind.as_str() == text)
+        [Self::Current, Self::Removed, Self::Destroyed]
+            .into_iter()
+            .find(|kind| kind.as_str() == text)
     }
 
     /// Returns the value of the query parameter `kind`.
@@ -144,13 +145,16 @@ impl<'a> SecretImportRequest<'a> {
     /// Returns the versions in `body`, or `None` if it is invalid.
     pub fn parse(body: &'a [u8]) -> Option<Vec<ImportedVersion<'a>>> {
         let request: Self = serde_json::from_slice(body).ok()?;
-        let versions = request.versions.into_iter().map(|version| {
-            let time = Timestamp::parse_rfc3339(&version.created_at)?;
-            let json = version.data.map(RawValue::get);
-            json.is_none_or(|json| json.starts_with('{'))
-                .then_some((time, json))
-        });
-        versions.collect()
+        request
+            .versions
+            .into_iter()
+            .map(|version| {
+                let time = Timestamp::parse_rfc3339(&version.created_at)?;
+                let json = version.data.map(RawValue::get);
+                json.is_none_or(|json| json.starts_with('{'))
+                    .then_some((time, json))
+            })
+            .collect()
     }
 
     /// Encodes a request. The buffer never grows, so no copy of a value is left behind.

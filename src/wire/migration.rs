@@ -130,8 +130,10 @@ impl fmt::Display for MigrationReport {
 fn write_lists(f: &mut fmt::Formatter<'_>, lists: [(&str, &TruncatedKeyList); 2]) -> fmt::Result {
     let mut separator = "";
     for (label, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
-        let shown = f.precision().and_then(|limit| list.names.get(..limit));
-        let shown = shown.unwrap_or(&list.names);
+        let shown = f
+            .precision()
+            .and_then(|limit| list.names.get(..limit))
+            .unwrap_or(&list.names);
         write!(f, "{separator}{label}: {}", shown.join(", "))?;
 
         if let more @ 1.. = list.count.saturating_sub(shown.len() as u64) {

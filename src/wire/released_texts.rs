@@ -56,8 +56,10 @@ pub(crate) fn absence_cause(cause: &str, error: &str) -> AbsenceCause {
         (NAME_LOOKUP, AbsenceCause::Lookup),
     ];
     let error = error.to_ascii_lowercase();
-    let found = parts.into_iter().find(|(part, _)| error.contains(part));
-    found.map_or(AbsenceCause::Other, |(_, cause)| cause)
+    parts
+        .into_iter()
+        .find(|(part, _)| error.contains(part))
+        .map_or(AbsenceCause::Other, |(_, cause)| cause)
 }
 
 /// Converts the `message` with which another node has refused a call.

@@ -98,9 +98,10 @@ impl TransitRequest {
             .iter()
             .flatten()
             .map(BatchItem::escaped_reference_bytes);
-        match references.sum::<usize>() <= body.len() + ENVELOPE_BYTES {
-            true => Ok(()),
-            false => Err(InvalidBody),
+        if references.sum::<usize>() <= body.len() + ENVELOPE_BYTES {
+            Ok(())
+        } else {
+            Err(InvalidBody)
         }
     }
 
@@ -177,19 +178,19 @@ fn parse_versioned(
         return Ok(None);
     }
 
-    let rest = text.strip_prefix(PREFIX.as_bytes());
-    let rest = rest.ok_or(no_prefix)?;
-    let end = rest.iter().position(|byte| *byte == b':');
-    let end = end.ok_or(too_few_fields)?;
+    let rest = text.strip_prefix(PREFIX.as_bytes()).ok_or(no_prefix)?;
+    let end = rest
+        .iter()
+        .position(|byte| *byte == b':')
+        .ok_or(too_few_fields)?;
     let (number, encoded) = rest.split_at(end);
 
     let number = std::str::from_utf8(number)
         .ok()
-        .and_then(|number| number.parse().ok());
-    let number = number.ok_or(no_number)?;
+        .and_then(|number| number.parse().ok())
+        .ok_or(no_number)?;
 
-    let ciphertext = decode(encoded.get(1..).unwrap_or_default());
-    let ciphertext = ciphertext.ok_or(no_base64)?;
+    let ciphertext = decode(encoded.get(1..).unwrap_or_default()).ok_or(no_base64)?;
     Ok(Some((number, ciphertext)))
 }
 

@@ -44,8 +44,9 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 
 /// Returns the directory that contains `path`.
 pub fn parent_of(path: &Path) -> &Path {
-    let parent = path.parent().filter(|parent| *parent != Path::new(""));
-    parent.unwrap_or(Path::new("."))
+    path.parent()
+        .filter(|parent| *parent != Path::new(""))
+        .unwrap_or(Path::new("."))
 }
 
 /// Makes the entries of `directory` durable.

@@ -27,6 +27,10 @@ pub struct DiskSpace {
 pub fn device_of(path: &Path) -> Option<u64> {
     // The ancestors of a relative path don't include the working directory.
     let path = std::path::absolute(path).ok()?;
-    let mut found = path.ancestors().filter_map(|path| path.metadata().ok());
-    system::device(&found.next()?)
+    system::device(
+        &path
+            .ancestors()
+            .filter_map(|path| path.metadata().ok())
+            .next()?,
+    )
 }

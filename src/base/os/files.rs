@@ -67,11 +67,10 @@ pub fn read(path: &Path) -> Result<SecretBytes, FileError> {
 ///
 /// [`FileError`] if the input cannot be read or is larger than 4 MiB.
 pub fn read_input(path: &Path) -> Result<SecretBytes, FileError> {
-    match path == Path::new("-") {
-        true => {
-            read_bounded(io::stdin().lock()).map_err(failed("read", Path::new("standard input")))
-        }
-        false => read(path),
+    if path == Path::new("-") {
+        read_bounded(io::stdin().lock()).map_err(failed("read", Path::new("standard input")))
+    } else {
+        read(path)
     }
 }
 
@@ -141,9 +140,10 @@ pub fn write_private(path: &Path, content: &[u8], replace: bool) -> Result<(), F
 /// [`FileError`] as for [`write_private`]. Replaced files are put back, if the file system supports
 /// hard links.
 pub fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), FileError> {
-    let if_exists = match replace {
-        true => IfExists::Replace,
-        false => IfExists::Fail,
+    let if_exists = if replace {
+        IfExists::Replace
+    } else {
+        IfExists::Fail
     };
 
     let prepare = |(path, content): &(&Path, &[u8])| prepare(path, content, PRIVATE, if_exists);
@@ -163,7 +163,7 @@ pub fn create_tree(
     let contents = contents
         .iter()
         .map(|(path, text)| (path.as_path(), text.expose().as_bytes()));
-    create_tree_of_bytes(directories, &Vec::from_iter(contents))
+    create_tree_of_bytes(directories, &contents.collect::<Vec<_>>())
 }
 
 /// Creates directories and files like [`create_tree`]. The files need not be text.
@@ -229,9 +229,10 @@ pub fn remove(path: &Path) -> Result<(), FileError> {
 pub fn archive(folder: &Path, stem: &str, content: &[u8]) -> Result<(), FileError> {
     let path = folder.join(format!("{stem}.{:.12}", digest(content)));
     let missing = (!folder.is_dir()).then(|| folder.to_owned());
-    match exists(&path)? {
-        true => Ok(()),
-        false => create_tree_of_bytes(missing.as_slice(), &[(&path, content)]),
+    if exists(&path)? {
+        Ok(())
+    } else {
+        create_tree_of_bytes(missing.as_slice(), &[(&path, content)])
     }
 }
 
@@ -299,18 +300,21 @@ fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileEr
     let existed = output_file::exists(&path).map_err(failed("open", &path))?;
     let has_snapshot = existed && fs::hard_link(&path, &backup).is_ok();
 
-    let published = file.publish().map_err(failed("open", &path));
-    let completed = published.and_then(|()| {
-        let completed = sync_parent(&path).and_then(|()| publish_all(files));
-        completed.inspect_err(|_| {
-            // Ignore the errors: the caller reports the one that caused the rollback.
-            if has_snapshot {
-                let _ = fs::rename(&backup, &path);
-            } else if !existed {
-                let _ = fs::remove_file(&path);
-            }
-        })
-    });
+    let completed = file
+        .publish()
+        .map_err(failed("open", &path))
+        .and_then(|()| {
+            sync_parent(&path)
+                .and_then(|()| publish_all(files))
+                .inspect_err(|_| {
+                    // Ignore the errors: the caller reports the one that caused the rollback.
+                    if has_snapshot {
+                        let _ = fs::rename(&backup, &path);
+                    } else if !existed {
+                        let _ = fs::remove_file(&path);
+                    }
+                })
+        });
 
     if has_snapshot {
         // Ignore the error: the rollback has renamed the backup.

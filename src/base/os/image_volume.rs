@@ -26,12 +26,13 @@ pub fn check_mounted(directory: &Path) -> io::Result<()> {
     // With some storage drivers, volumes have the device of the root too, which then shows nothing.
     let is_unmounted =
         has_marker(directory) && is_on_root(directory) && !is_on_root(Path::new(DATA_VOLUME));
-    match is_unmounted {
-        true => Err(io::Error::other(
+    if is_unmounted {
+        Err(io::Error::other(
             "the directory would disappear with the container; mount a volume or a folder of the \
              host there",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

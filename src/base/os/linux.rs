@@ -242,8 +242,12 @@ pub fn process_stats() -> Option<ProcessStats> {
 fn processor_time(stat: &str) -> Duration {
     // The second field is the process name in parentheses, which may contain any character.
     let after_name = stat.rsplit(')').next().unwrap_or_default();
-    let ticks = after_name.split_whitespace().skip(11).take(2);
-    let ticks = ticks.filter_map(|field| field.parse::<u64>().ok()).sum();
+    let ticks = after_name
+        .split_whitespace()
+        .skip(11)
+        .take(2)
+        .filter_map(|field| field.parse::<u64>().ok())
+        .sum();
     Duration::from_secs(ticks) / TICKS_PER_SECOND
 }
 
@@ -256,11 +260,12 @@ pub fn memory_limit() -> Option<u64> {
 /// Returns how many threads this process may have, or `None` if no limit is known. Limits that it
 /// shares with other processes count without the threads of those.
 pub fn thread_limit() -> Option<u64> {
-    let groups = control_groups(&read_or_empty, "pids").into_iter();
-    let left_in_groups = groups.filter_map(|group| {
-        let number = |file| read_or_empty(&group.join(file)).trim().parse::<u64>().ok();
-        Some(number("pids.max")?.saturating_sub(number("pids.current")?))
-    });
+    let left_in_groups = control_groups(&read_or_empty, "pids")
+        .into_iter()
+        .filter_map(|group| {
+            let number = |file| read_or_empty(&group.join(file)).trim().parse::<u64>().ok();
+            Some(number("pids.max")?.saturating_sub(number("pids.current")?))
+        });
 
     let of_user = getrlimit(Resource::Nproc)
         .current
@@ -272,8 +277,10 @@ pub fn thread_limit() -> Option<u64> {
 }
 
 fn threads_of_user() -> u64 {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries
+    std::fs::read_dir("/proc")
+        .into_iter()
+        .flatten()
+        .flatten()
         .filter(|entry| {
             entry
                 .file_name()
@@ -324,10 +331,10 @@ fn control_groups(read: &impl Fn(&Path) -> String, controller: &str) -> Vec<Path
 /// Finds the lowest limit. `read` returns the content of a file, which is empty if the file can't
 /// be read.
 fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
-    let groups = control_groups(&read, "memory").into_iter();
-    let files = groups
-        .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|file| group.join(file)));
-    let of_groups = files.filter_map(|file| read(&file).trim().parse().ok());
+    let of_groups = control_groups(&read, "memory")
+        .into_iter()
+        .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|file| group.join(file)))
+        .filter_map(|file| read(&file).trim().parse().ok());
 
     let of_machine = read(Path::new("/proc/meminfo")).lines().find_map(|line| {
         let kib = line.strip_prefix("MemTotal:")?.split_whitespace().next()?;

@@ -134,8 +134,11 @@ impl Drop for OutputFile {
 
 /// Returns an unused path for a temporary file next to `path`.
 pub fn temporary_sibling(path: &Path) -> PathBuf {
-    let name = path.file_name().filter(|name| name.len() <= NAME_BYTES_MAX);
-    let mut name = name.unwrap_or("kes".as_ref()).to_owned();
+    let mut name = path
+        .file_name()
+        .filter(|name| name.len() <= NAME_BYTES_MAX)
+        .unwrap_or("kes".as_ref())
+        .to_owned();
     name.push(format!(".{:08x}.tmp", fastrand::u32(..)));
     path.with_file_name(name)
 }

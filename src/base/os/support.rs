@@ -20,5 +20,9 @@ impl NeedsUnix {
 ///
 /// [`NeedsUnix`] on Windows.
 pub fn require_unix(function: &'static str) -> Result<(), NeedsUnix> {
-    system::IS_UNIX.then_some(()).ok_or(NeedsUnix(function))
+    if system::IS_UNIX {
+        Ok(())
+    } else {
+        Err(NeedsUnix(function))
+    }
 }

@@ -5,9 +5,12 @@ use tempfile::TempDir;
 /// Returns the number of bytes that this thread has read from disks.
 pub fn disk_reads() -> u64 {
     let counters = std::fs::read_to_string("/proc/thread-self/io").expect("Linux");
-    let mut lines = counters.lines();
-    let read = lines.find_map(|line| line.strip_prefix("read_bytes: "));
-    read.expect("a counter").parse().expect("a number")
+    counters
+        .lines()
+        .find_map(|line| line.strip_prefix("read_bytes: "))
+        .expect("a counter")
+        .parse()
+        .expect("a number")
 }
 
 /// Creates a temporary folder next to the test executable, which is on a real disk. `/tmp` may be

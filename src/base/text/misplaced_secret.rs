@@ -23,9 +23,10 @@ pub fn looks_like_secret(text: &str) -> bool {
 /// Returns `text`, or only its first characters if it looks like a secret that `redact_keys`
 /// doesn't recognize.
 pub fn shorten_secret(text: &str) -> String {
-    match looks_like_secret(text) && !has_key_prefix(text) {
-        true => text.chars().take(6).chain(['…']).collect(),
-        false => text.to_owned(),
+    if looks_like_secret(text) && !has_key_prefix(text) {
+        text.chars().take(6).chain(['…']).collect()
+    } else {
+        text.to_owned()
     }
 }
 

@@ -65,9 +65,10 @@ fn escape_with(
 
     let mut out = String::with_capacity(text.len() + 16);
     for char in text.chars() {
-        match is_escaped(char) {
-            true => escape(&mut out, char),
-            false => out.push(char),
+        if is_escaped(char) {
+            escape(&mut out, char);
+        } else {
+            out.push(char);
         }
     }
     Cow::Owned(out)

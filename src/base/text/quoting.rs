@@ -39,17 +39,18 @@ pub fn powershell_string(text: &str) -> String {
     let doubled = text
         .chars()
         .flat_map(|c| [Some(c), is_quote(c).then_some(c)]);
-    format!("'{}'", String::from_iter(doubled.flatten()))
+    format!("'{}'", doubled.flatten().collect::<String>())
 }
 
 /// Quotes `text` for a POSIX shell, if it needs that.
 pub fn shell_word(text: &str) -> String {
-    match text
+    if text
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "/._-:,".contains(c))
     {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 

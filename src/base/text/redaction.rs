@@ -27,8 +27,9 @@ pub fn redact_urls(text: &str) -> String {
     }
     kept.push_str(rest);
 
-    let line = kept.chars().take(CHARS_MAX);
-    line.map(|char| if char.is_control() { ' ' } else { char })
+    kept.chars()
+        .take(CHARS_MAX)
+        .map(|char| if char.is_control() { ' ' } else { char })
         .collect()
 }
 

@@ -81,8 +81,10 @@ mod tests {
         let root_key = RootKey::from_bytes(Key256::new([7; 32]));
         let of_root_key = root_key.derive(b"kes cluster tls", b"kes/tls/1");
         assert!(secret.authority_seed() != of_root_key);
-        let error = JoinSecret::parse("kes:root:v1:x").err();
-        let error = error.expect("no join secret").to_string();
+        let error = JoinSecret::parse("kes:root:v1:x")
+            .err()
+            .expect("no join secret")
+            .to_string();
         assert_eq!(error, "invalid join secret: must begin with 'kes:join:v1:'");
     }
 }

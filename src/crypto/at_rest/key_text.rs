@@ -57,9 +57,10 @@ impl KeyTextFormat {
         let (key, sum) = decoded.split_last_chunk().ok_or(KeyTextError::Length)?;
         let sum: &[u8; CHECKSUM_BYTES] = sum;
         let key: &[u8; N] = key.try_into().map_err(|_| KeyTextError::Length)?;
-        match bool::from(self.checksum(key).ct_eq(sum)) {
-            true => Ok(Zeroizing::new(*key)),
-            false => Err(KeyTextError::Checksum),
+        if bool::from(self.checksum(key).ct_eq(sum)) {
+            Ok(Zeroizing::new(*key))
+        } else {
+            Err(KeyTextError::Checksum)
         }
     }
 

@@ -125,9 +125,10 @@ impl Keyring {
     ///
     /// [`RootKeyError::Missing`] if `keys` is empty.
     pub fn new(keys: Vec<RootKey>) -> Result<Self, RootKeyError> {
-        match keys.is_empty() {
-            true => Err(RootKeyError::Missing),
-            false => Ok(Self { keys }),
+        if keys.is_empty() {
+            Err(RootKeyError::Missing)
+        } else {
+            Ok(Self { keys })
         }
     }
 

@@ -147,9 +147,10 @@ impl Sealer {
 
         let aad = self.associated_data(kind, name);
         let mut buffer = ciphertext.to_vec();
-        match open_in_place(&self.record_key(kind, salt), nonce, &aad, &mut buffer, tag) {
-            true => Ok(SecretBytes::new(buffer)),
-            false => Err(OpenError::NotAuthentic),
+        if open_in_place(&self.record_key(kind, salt), nonce, &aad, &mut buffer, tag) {
+            Ok(SecretBytes::new(buffer))
+        } else {
+            Err(OpenError::NotAuthentic)
         }
     }
 

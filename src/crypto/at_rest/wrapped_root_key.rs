@@ -60,14 +60,20 @@ impl WrappedRootKey {
     ///
     /// [`InvalidWrappedKey`] if `text` is not a valid wrapped root key.
     pub fn parse(text: &str) -> Result<Self, InvalidWrappedKey> {
-        let text = text.trim().strip_prefix(WRAPPED_KEY_PREFIX);
-        let mut parts = text.ok_or(InvalidWrappedKey)?.split(':');
+        let mut parts = text
+            .trim()
+            .strip_prefix(WRAPPED_KEY_PREFIX)
+            .ok_or(InvalidWrappedKey)?
+            .split(':');
 
         let id = parts
             .next()
             .filter(|id| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
-        let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-        let id = RootKeyId(id.ok_or(InvalidWrappedKey)?.to_be_bytes());
+        let id = RootKeyId(
+            id.and_then(|id| u64::from_str_radix(id, 16).ok())
+                .ok_or(InvalidWrappedKey)?
+                .to_be_bytes(),
+        );
 
         let mut copies = Vec::new();
         let mut shares = None;
@@ -83,9 +89,10 @@ impl WrappedRootKey {
             }
         }
 
-        match copies.is_empty() && shares.is_none() {
-            true => Err(InvalidWrappedKey),
-            false => Ok(Self { id, copies, shares }),
+        if copies.is_empty() && shares.is_none() {
+            Err(InvalidWrappedKey)
+        } else {
+            Ok(Self { id, copies, shares })
         }
     }
 
@@ -109,8 +116,8 @@ impl WrappedRootKey {
     /// Returns the ciphertext from the wrapping service named `name`, or `None` if that service has
     /// not wrapped the key.
     pub fn ciphertext_for(&self, name: &str) -> Option<&[u8]> {
-        let mut copies = self.copies.iter();
-        copies
+        self.copies
+            .iter()
             .find(|(known, _)| known == name)
             .map(|(_, wrapped)| wrapped.as_slice())
     }

@@ -96,8 +96,9 @@ impl VersionedSigningKey {
 
     /// Returns version `number` of this key and of each added key.
     fn versions_numbered(&self, number: u32) -> impl Iterator<Item = &Version> {
-        let keys = std::iter::once(self).chain(&self.added);
-        keys.filter_map(move |key| key.versions.get(&number).map(Box::as_ref))
+        std::iter::once(self)
+            .chain(&self.added)
+            .filter_map(move |key| key.versions.get(&number).map(Box::as_ref))
     }
 
     /// Signs `input` with version `number`, or with the latest enabled version if `number` is
@@ -175,9 +176,10 @@ impl VersionedSigningKey {
             }
         }
 
-        Err(match self.has_version(number) {
-            true => SignatureError::Mismatch,
-            false => SignatureError::UnknownVersion,
+        Err(if self.has_version(number) {
+            SignatureError::Mismatch
+        } else {
+            SignatureError::UnknownVersion
         })
     }
 }

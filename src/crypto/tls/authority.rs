@@ -36,8 +36,8 @@ impl Authority {
     }
 
     fn with_key(key: CertificateKey, lifetime: Duration) -> Result<Self, CertificateError> {
-        let certificate = own_parameters(&key, lifetime)?.self_signed(&key);
-        let certificate = certificate
+        let certificate = own_parameters(&key, lifetime)?
+            .self_signed(&key)
             .map_err(CertificateError::Signing)?
             .der()
             .clone();
@@ -91,8 +91,11 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
 
         let issuer = Issuer::new(own_parameters(&self.key, Duration::ZERO)?, &self.key);
-        let signed = params.signed_by(&key, &issuer);
-        let certificate = signed.map_err(CertificateError::Signing)?.der().clone();
+        let certificate = params
+            .signed_by(&key, &issuer)
+            .map_err(CertificateError::Signing)?
+            .der()
+            .clone();
         Ok((key, certificate))
     }
 }

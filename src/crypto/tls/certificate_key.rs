@@ -30,10 +30,10 @@ impl CertificateKey {
     ///
     /// [`CertificateError::KeyGeneration`] if the random number generator fails.
     pub fn generate() -> Result<Self, CertificateError> {
-        let pkcs8 =
-            EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &SystemRandom::new());
-        let key = pkcs8.ok().and_then(|der| Self::from_pkcs8(der.as_ref()));
-        key.ok_or(CertificateError::KeyGeneration)
+        EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &SystemRandom::new())
+            .ok()
+            .and_then(|der| Self::from_pkcs8(der.as_ref()))
+            .ok_or(CertificateError::KeyGeneration)
     }
 
     /// Generates another key of the same type.

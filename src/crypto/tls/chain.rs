@@ -80,8 +80,9 @@ impl FallbackVerifier {
         }
         certificate.check(purpose, now)?;
 
-        let sent = sent.iter().take(PEER_CERTIFICATES_MAX);
         let sent: Vec<_> = sent
+            .iter()
+            .take(PEER_CERTIFICATES_MAX)
             .filter(|der| is_ca_to_webpki(der, now))
             .filter_map(|der| Certificate::parse(der).ok())
             .collect();
@@ -96,13 +97,15 @@ impl FallbackVerifier {
                 return Ok(());
             }
 
-            let issuer = sent.iter().find(|issuer| {
-                issuer.may_issue(intermediates)
-                    && issuer.check(purpose, now).is_ok()
-                    && last.parsed.issuer().as_raw() == issuer.parsed.subject().as_raw()
-                    && self.is_signed_with(last, &issuer.parsed.public_key().raw.into())
-            });
-            last = issuer.ok_or(CertificateError::UnknownIssuer)?;
+            last = sent
+                .iter()
+                .find(|issuer| {
+                    issuer.may_issue(intermediates)
+                        && issuer.check(purpose, now).is_ok()
+                        && last.parsed.issuer().as_raw() == issuer.parsed.subject().as_raw()
+                        && self.is_signed_with(last, &issuer.parsed.public_key().raw.into())
+                })
+                .ok_or(CertificateError::UnknownIssuer)?;
         }
 
         Err(CertificateError::UnknownIssuer.into())
@@ -174,12 +177,12 @@ pub(crate) fn check_trusted(
 ) -> Result<(), CertificateError> {
     // Check only the validity period and purpose. Other constraints only affect the certificates
     // that this certificate issues.
-    let parsed = X509Certificate::from_der(der);
-    let (_, parsed) = parsed.map_err(|_| CertificateError::BadEncoding)?;
+    let (_, parsed) = X509Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
     check_validity(&parsed, now)?;
 
-    let usage = parsed.extended_key_usage();
-    let usage = usage.map_err(|_| CertificateError::BadEncoding)?;
+    let usage = parsed
+        .extended_key_usage()
+        .map_err(|_| CertificateError::BadEncoding)?;
     let is_fit = usage.is_none_or(|usage| {
         let named = match purpose {
             Purpose::Server => usage.value.server_auth,
@@ -187,7 +190,11 @@ pub(crate) fn check_trusted(
         };
         usage.value.any || named
     });
-    is_fit.then_some(()).ok_or(CertificateError::InvalidPurpose)
+    if is_fit {
+        Ok(())
+    } else {
+        Err(CertificateError::InvalidPurpose)
+    }
 }
 
 /// Returns whether webpki rejected a certificate for being a CA or version 1.
@@ -215,8 +222,8 @@ struct Certificate<'a> {
 
 impl<'a> Certificate<'a> {
     fn parse(der: &'a CertificateDer<'_>) -> Result<Self, CertificateError> {
-        let parsed = X509Certificate::from_der(der);
-        let (rest, parsed) = parsed.map_err(|_| CertificateError::BadEncoding)?;
+        let (rest, parsed) =
+            X509Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
         let mut certificate = Self {
             parsed,
             is_ca: false,
@@ -279,7 +286,11 @@ impl<'a> Certificate<'a> {
             Purpose::Server => self.is_for_servers,
             Purpose::Client => self.is_for_clients,
         };
-        is_fit.then_some(()).ok_or(CertificateError::InvalidPurpose)
+        if is_fit {
+            Ok(())
+        } else {
+            Err(CertificateError::InvalidPurpose)
+        }
     }
 }
 

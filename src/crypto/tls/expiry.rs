@@ -150,9 +150,10 @@ fn first_due(expiries: impl IntoIterator<Item = Expiry>) -> Option<Expiry> {
 
 /// Returns the certificates in a file, or in the files of a directory. Blocks.
 pub fn certificates_at(path: &Path) -> Vec<CertificateDer<'static>> {
-    let certificates = pem::files_at(path)
-        .flat_map(|(_, content)| pem::certificates(&content).unwrap_or_default());
-    certificates.take(OWN_AUTHORITIES_MAX + 1).collect()
+    pem::files_at(path)
+        .flat_map(|(_, content)| pem::certificates(&content).unwrap_or_default())
+        .take(OWN_AUTHORITIES_MAX + 1)
+        .collect()
 }
 
 #[cfg(test)]

@@ -42,15 +42,12 @@ impl TrustedServerVerifier {
         store.add_parsable_certificates(roots.iter().cloned());
         let issuers = FallbackVerifier::new(&store, provider);
 
-        let by_roots = match store.is_empty() {
-            true => None,
-            false => {
-                let builder = WebPkiServerVerifier::builder_with_provider(
-                    Arc::new(store),
-                    Arc::clone(provider),
-                );
-                Some(builder.build()?)
-            }
+        let by_roots = if store.is_empty() {
+            None
+        } else {
+            let builder =
+                WebPkiServerVerifier::builder_with_provider(Arc::new(store), Arc::clone(provider));
+            Some(builder.build()?)
         };
 
         Ok(Self {

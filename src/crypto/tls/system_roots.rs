@@ -36,12 +36,12 @@ pub fn system_roots() -> Vec<CertificateDer<'static>> {
 
 /// Returns the files and directories that change when the system's root certificates do.
 pub fn system_root_paths() -> Vec<PathBuf> {
-    let configured = [FILE, "SSL_CERT_DIR"]
+    [FILE, "SSL_CERT_DIR"]
         .into_iter()
-        .filter_map(|name| std::env::var(name).ok());
-    let configured = configured
-        .flat_map(|paths| Vec::from_iter(std::env::split_paths(user_input::trim_input(&paths))));
-    configured.chain(BUNDLES.map(PathBuf::from)).collect()
+        .filter_map(|name| std::env::var(name).ok())
+        .flat_map(|paths| std::env::split_paths(user_input::trim_input(&paths)).collect::<Vec<_>>())
+        .chain(BUNDLES.map(PathBuf::from))
+        .collect()
 }
 
 /// Returns an error message if `SSL_CERT_FILE` is set but no certificates can be read from that
@@ -57,7 +57,8 @@ fn load_ssl_cert_file() -> Option<Result<Vec<CertificateDer<'static>>, String>> 
 }
 
 fn certificates_in(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let content = std::fs::read(file).map(Zeroizing::new);
-    let content = content.map_err(|error| os_error::describe("open", file, &error))?;
+    let content = std::fs::read(file)
+        .map(Zeroizing::new)
+        .map_err(|error| os_error::describe("open", file, &error))?;
     pem::certificates(&content).map_err(|error| format!("'{}': {error}", file.display()))
 }

@@ -41,8 +41,8 @@ fn ciphertexts_match_the_vectors() {
         let number = vector["version"].as_u64().expect("a number");
         let number = u32::try_from(number).expect("a small number");
         let cipher = Cipher::parse(vector.text("cipher")).expect("a cipher");
-        let made = KeyVersion::import(cipher, vector.key("key"), Timestamp::ZERO, "");
-        let made = made.expect("random bytes");
+        let made = KeyVersion::import(cipher, vector.key("key"), Timestamp::ZERO, "")
+            .expect("random bytes");
         let key = match number {
             FIRST_VERSION => VersionedKey::from(made),
             _ => {
@@ -107,8 +107,11 @@ fn a_random_nonce_that_looks_like_a_version_mark_still_decrypts() {
 fn the_key_of_a_version_opens_its_ciphertexts_without_the_others() {
     let key = key(&[true, true, true]);
     let ciphertext = seal(&key, b"data", b"context");
-    let latest = key.later.last().and_then(|version| version.key.as_ref());
-    let latest = latest.expect("a version");
+    let latest = key
+        .later
+        .last()
+        .and_then(|version| version.key.as_ref())
+        .expect("a version");
     let imported = SecretKey::new(latest.cipher(), Key256::new(**latest.bytes()));
     let opened = imported.open(&ciphertext, b"context").expect("opened");
     assert_eq!(opened.expose(), b"data");
@@ -148,8 +151,10 @@ proptest! {
 #[test]
 fn the_key_for_aws_client_secrets_stays_restricted() {
     let made = |created_by: &str| {
-        let made = KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, created_by);
-        VersionedKey::from(made.expect("random bytes"))
+        VersionedKey::from(
+            KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, created_by)
+                .expect("random bytes"),
+        )
     };
     let mut rotated = made(CLIENTS_KEY_CREATOR);
     rotated.add(2, version(Cipher::Aes256), true);

@@ -34,8 +34,9 @@ pub fn capture_log_lines(run: impl FnOnce(&ErrorLog)) -> Vec<String> {
         traces: TracingState::default(),
     });
     run_with_subscriber(subscriber, || run(&log));
-    let texts = std::iter::from_fn(|| lines.try_recv().ok());
-    let texts: Vec<String> = texts.map(|line| line.to_string()).collect();
+    let texts: Vec<String> = std::iter::from_fn(|| lines.try_recv().ok())
+        .map(|line| line.to_string())
+        .collect();
     assert_eq!(log.events(), texts.len() as u64);
     texts
 }

@@ -81,8 +81,10 @@ fn write_sample(
 ) -> std::fmt::Result {
     text.push_str(name);
 
-    let labels = metric.get_label().iter();
-    let labels = labels.map(|label: &LabelPair| (label.name(), label.value()));
+    let labels = metric
+        .get_label()
+        .iter()
+        .map(|label: &LabelPair| (label.name(), label.value()));
     let mut separator = '{';
     for (label, value) in labels.chain(bound.map(|bound| ("le", bound))) {
         text.push(separator);

@@ -107,8 +107,10 @@ fn number(metric: &proto::Metric, value: f64, span: TimeRange) -> NumberDataPoin
 fn histogram(metric: &proto::Metric, span: TimeRange) -> HistogramDataPoint {
     let histogram = metric.get_histogram();
     let count = histogram.get_sample_count();
-    let finite = histogram.get_bucket().iter();
-    let finite = finite.filter(|bucket| bucket.upper_bound().is_finite());
+    let finite = histogram
+        .get_bucket()
+        .iter()
+        .filter(|bucket| bucket.upper_bound().is_finite());
 
     let mut bounds = Vec::new();
     let mut counts = Vec::new();
@@ -133,8 +135,9 @@ fn histogram(metric: &proto::Metric, span: TimeRange) -> HistogramDataPoint {
 }
 
 fn labels(metric: &proto::Metric) -> Vec<KeyValue> {
-    let labels = metric.get_label().iter();
-    labels
+    metric
+        .get_label()
+        .iter()
         .map(|label| attribute(label.name(), label.value()))
         .collect()
 }

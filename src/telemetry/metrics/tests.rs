@@ -196,8 +196,7 @@ fn families(text: &str) -> BTreeMap<String, (String, Vec<String>)> {
             let labels = labels.rsplit_once('}').map_or("", |(labels, _)| labels);
             let names = labels
                 .split("\",")
-                .filter_map(|pair| Some(pair.split_once('=')?.0));
-            let names = names
+                .filter_map(|pair| Some(pair.split_once('=')?.0))
                 .filter(|name| *name != "le")
                 .map(str::to_owned)
                 .collect();
@@ -236,8 +235,9 @@ fn the_documentation_has_every_family() {
         let name = cells[0].trim_matches('`').to_owned();
         let labels = cells[2]
             .split(',')
-            .map(|label| label.trim().trim_matches('`'));
-        let labels = labels.filter(|label| !label.is_empty()).map(str::to_owned);
+            .map(|label| label.trim().trim_matches('`'))
+            .filter(|label| !label.is_empty())
+            .map(str::to_owned);
         documented.insert(name, (cells[1].to_owned(), labels.collect::<Vec<_>>()));
     }
     let there = families(&text(&metrics, Format::Text, &figures));
@@ -255,9 +255,12 @@ fn text_and_openmetrics_have_the_same_series() {
     let (metrics, figures) = populated_metrics();
     let series = |format| {
         let text = text(&metrics, format, &figures);
-        let lines = text.lines().filter(|line| !line.starts_with('#'));
-        let series = lines.map(|line| line.rsplit_once(' ').expect("a value").0.to_owned());
-        let mut series: Vec<String> = series.filter(|name| !name.contains("le=\"")).collect();
+        let mut series: Vec<String> = text
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .map(|line| line.rsplit_once(' ').expect("a value").0.to_owned())
+            .filter(|name| !name.contains("le=\""))
+            .collect();
         series.sort_unstable();
         series
     };

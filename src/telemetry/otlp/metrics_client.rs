@@ -73,8 +73,9 @@ impl MetricsClient {
     ) -> Result<ExportMetricsServiceResponse, String> {
         let metadata = MetadataMap::from_headers(self.headers.clone());
         let request = tonic::Request::from_parts(metadata, tonic::Extensions::new(), message);
-        let answer = client.export(request).await;
-        answer
+        client
+            .export(request)
+            .await
             .map(tonic::Response::into_inner)
             .map_err(|status| format!("{}: {}", status.code(), status.message()))
     }

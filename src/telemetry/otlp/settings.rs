@@ -35,10 +35,13 @@ pub struct ExportSettings {
 
 impl PartialEq for ExportSettings {
     fn eq(&self, other: &Self) -> bool {
-        let pairs = self.headers.iter().zip(&other.headers);
-        let mut pairs = pairs.map(|((name, value), (other, other_value))| {
-            name == other && value.expose() == other_value.expose()
-        });
+        let mut pairs =
+            self.headers
+                .iter()
+                .zip(&other.headers)
+                .map(|((name, value), (other, other_value))| {
+                    name == other && value.expose() == other_value.expose()
+                });
 
         self.headers.len() == other.headers.len()
             && pairs.all(|is_same| is_same)

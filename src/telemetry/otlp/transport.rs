@@ -16,14 +16,17 @@ use super::{ExportSettings, ExportSettingsError};
 
 /// Returns the headers to send with each request.
 pub(crate) fn headers(settings: &ExportSettings) -> Result<HeaderMap, String> {
-    let headers = settings.headers.iter().map(|(name, value)| {
-        let invalid = || format!("the header '{name}' is invalid");
-        let mut value = HeaderValue::from_str(value.expose()).map_err(|_| invalid())?;
-        value.set_sensitive(true);
-        let parsed = HeaderName::try_from(name).map_err(|_| invalid())?;
-        Ok((parsed, value))
-    });
-    headers.collect()
+    settings
+        .headers
+        .iter()
+        .map(|(name, value)| {
+            let invalid = || format!("the header '{name}' is invalid");
+            let mut value = HeaderValue::from_str(value.expose()).map_err(|_| invalid())?;
+            value.set_sensitive(true);
+            let parsed = HeaderName::try_from(name).map_err(|_| invalid())?;
+            Ok((parsed, value))
+        })
+        .collect()
 }
 
 /// Builds a client with `build`, and builds it again when the file with the trusted CA certificates
@@ -60,8 +63,7 @@ fn tls(settings: &ExportSettings) -> Result<Option<ClientTlsConfig>, String> {
 
 /// Builds a gRPC channel that connects when it is first used.
 pub(crate) fn grpc_channel(settings: &ExportSettings) -> Result<Channel, String> {
-    let endpoint = Endpoint::from_shared(settings.endpoint.clone());
-    let mut endpoint = endpoint
+    let mut endpoint = Endpoint::from_shared(settings.endpoint.clone())
         .map_err(|error| error.to_string())?
         .connect_timeout(settings.timeout)
         .timeout(settings.timeout);
@@ -96,8 +98,9 @@ pub(crate) fn http_client(settings: &ExportSettings) -> Result<reqwest::Client, 
         .dns_resolver(HttpResolver(move |_: &str| security))
         .no_proxy();
     if let Some(ca) = ca_certificates(settings)? {
-        let certificates = reqwest::Certificate::from_pem_bundle(&ca);
-        client = client.tls_certs_only(certificates.map_err(|error| error.to_string())?);
+        client = client.tls_certs_only(
+            reqwest::Certificate::from_pem_bundle(&ca).map_err(|error| error.to_string())?,
+        );
     }
     client.build().map_err(|error| error.to_string())
 }

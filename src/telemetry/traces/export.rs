@@ -194,8 +194,9 @@ impl Export {
     /// Cancel-safe: collected spans stay in the batch.
     async fn fill(&mut self) {
         if self.batch.is_empty() {
-            let received = self.spans.recv_many(&mut self.batch, TRACE_BATCH_SPANS);
-            received.await;
+            self.spans
+                .recv_many(&mut self.batch, TRACE_BATCH_SPANS)
+                .await;
         }
 
         let deadline = Instant::now() + TRACE_BATCH_DELAY;

@@ -34,8 +34,10 @@ fn span_exporter(settings: &ExportSettings) -> Result<Arc<SpanExporter>, String>
         Protocol::Http => http(settings),
     }?;
 
-    let attributes = settings.resource.iter();
-    let attributes = attributes.map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
+    let attributes = settings
+        .resource
+        .iter()
+        .map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
     exporter.set_resource(
         &Resource::builder_empty()
             .with_attributes(attributes)
@@ -57,8 +59,10 @@ fn grpc(settings: &ExportSettings) -> Result<SpanExporter, String> {
 }
 
 fn http(settings: &ExportSettings) -> Result<SpanExporter, String> {
-    let headers = settings.headers.iter();
-    let headers = headers.map(|(name, value)| (name.clone(), value.expose().to_owned()));
+    let headers = settings
+        .headers
+        .iter()
+        .map(|(name, value)| (name.clone(), value.expose().to_owned()));
     SpanExporter::builder()
         .with_http()
         .with_http_client(http_client(settings)?)

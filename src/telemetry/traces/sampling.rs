@@ -59,8 +59,8 @@ mod tests {
     fn the_configured_ratio_of_requests_is_sampled() {
         let taken = |ratio| {
             let sampling = Sampling::new(ratio, true).expect("a ratio");
-            let requests = (0..10_000).map(|_| RequestTrace::begin(None));
-            requests
+            (0..10_000)
+                .map(|_| RequestTrace::begin(None))
                 .filter(|request| sampling.should_sample(request))
                 .count()
         };

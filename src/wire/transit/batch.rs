@@ -174,8 +174,8 @@ mod tests {
         let body = json!({ "batch_input": vec![item; 2 * TRANSIT_BATCH_ITEMS_MAX] }).to_string();
         let items = parse_crypto_request(body.as_bytes())
             .expect("a request")
-            .batch;
-        let items = items.expect("a batch");
+            .batch
+            .expect("a batch");
         assert_eq!(items.len(), TRANSIT_BATCH_ITEMS_MAX + 1);
         assert!(items[0].request.batch.is_none());
         assert_eq!(items[0].reference, "r");

@@ -59,8 +59,12 @@ impl<'de> Members<'de> for DigestRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
         if is_field(name, "batch_input") {
             let items = object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
-            self.data.batch =
-                items.map(|items| Vec::from_iter(items.into_iter().map(|DigestItem(item)| item)));
+            self.data.batch = items.map(|items| {
+                items
+                    .into_iter()
+                    .map(|DigestItem(item)| item)
+                    .collect::<Vec<_>>()
+            });
         } else if is_field(name, "algorithm") || is_field(name, "hash_algorithm") {
             let algorithm = short_text(map)?;
             if algorithm.is_some() && self.algorithm.is_some() && algorithm != self.algorithm {
@@ -84,9 +88,10 @@ struct DigestItem(BatchItem);
 
 impl<'de> Members<'de> for DigestItem {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        match is_field(name, "reference") {
-            true => self.0.read(name, map),
-            false => read_item_field(&mut self.0.request, name, map),
+        if is_field(name, "reference") {
+            self.0.read(name, map)
+        } else {
+            read_item_field(&mut self.0.request, name, map)
         }
     }
 }

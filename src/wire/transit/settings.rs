@@ -17,8 +17,7 @@ pub fn parse_settings<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, S
         return Ok(T::default());
     }
 
-    let fields = serde_json::from_slice::<Option<Map<String, Value>>>(body);
-    let fields = fields
+    let fields = serde_json::from_slice::<Option<Map<String, Value>>>(body)
         .map_err(|_| "failed to decode JSON input")?
         .unwrap_or_default();
 

@@ -57,7 +57,7 @@ impl<'de> Members<'de> for SigningRequest {
             let items: Option<Vec<Item>> = object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
             self.has_hmac |= items.iter().flatten().any(|item| item.has_hmac);
             self.data.batch =
-                items.map(|items| Vec::from_iter(items.into_iter().map(|item| item.item)));
+                items.map(|items| items.into_iter().map(|item| item.item).collect::<Vec<_>>());
         } else if is_field(name, "hash_algorithm") {
             self.options.hash_algorithm = text(map)?;
         } else if is_field(name, "algorithm") {
@@ -103,9 +103,10 @@ struct Item {
 
 impl<'de> Members<'de> for Item {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        match is_field(name, "reference") {
-            true => self.item.read(name, map),
-            false => read_item_field(&mut self.item.request, &mut self.has_hmac, name, map),
+        if is_field(name, "reference") {
+            self.item.read(name, map)
+        } else {
+            read_item_field(&mut self.item.request, &mut self.has_hmac, name, map)
         }
     }
 }

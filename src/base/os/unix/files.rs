@@ -105,9 +105,10 @@ pub fn copy_access(model: &Path, file: &File) -> io::Result<()> {
 /// Gives the `file` at `path` the owner of `model`, if this process runs as root.
 pub fn copy_owner_as_root(model: &Metadata, file: &Metadata, path: &Path) -> io::Result<()> {
     let is_same = (model.uid(), model.gid()) == (file.uid(), file.gid());
-    match is_same || !geteuid().is_root() {
-        true => Ok(()),
-        false => lchown(path, Some(model.uid()), Some(model.gid())),
+    if is_same || !geteuid().is_root() {
+        Ok(())
+    } else {
+        lchown(path, Some(model.uid()), Some(model.gid()))
     }
 }
 

@@ -108,7 +108,7 @@ impl Drop for Allocation {
 fn private_descriptor(inheritance: &str) -> io::Result<Allocation> {
     let user = user_id()?;
     let text = format!("O:{user}D:P(A;{inheritance};FA;;;{user})\0");
-    let text = Vec::from_iter(text.encode_utf16());
+    let text = text.encode_utf16().collect::<Vec<_>>();
 
     let mut descriptor = Allocation(null_mut());
     // SAFETY: The text ends with a zero, and the size of the result may be left out.
@@ -158,8 +158,10 @@ fn user_id() -> io::Result<String> {
     check(unsafe { ConvertSidToStringSidW((*user).User.Sid, &mut text) })?;
     let _text = Allocation(text.cast());
     // SAFETY: The text ends with a zero, and nothing after it is read.
-    let units = (0..).map(|index| unsafe { *text.add(index) });
-    let units = Vec::from_iter(units.take_while(|unit| *unit != 0));
+    let units = (0..)
+        .map(|index| unsafe { *text.add(index) })
+        .take_while(|unit| *unit != 0)
+        .collect::<Vec<_>>();
     Ok(String::from_utf16_lossy(&units))
 }
 
@@ -181,7 +183,7 @@ fn verbatim(path: &Path) -> io::Result<Vec<u16>> {
         Some(Prefix::UNC(..)) => (r"\\?\UNC", 1),
         _ => ("", 0),
     };
-    let mut units = Vec::from_iter(OsString::from(start).encode_wide());
+    let mut units = OsString::from(start).encode_wide().collect::<Vec<_>>();
     units.extend(path.as_os_str().encode_wide().skip(skipped));
     if units.contains(&0) {
         return Err(io::ErrorKind::InvalidFilename.into());

@@ -22,11 +22,12 @@ pub fn binary_output() -> io::Result<File> {
 /// program can't tell which shell is at the other end.
 fn without_pipe(stream: BorrowedHandle<'_>) -> io::Result<File> {
     let file = File::from(stream.try_clone_to_owned()?);
-    match winapi_util::file::typ(&file)?.is_pipe() {
-        true => Err(io::Error::other(
+    if winapi_util::file::typ(&file)?.is_pipe() {
+        Err(io::Error::other(
             "PowerShell may corrupt binary data in a pipe or after '>'; name a file instead",
-        )),
-        false => Ok(file),
+        ))
+    } else {
+        Ok(file)
     }
 }
 
@@ -49,8 +50,8 @@ pub struct HiddenInput(u32);
 
 impl HiddenInput {
     pub fn start() -> io::Result<Self> {
-        let before = console::mode(HandleRef::stdin());
-        let before = before.map_err(|_| io::Error::other("standard input is no console"))?;
+        let before = console::mode(HandleRef::stdin())
+            .map_err(|_| io::Error::other("standard input is no console"))?;
 
         let off = ENABLE_ECHO_INPUT | ENABLE_LINE_INPUT | ENABLE_PROCESSED_INPUT;
         console::set_mode(HandleRef::stdin(), before & !off)?;

@@ -46,8 +46,9 @@ fn patched(der: &[u8], was: &[u8], becomes: &[u8]) -> Vec<u8> {
 }
 
 fn extension_oids(certificate: &X509Certificate<'_>) -> Vec<String> {
-    let extensions = certificate.extensions().iter();
-    extensions
+    certificate
+        .extensions()
+        .iter()
         .map(|extension| extension.oid.to_id_string())
         .collect()
 }

@@ -55,8 +55,9 @@ pub(super) fn read(file: &[u8]) -> (Vec<PemBlock>, bool) {
         rest = behind;
     }
 
-    let mut lines = rest.split(|byte| *byte == b'\n');
-    let is_cut_off = lines.any(|line| line.trim_ascii_start().starts_with(BEGIN));
+    let is_cut_off = rest
+        .split(|byte| *byte == b'\n')
+        .any(|line| line.trim_ascii_start().starts_with(BEGIN));
     (blocks, is_cut_off)
 }
 

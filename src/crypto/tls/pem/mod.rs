@@ -84,9 +84,10 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
     let mut certificates = Vec::new();
     let mut others = Vec::new();
     for mut block in blocks {
-        match block.label == CERTIFICATE {
-            true => certificates.push(CertificateDer::from(std::mem::take(&mut *block.der))),
-            false => others.push(block.label),
+        if block.label == CERTIFICATE {
+            certificates.push(CertificateDer::from(std::mem::take(&mut *block.der)));
+        } else {
+            others.push(block.label);
         }
     }
 
@@ -196,8 +197,9 @@ fn is_encrypted_block(block: &PemBlock) -> bool {
 /// Returns the first private key block of a file.
 fn private_key_block(pem: &[u8]) -> Result<PemBlock, PemError> {
     let mut blocks = blocks(pem).into_iter();
-    let key = blocks.find(PemBlock::is_private_key);
-    key.ok_or(PemError::NoPrivateKey)
+    blocks
+        .find(PemBlock::is_private_key)
+        .ok_or(PemError::NoPrivateKey)
 }
 
 /// Detects the format of a private key from the element after its version number.

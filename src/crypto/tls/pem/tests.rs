@@ -30,8 +30,11 @@ fn certificate_files_hold_certificates() {
         Ok(2)
     );
     assert_eq!(count(&EMAIL_SAN.replace('\n', "\r\n")), Ok(1));
-    let utf16 = "\u{feff}".encode_utf16().chain(EMAIL_SAN.encode_utf16());
-    let utf16: Vec<u8> = utf16.flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> = "\u{feff}"
+        .encode_utf16()
+        .chain(EMAIL_SAN.encode_utf16())
+        .flat_map(u16::to_le_bytes)
+        .collect();
     assert_eq!(certificates(&utf16), certificates(EMAIL_SAN.as_bytes()));
     let chain = certificates(format!("{EMAIL_SAN}{CA_WITH_TEXT}").as_bytes()).unwrap();
     let first = certificates(EMAIL_SAN.as_bytes()).unwrap();

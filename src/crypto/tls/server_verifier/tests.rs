@@ -110,8 +110,11 @@ fn a_server_certificate_may_be_marked_as_a_ca() {
     let (ca_key, server_key) = (key(), key());
     let root = params(true).self_signed(&ca_key).expect("a certificate");
     let issuer = Issuer::new(params(true), ca_key);
-    let own = params(true).signed_by(&server_key, &issuer);
-    let own = own.expect("a certificate").der().clone();
+    let own = params(true)
+        .signed_by(&server_key, &issuer)
+        .expect("a certificate")
+        .der()
+        .clone();
     let server = verifier_with(&[root.der()], &[]);
     let now = UnixTime::now();
     assert_eq!(verify(&server, &own, "127.0.0.1", now), Ok(()));
