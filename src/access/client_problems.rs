@@ -114,16 +114,18 @@ impl ClientProblems {
 
     /// Returns the name of each kind of problem, and how often it has occurred since the start.
     pub fn totals(&self) -> Vec<(&'static str, u64)> {
-        let totals = ClientProblemKind::ALL.iter().zip(&self.totals);
-        totals
+        ClientProblemKind::ALL
+            .iter()
+            .zip(&self.totals)
             .map(|(kind, total)| (kind.as_str(), total.load(Ordering::Relaxed)))
             .collect()
     }
 
     fn tables(&self, has_rights: bool) -> MutexGuard<'_, Tables> {
-        let tables = match has_rights {
-            true => &self.with_rights,
-            false => &self.without_rights,
+        let tables = if has_rights {
+            &self.with_rights
+        } else {
+            &self.without_rights
         };
         // Ignore poisoning: the worst consequence is a wrong count.
         tables.lock().unwrap_or_else(PoisonError::into_inner)

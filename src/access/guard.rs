@@ -111,9 +111,10 @@ struct DenialReason<'a> {
 impl fmt::Display for DenialReason<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.denied.fmt(f)?;
-        match self.ignores_case {
-            true => f.write_str(", which ignores case because the keystore may do so"),
-            false => Ok(()),
+        if self.ignores_case {
+            f.write_str(", which ignores case because the keystore may do so")
+        } else {
+            Ok(())
         }
     }
 }
@@ -276,9 +277,10 @@ impl Guard {
     /// because it outlives the check of its request.
     pub async fn still_allows(&self, identity: &Identity, path: &str) -> bool {
         let decided = self.decide(identity, path);
-        match self.authorizer.needs_read_barrier(identity, &decided) {
-            true => self.authorizer.catch_up().await && self.decide(identity, path).is_ok(),
-            false => decided.is_ok(),
+        if self.authorizer.needs_read_barrier(identity, &decided) {
+            self.authorizer.catch_up().await && self.decide(identity, path).is_ok()
+        } else {
+            decided.is_ok()
         }
     }
 
@@ -468,15 +470,18 @@ impl Guard {
     /// [`Refusal::NotAllowed`] if a rule matches.
     pub fn check_deny_rules(&self, request: &Request<'_>, path: &str) -> Result<(), Refusal> {
         let policies = self.authorizer.policies();
-        let assigned = policies.assigned_policy(&request.identity);
-        let Some(assigned) = assigned.filter(|_| !policies.is_admin(&request.identity)) else {
+        let Some(assigned) = policies
+            .assigned_policy(&request.identity)
+            .filter(|_| !policies.is_admin(&request.identity))
+        else {
             return Ok(());
         };
 
         let ignores_case = (self.ignores_case)();
-        let rule = match ignores_case {
-            true => assigned.policy.matching_deny_rule_ignoring_case(path),
-            false => assigned.policy.matching_deny_rule(path),
+        let rule = if ignores_case {
+            assigned.policy.matching_deny_rule_ignoring_case(path)
+        } else {
+            assigned.policy.matching_deny_rule(path)
         };
         let Some(rule) = rule.cloned() else {
             return Ok(());
@@ -529,20 +534,23 @@ impl Guard {
         let rules = policies
             .assigned_policy(identity)
             .map_or(&[][..], |assigned| assigned.policy.allow());
-        let targets = rules
+        rules
             .iter()
-            .filter_map(|rule| rule.as_str().strip_prefix(route));
-        targets.map(str::to_owned).collect()
+            .filter_map(|rule| rule.as_str().strip_prefix(route))
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Decides whether `identity` may call `path`. `deny` rules may match case-insensitively, but
     /// `allow` rules are always case-sensitive.
     fn decide<'p>(&self, identity: &Identity, path: &'p str) -> Result<Permit, DenialReason<'p>> {
-        let decided = self.authorizer.authorize(identity, path);
-        let permit = decided.map_err(|denied| DenialReason {
-            denied,
-            ignores_case: false,
-        })?;
+        let permit = self
+            .authorizer
+            .authorize(identity, path)
+            .map_err(|denied| DenialReason {
+                denied,
+                ignores_case: false,
+            })?;
 
         if !(self.ignores_case)() {
             return Ok(permit);
@@ -582,9 +590,10 @@ impl Guard {
         part: KeyPart,
         cause: &str,
     ) {
-        let cause = match request.has_second_key.get() {
-            true => &format!("{cause} (or this applies to the second key of the request)"),
-            false => cause,
+        let cause = if request.has_second_key.get() {
+            &format!("{cause} (or this applies to the second key of the request)")
+        } else {
+            cause
         };
 
         let problem = ClientProblem {

@@ -161,11 +161,13 @@ impl<'a> Request<'a> {
         message: &'p str,
         is_unknown_client: bool,
     ) -> ClientProblem<'p> {
-        let topic = match is_unknown_client {
-            false => self.rule_to_suggest.unwrap_or(&self.info.path),
-            true if self.identity.is_unknown() => message,
+        let topic = if !is_unknown_client {
+            self.rule_to_suggest.unwrap_or(&self.info.path)
+        } else if self.identity.is_unknown() {
+            message
+        } else {
             // An identity without a policy is denied for the same reason on every path.
-            true => "",
+            ""
         };
 
         ClientProblem {
@@ -203,9 +205,10 @@ impl<'a> Request<'a> {
     /// Takes over the job of writing this request's audit record, and returns the audit log.
     /// Returns `None` if auditing is disabled or no record is pending.
     pub(crate) fn take_audit_obligation(&self) -> Option<&'a AuditLog> {
-        match self.is_due.replace(false) {
-            true => self.trail,
-            false => None,
+        if self.is_due.replace(false) {
+            self.trail
+        } else {
+            None
         }
     }
 
@@ -321,16 +324,15 @@ impl<'a> Request<'a> {
 
     /// Creates a child span for one step of the request.
     pub(crate) fn step_span(&self, name: &'static str) -> Span {
-        match self.info.span.is_disabled() {
-            true => Span::none(),
-            false => {
-                tracing::info_span!(
-                    target: SPAN_TARGET,
-                    parent: &self.info.span,
-                    "step",
-                    otel.name = name
-                )
-            }
+        if self.info.span.is_disabled() {
+            Span::none()
+        } else {
+            tracing::info_span!(
+                target: SPAN_TARGET,
+                parent: &self.info.span,
+                "step",
+                otel.name = name
+            )
         }
     }
 
@@ -342,9 +344,10 @@ impl<'a> Request<'a> {
     /// Logs why the request was rejected. Logs a warning if `is_news` is true, and a debug message
     /// otherwise.
     pub(crate) fn log_denied(&self, reason: &str, is_news: bool) {
-        match is_news {
-            true => log!(warn, self, truncate(reason, LOGGED_REASON_BYTES_MAX)),
-            false => log!(debug, self, truncate(reason, LOGGED_REASON_BYTES_MAX)),
+        if is_news {
+            log!(warn, self, truncate(reason, LOGGED_REASON_BYTES_MAX));
+        } else {
+            log!(debug, self, truncate(reason, LOGGED_REASON_BYTES_MAX));
         }
     }
 }
@@ -363,9 +366,10 @@ impl Drop for Request<'_> {
 
 /// Maps an error to its audit log outcome.
 pub(crate) fn outcome_of(failure: &impl Failure) -> RequestOutcome {
-    match failure.is_denied() {
-        true => RequestOutcome::Denied,
-        false => RequestOutcome::Failed,
+    if failure.is_denied() {
+        RequestOutcome::Denied
+    } else {
+        RequestOutcome::Failed
     }
 }
 

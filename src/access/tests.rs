@@ -354,8 +354,8 @@ async fn the_log_says_that_a_rule_ignores_case() {
     let app = ("app".to_owned(), allow, deny, vec!["app".into()]);
     let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
     let authorizer = Authorizer::new(Published::new(policies.expect("policies")));
-    let guard = Guard::new(authorizer, recorder.sink(), Handle::current());
-    let guard = guard.with_ignore_case_check(|| true);
+    let guard =
+        Guard::new(authorizer, recorder.sink(), Handle::current()).with_ignore_case_check(|| true);
     let lines = capture_log_lines(|log| {
         log.configure(Levels::uniform(Severity::DEBUG), Format::Text);
         for path in ["/v1/key/delete/prod-1", "/v1/key/delete/PROD-1"] {

@@ -61,17 +61,20 @@ impl ClientCertificates {
             is_present && (presented.is_proxy || has_rights(identity))
         });
 
-        let due = table.iter().filter(|(_, (presented, _))| {
-            presented.expiry.is_due(now) || presented.expiry.is_announced(now)
-        });
-        let mut due = Vec::from_iter(due.map(|(identity, (presented, _))| {
-            certificate_facts(
-                CertificateFacts::CLIENT,
-                identity.as_str(),
-                presented.expiry.clone(),
-                now,
-            )
-        }));
+        let mut due = table
+            .iter()
+            .filter(|(_, (presented, _))| {
+                presented.expiry.is_due(now) || presented.expiry.is_announced(now)
+            })
+            .map(|(identity, (presented, _))| {
+                certificate_facts(
+                    CertificateFacts::CLIENT,
+                    identity.as_str(),
+                    presented.expiry.clone(),
+                    now,
+                )
+            })
+            .collect::<Vec<_>>();
 
         due.sort_by_key(|certificate| (!certificate.is_due, certificate.expires));
         due

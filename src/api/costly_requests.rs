@@ -98,8 +98,12 @@ mod tests {
         };
         let listing = || wait(0, CostlyKind::Listing);
 
-        let mut running = Vec::from_iter((0..RUNNING_MAX).flat_map(|_| listing().now_or_never()?));
-        let mut waiting = Vec::from_iter((RUNNING_MAX..QUEUED_MAX).map(|_| listing()));
+        let mut running = (0..RUNNING_MAX)
+            .flat_map(|_| listing().now_or_never()?)
+            .collect::<Vec<_>>();
+        let mut waiting = (RUNNING_MAX..QUEUED_MAX)
+            .map(|_| listing())
+            .collect::<Vec<_>>();
         assert_eq!(running.len(), RUNNING_MAX);
         assert!(
             waiting

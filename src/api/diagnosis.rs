@@ -177,7 +177,12 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
 }
 
 fn login_problems(api: &Api) -> Vec<String> {
-    let mut problems = Vec::from_iter(api.routes.load().logins.issuer_problems());
+    let mut problems = api
+        .routes
+        .load()
+        .logins
+        .issuer_problems()
+        .collect::<Vec<_>>();
 
     // A node whose startup is blocked doesn't know the policies of its cluster.
     if api.policies.is_some() {
@@ -194,8 +199,9 @@ fn login_problems(api: &Api) -> Vec<String> {
 }
 
 fn has_external_keystore(api: &Api) -> bool {
-    let cluster = api.cluster.as_ref();
-    cluster.map_or(!api.is_clustered(), ClusterAdmin::uses_external_keystore)
+    api.cluster
+        .as_ref()
+        .map_or(!api.is_clustered(), ClusterAdmin::uses_external_keystore)
 }
 
 fn not_ready(api: &Api) -> BTreeMap<String, String> {
@@ -217,8 +223,8 @@ fn bundle_files(api: &Api) -> BundleFiles {
     let metrics = api
         .metrics
         .snapshot(&metric_values(api))
-        .render(Format::Text);
-    let metrics = metrics.unwrap_or_else(|error| format!("# {error}\n"));
+        .render(Format::Text)
+        .unwrap_or_else(|error| format!("# {error}\n"));
 
     BundleFiles {
         settings: truncate(&api.config.load().listing, FILE_BYTES_MAX).to_owned(),

@@ -44,8 +44,10 @@ impl Api {
 
 /// Returns the routes of all APIs, with the default mount of the Vault transit API.
 pub fn all_routes() -> Vec<ListedRoute> {
-    let routes = kes::listed_routes().chain(transit::listed_routes());
-    routes.chain(aws::listed_routes()).collect()
+    kes::listed_routes()
+        .chain(transit::listed_routes())
+        .chain(aws::listed_routes())
+        .collect()
 }
 
 #[cfg(test)]
@@ -61,14 +63,14 @@ mod tests {
         let manual = include_str!("../docs/design/security.md");
         let (_, section) = manual.split_once("### Open paths").expect("a section");
         let rows = section.lines().take_while(|line| !line.starts_with('#'));
-        let cells = rows.filter_map(|row| row.strip_prefix("| ")?.split(" | ").next());
-        let documented: BTreeSet<_> = cells
+        let documented: BTreeSet<_> = rows
+            .filter_map(|row| row.strip_prefix("| ")?.split(" | ").next())
             .flat_map(|cell| cell.split('`').skip(1).step_by(2))
             .map(str::to_owned)
             .collect();
-        let routes = all_routes().into_iter();
-        let open =
-            routes.filter(|route| matches!(route.access, Access::Public | Access::Identified));
+        let open = all_routes()
+            .into_iter()
+            .filter(|route| matches!(route.access, Access::Public | Access::Identified));
         assert_eq!(documented, open.map(|route| route.target).collect());
     }
 }

@@ -21,8 +21,12 @@ pub struct IneffectiveRule {
 /// Returns the policy rules that match no API path. Cluster-only paths count as API paths.
 pub fn ineffective_rules(policy: &Policy) -> Vec<IneffectiveRule> {
     let allow = policy.allow().iter().filter(|rule| !grants_any(rule));
-    let deny = policy.deny().iter();
-    let void = allow.chain(deny.filter(|rule| !matches_any(rule.as_str())));
+    let void = allow.chain(
+        policy
+            .deny()
+            .iter()
+            .filter(|rule| !matches_any(rule.as_str())),
+    );
 
     void.map(|pattern| IneffectiveRule {
         pattern: pattern.clone(),
@@ -42,9 +46,10 @@ fn grants_any(rule: &Pattern) -> bool {
         .filter(|route| is_covered(route.policy_path))
         .collect();
 
-    match covered.is_empty() {
-        true => matches_any(rule.as_str()),
-        false => covered.iter().any(|route| policy.allows(route.policy_path)),
+    if covered.is_empty() {
+        matches_any(rule.as_str())
+    } else {
+        covered.iter().any(|route| policy.allows(route.policy_path))
     }
 }
 
@@ -60,14 +65,14 @@ fn matches_any(rule: &str) -> bool {
         name.is_some_and(|name| !name.contains(is_impossible))
     };
 
-    let mut paths = ROUTES
+    ROUTES
         .iter()
         .map(|route| route.policy_path)
-        .chain([RANDOM_PATH, HASH_PATH]);
-    paths.any(|path| match rule.strip_suffix('*') {
-        Some(start) => path.starts_with(start) || is_below(start, path),
-        None => rule == path || is_below(rule, path),
-    })
+        .chain([RANDOM_PATH, HASH_PATH])
+        .any(|path| match rule.strip_suffix('*') {
+            Some(start) => path.starts_with(start) || is_below(start, path),
+            None => rule == path || is_below(rule, path),
+        })
 }
 
 /// Suggests a correction for an ineffective rule. The suggestion never extends the rule to more

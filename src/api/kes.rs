@@ -99,9 +99,10 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
     kes_routes().iter().map(|route| ListedRoute {
         front_end: FrontEnd::Kes,
         method: route.method,
-        target: match route.path.ends_with('/') {
-            true => format!("{}NAME", route.path),
-            false => route.path.to_owned(),
+        target: if route.path.ends_with('/') {
+            format!("{}NAME", route.path)
+        } else {
+            route.path.to_owned()
         },
         policy_path: route.policy_path,
         access: route.access,

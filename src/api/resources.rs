@@ -113,9 +113,11 @@ impl Resources {
     /// Returns whether the server's own certificate lasts for years, and has at most 90 days left
     /// at the Unix time `now`. Blocks.
     fn is_certificate_announced(&self, now: i64) -> bool {
-        let mut files = self.certificates.iter();
-        let own = files.find(|(setting, _)| setting == "tls.cert");
-        let expiry = own.and_then(|(_, path)| Expiry::of_chain(certificates_at(path).get(..1)?));
+        let expiry = self
+            .certificates
+            .iter()
+            .find(|(setting, _)| setting == "tls.cert")
+            .and_then(|(_, path)| Expiry::of_chain(certificates_at(path).get(..1)?));
         expiry.is_some_and(|expiry| expiry.is_announced(now))
     }
 }
@@ -124,11 +126,10 @@ impl ResourceFacts {
     /// Returns a warning for each certificate that is due, and each folder that is short of space
     /// or not responding.
     pub fn warnings(&self, now: i64) -> Vec<String> {
-        let due = self
-            .certificates
+        self.certificates
             .iter()
-            .filter(|certificate| certificate.is_due);
-        due.map(|certificate| certificate.describe(now))
+            .filter(|certificate| certificate.is_due)
+            .map(|certificate| certificate.describe(now))
             .chain(self.folders.iter().filter_map(FolderFacts::warning))
             .collect()
     }

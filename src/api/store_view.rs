@@ -51,9 +51,10 @@ pub(crate) fn keystore_status(view: &KeystoreStatusSnapshot) -> KeystoreStatus {
 fn migration_status(view: &MigrationView) -> KeystoreMigration {
     KeystoreMigration {
         to: view.to.clone(),
-        step: match view.is_complete {
-            true => "complete",
-            false => "copying",
+        step: if view.is_complete {
+            "complete"
+        } else {
+            "copying"
         }
         .to_owned(),
         seen: view.seen,
@@ -94,9 +95,10 @@ pub(crate) fn metric_values(api: &Api) -> NodeStats {
         resources.add_certificate(certificate.kind, certificate.expires, certificate.is_due);
     }
     for folder in folders {
-        match folder.unresponsive {
-            true => resources.add_unresponsive_folder(folder.kind),
-            false => resources.add_folder(folder.kind, folder.free_bytes, folder.low_bytes),
+        if folder.unresponsive {
+            resources.add_unresponsive_folder(folder.kind);
+        } else {
+            resources.add_folder(folder.kind, folder.free_bytes, folder.low_bytes);
         }
     }
 

@@ -200,8 +200,9 @@ impl Headers for Vec<(&'static str, String)> {
     }
 
     fn last(&self, name: &str) -> Option<&[u8]> {
-        let found = self.iter().rfind(|(known, _)| *known == name);
-        found.map(|(_, value)| value.as_bytes())
+        self.iter()
+            .rfind(|(known, _)| *known == name)
+            .map(|(_, value)| value.as_bytes())
     }
 }
 

@@ -68,8 +68,12 @@ impl Client {
         let requests = self.endpoints.iter().map(|endpoint| async {
             BackupSource::read(self.attempt(endpoint, &call).await?).await
         });
-        let others = join_all(requests).await.into_iter().flatten();
-        others.max_by_key(BackupSource::rank).map_or(first, Ok)
+        join_all(requests)
+            .await
+            .into_iter()
+            .flatten()
+            .max_by_key(BackupSource::rank)
+            .map_or(first, Ok)
     }
 
     /// `GET /v1/cluster/backup/fetch`: passes the file `name` of `member` to `write` in chunks, and
@@ -95,14 +99,15 @@ impl Client {
         let mut call = Call::new(Method::GET, &path);
         call.timeout = None;
 
-        let sent = tokio::time::timeout(FETCH_TIMEOUT, self.send_to(&source.endpoint, &call)).await;
-        let response = sent.map_err(|_| {
-            ClientError::timeout(
-                "Get".to_owned(),
-                format!("{}{path}", source.endpoint.text),
-                format!("no response for {} seconds", FETCH_TIMEOUT.as_secs()),
-            )
-        })??;
+        let response = tokio::time::timeout(FETCH_TIMEOUT, self.send_to(&source.endpoint, &call))
+            .await
+            .map_err(|_| {
+                ClientError::timeout(
+                    "Get".to_owned(),
+                    format!("{}{path}", source.endpoint.text),
+                    format!("no response for {} seconds", FETCH_TIMEOUT.as_secs()),
+                )
+            })??;
 
         let (bytes, _) = download(self, response.into_success().await?, write).await?;
         Ok(bytes)

@@ -57,8 +57,8 @@ impl Balancer {
     pub(crate) fn server_order(&self, start: usize) -> Vec<usize> {
         let count = self.by_nearness.len().max(1);
         let around = (0..self.by_nearness.len()).map(|step| (start % count + step) % count);
-        let preferred = self.prefers_first.then_some(0);
-        preferred
+        self.prefers_first
+            .then_some(0)
             .into_iter()
             .chain(around)
             .map(|place| self.by_nearness[place])
@@ -103,9 +103,10 @@ impl Balancer {
 impl ServerPermit<'_> {
     /// Records the outcome of the request.
     pub(crate) fn finish(mut self, succeeded: bool) {
-        let state = match succeeded {
-            true => State::Healthy,
-            false => State::BenchedUntil(self.balancer.clock.elapsed() + FAILURE_COOLDOWN),
+        let state = if succeeded {
+            State::Healthy
+        } else {
+            State::BenchedUntil(self.balancer.clock.elapsed() + FAILURE_COOLDOWN)
         };
         self.balancer.lock()[self.index] = state;
         self.is_probe = false;

@@ -59,7 +59,11 @@ impl Client {
             Err(_) => 1,
         };
 
-        let mut responses = FuturesUnordered::from_iter(self.servers().into_iter().map(query));
+        let mut responses = self
+            .servers()
+            .into_iter()
+            .map(query)
+            .collect::<FuturesUnordered<_>>();
         let mut results = Vec::new();
         while let Some(result) = responses.next().await {
             match result {
@@ -68,8 +72,10 @@ impl Client {
             }
         }
 
-        let best = results.into_iter().max_by_key(rank);
-        best.unwrap_or(Err(ClientError::NotClustered))
+        results
+            .into_iter()
+            .max_by_key(rank)
+            .unwrap_or(Err(ClientError::NotClustered))
     }
 
     /// `POST /v1/cluster/replace/`: replaces a member that has lost its disk.
@@ -177,9 +183,10 @@ impl Client {
         allow_former: bool,
     ) -> Result<RotationSummary, ClientError> {
         let endpoint = self.responsive_endpoint().await?;
-        let path = match allow_former {
-            true => &format!("{}?allow_former_key", routes::CLUSTER_ROOT_KEY_ROTATE),
-            false => routes::CLUSTER_ROOT_KEY_ROTATE,
+        let path = if allow_former {
+            &format!("{}?allow_former_key", routes::CLUSTER_ROOT_KEY_ROTATE)
+        } else {
+            routes::CLUSTER_ROOT_KEY_ROTATE
         };
 
         let call = Call::new(Method::POST, path).with_timeout(REWRITE_TIMEOUT);
@@ -201,9 +208,9 @@ impl Client {
     ///
     /// Returns one result per server, in the configured order.
     pub async fn unseal(&self, share: &SecretString) -> Vec<Result<KeyShareStatus, ClientError>> {
-        let call = Call::new(Method::POST, routes::CLUSTER_UNSEAL);
-        let call = call.with_body(share.expose().as_bytes().to_vec());
-        let call = call.with_timeout(UNSEAL_TIMEOUT);
+        let call = Call::new(Method::POST, routes::CLUSTER_UNSEAL)
+            .with_body(share.expose().as_bytes().to_vec())
+            .with_timeout(UNSEAL_TIMEOUT);
 
         let results = self
             .send_to_all(&call, cluster::parse_key_share_status)
@@ -242,9 +249,10 @@ impl Client {
 /// servers reject requests with a body.
 fn membership_call_with_force(path: &str, force: bool) -> Call {
     let call = membership_call(path);
-    match force {
-        true => call.with_body(cluster::member_change(&MemberChangeRequest { force })),
-        false => call,
+    if force {
+        call.with_body(cluster::member_change(&MemberChangeRequest { force }))
+    } else {
+        call
     }
 }
 

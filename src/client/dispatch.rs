@@ -72,10 +72,11 @@ impl Doubts {
             return result;
         }
 
-        let result = async { result?.into_success().await }.await;
-        result.map_err(|error| {
-            error.marked_as_unknown("an attempt of this command may have made the change")
-        })
+        async { result?.into_success().await }
+            .await
+            .map_err(|error| {
+                error.marked_as_unknown("an attempt of this command may have made the change")
+            })
     }
 }
 
@@ -135,9 +136,10 @@ impl Client {
                 .await;
         }
 
-        let result = response.map(Ok).or(failures.most_informative);
-        let result =
-            result.unwrap_or_else(|| Err(ClientError::Setup("no server to ask".to_owned())));
+        let result = response
+            .map(Ok)
+            .or(failures.most_informative)
+            .unwrap_or_else(|| Err(ClientError::Setup("no server to ask".to_owned())));
         failures.doubts.qualify(call, result).await
     }
 
@@ -171,9 +173,12 @@ impl Client {
 
         let has_no_effect = result.as_ref().is_ok_and(ServerResponse::has_no_effect);
         let parsed = async { read(result?, RESPONSE_BYTES_MAX, parse).await };
-        parsed.await.map_err(|error| match has_no_effect {
-            true => error,
-            false => error.with_unknown_result(check),
+        parsed.await.map_err(|error| {
+            if has_no_effect {
+                error
+            } else {
+                error.with_unknown_result(check)
+            }
         })
     }
 
@@ -219,9 +224,10 @@ impl Client {
     }
 
     pub(crate) fn current_transport(&self) -> &Transport {
-        match self.fails_over_quickly.load(Ordering::Relaxed) {
-            true => &self.failover_transport,
-            false => &self.transport,
+        if self.fails_over_quickly.load(Ordering::Relaxed) {
+            &self.failover_transport
+        } else {
+            &self.transport
         }
     }
 

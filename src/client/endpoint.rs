@@ -52,9 +52,10 @@ impl Endpoint {
             .flat_map(|list| user_input::split_list(list))
             .map(Self::parse)
             .collect::<Result<_, _>>()?;
-        match endpoints.is_empty() {
-            true => Err(invalid("", "no server specified")),
-            false => Ok(endpoints),
+        if endpoints.is_empty() {
+            Err(invalid("", "no server specified"))
+        } else {
+            Ok(endpoints)
         }
     }
 
@@ -103,8 +104,12 @@ impl Endpoint {
 
     async fn first_address(&self) -> Option<SocketAddr> {
         let lookup = Resolver::system().resolve(&self.host, self.port, Security::Tls);
-        let addresses = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await.ok()?;
-        addresses.ok()?.first().copied()
+        tokio::time::timeout(LOOKUP_TIMEOUT, lookup)
+            .await
+            .ok()?
+            .ok()?
+            .first()
+            .copied()
     }
 }
 
@@ -171,9 +176,10 @@ fn locality_of(ip: IpAddr, interfaces: &[IfAddr]) -> Locality {
         }
         _ => false,
     };
-    match interfaces.iter().any(shares_network) {
-        true => Locality::Local,
-        false => Locality::Remote,
+    if interfaces.iter().any(shares_network) {
+        Locality::Local
+    } else {
+        Locality::Remote
     }
 }
 

@@ -315,9 +315,10 @@ impl ClientError {
     }
 
     pub(crate) fn from_json(error: &serde_json::Error, body: &[u8]) -> Self {
-        match body.trim_ascii().is_empty() {
-            true => Self::InvalidResponse("EOF".to_owned()),
-            false => Self::InvalidResponse(format!("kes: invalid server response: {error}")),
+        if body.trim_ascii().is_empty() {
+            Self::InvalidResponse("EOF".to_owned())
+        } else {
+            Self::InvalidResponse(format!("kes: invalid server response: {error}"))
         }
     }
 }

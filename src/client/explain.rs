@@ -22,8 +22,11 @@ pub(crate) async fn to_client_error(
 ) -> ClientError {
     let method = go_method(method);
     let url = format!("{}{path}", endpoint.text);
-    let proxy = error.url().filter(|_| error.is_connect());
-    let proxy = proxy.map(http_proxy::error_prefix).unwrap_or_default();
+    let proxy = error
+        .url()
+        .filter(|_| error.is_connect())
+        .map(http_proxy::error_prefix)
+        .unwrap_or_default();
     let connection = |cause: String| ClientError::Connection {
         method: method.clone(),
         url: url.clone(),
@@ -162,8 +165,9 @@ fn io_text(error: &io::Error) -> String {
 /// available.
 fn alert_of(text: &str) -> Option<AlertDescription> {
     let name = text.strip_prefix("received fatal alert: ")?;
-    let mut alerts = (0..=u8::MAX).map(AlertDescription::from);
-    alerts.find(|alert| format!("{alert:?}") == name)
+    (0..=u8::MAX)
+        .map(AlertDescription::from)
+        .find(|alert| format!("{alert:?}") == name)
 }
 
 fn alert_text(alert: AlertDescription) -> String {
@@ -273,9 +277,10 @@ fn name_mismatch_text(presented: &[String], host: &str) -> String {
             .collect()
     };
     let is_ip = host.parse::<std::net::IpAddr>().is_ok();
-    let valid_for = match is_ip {
-        true => names("IpAddress("),
-        false => names("DnsName("),
+    let valid_for = if is_ip {
+        names("IpAddress(")
+    } else {
+        names("DnsName(")
     };
 
     match (is_ip, valid_for.is_empty()) {

@@ -169,15 +169,22 @@ impl Client {
     /// Looks up the names of all servers, so that a slow name server doesn't count against the
     /// timeout of a request. Waits only for the first lookups of this process.
     pub async fn prefetch_addresses(&self) {
-        let hosts = Vec::from_iter(self.endpoints.iter().map(|endpoint| &endpoint.dialed_host));
+        let hosts = self
+            .endpoints
+            .iter()
+            .map(|endpoint| &endpoint.dialed_host)
+            .collect::<Vec<_>>();
         Resolver::system().prefetch(&hosts).await;
     }
 
     /// Describes each lookup of a server's name that has failed, or has never finished.
     pub fn lookup_errors(&self) -> Vec<String> {
-        let hosts = self.endpoints.iter().map(|endpoint| &endpoint.dialed_host);
-        let errors = hosts.filter_map(|host| Resolver::system().error_of(host));
-        errors.map(|error| error.to_string()).collect()
+        self.endpoints
+            .iter()
+            .map(|endpoint| &endpoint.dialed_host)
+            .filter_map(|host| Resolver::system().error_of(host))
+            .map(|error| error.to_string())
+            .collect()
     }
 
     /// Returns one client per server, in the configured order.
@@ -326,8 +333,10 @@ impl Client {
     pub async fn rotate_key(&self, name: &str) -> Result<u32, ClientError> {
         let call = Call::new(Method::PUT, path(routes::KEY_ROTATE, NameKind::Key, name)?);
         let check = "'kes key info' shows whether the key has a new version";
-        let rotated = self.send_once(&call, key::parse_key_rotation, check);
-        Ok(rotated.await?.version)
+        Ok(self
+            .send_once(&call, key::parse_key_rotation, check)
+            .await?
+            .version)
     }
 
     /// Schedules the rotation of a key every `every_hours` hours. 0 cancels the schedule.
@@ -387,8 +396,10 @@ impl Client {
         purge: &RestoreOrPurgeRequest,
     ) -> Result<Vec<String>, ClientError> {
         let call = put(routes::KEY_PURGE, name, to_go_json(purge))?;
-        let purged = self.send_and_parse(&call, RESPONSE_BYTES_MAX, key::parse_key_purge);
-        Ok(purged.await?.pending)
+        Ok(self
+            .send_and_parse(&call, RESPONSE_BYTES_MAX, key::parse_key_purge)
+            .await?
+            .pending)
     }
 
     /// Deletes a key. Data that was encrypted with it can no longer be decrypted. Returns the
@@ -524,8 +535,8 @@ impl Client {
         let query =
             clients_key.map_or_else(String::new, |name| format!("?{CLIENTS_KEY_QUERY}{name}"));
         let call = Call::new(Method::POST, format!("{IDENTITY_AWS_SECRETS}{query}"))
-            .with_body(to_go_json(change));
-        let call = call.with_timeout(Duration::from_secs(60));
+            .with_body(to_go_json(change))
+            .with_timeout(Duration::from_secs(60));
 
         self.send_once(
             &call,

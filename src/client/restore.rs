@@ -85,9 +85,10 @@ impl Client {
         next_part: impl AsyncFnMut() -> Result<Vec<u8>, ClientError>,
         is_trial: bool,
     ) -> Result<MergeSummary, ClientError> {
-        let end = match is_trial {
-            true => routes::CLUSTER_MERGE_COMPARE,
-            false => routes::CLUSTER_MERGE_COMMIT,
+        let end = if is_trial {
+            routes::CLUSTER_MERGE_COMPARE
+        } else {
+            routes::CLUSTER_MERGE_COMMIT
         };
         let answer = self
             .upload(next_part, routes::CLUSTER_MERGE_BEGIN, end)
@@ -163,7 +164,9 @@ async fn open(path: &Path) -> Result<File, ClientError> {
 async fn next_chunk(file: &mut File, path: &Path) -> Result<Vec<u8>, ClientError> {
     let mut chunk = Vec::with_capacity(RESTORE_CHUNK_BYTES_MAX);
     let limit = RESTORE_CHUNK_BYTES_MAX as u64;
-    let read = file.take(limit).read_to_end(&mut chunk).await;
-    read.map_err(|source| ClientError::file("read", path, source))?;
+    file.take(limit)
+        .read_to_end(&mut chunk)
+        .await
+        .map_err(|source| ClientError::file("read", path, source))?;
     Ok(chunk)
 }

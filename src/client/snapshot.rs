@@ -120,8 +120,8 @@ impl Client {
         }
 
         let (answer, old) = self.request_snapshot_with_fallback().await?;
-        let file = OutputFile::create(&target, PRIVATE, IfExists::Replace);
-        let mut file = file.map_err(failed("open"))?;
+        let mut file =
+            OutputFile::create(&target, PRIVATE, IfExists::Replace).map_err(failed("open"))?;
         let write = async |chunk: &[u8]| file.write_all(chunk).map_err(failed("write"));
         let (bytes, head) = download(self, answer, write).await?;
 
@@ -130,9 +130,10 @@ impl Client {
             info: info.as_ref(),
             stale: old.as_ref(),
         };
-        let kept = match force {
-            true => file.finish().map(|()| None).map_err(failed("write"))?,
-            false => self.place_snapshot(file, &new).await?,
+        let kept = if force {
+            file.finish().map(|()| None).map_err(failed("write"))?
+        } else {
+            self.place_snapshot(file, &new).await?
         };
 
         Ok(SavedSnapshot {
@@ -153,8 +154,9 @@ impl Client {
     pub async fn print_snapshot(&self) -> Result<SavedSnapshot, ClientError> {
         let write = async |chunk: &[u8]| {
             let mut stdout = std::io::stdout().lock();
-            let written = stdout.write_all(chunk).and_then(|()| stdout.flush());
-            written
+            stdout
+                .write_all(chunk)
+                .and_then(|()| stdout.flush())
                 .map_err(|source| ClientError::file("write", Path::new("standard output"), source))
         };
         self.stream_snapshot(write).await

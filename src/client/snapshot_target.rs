@@ -172,9 +172,10 @@ impl Client {
                     format!("failed to compare the old snapshot with the cluster: {error}");
                 let is_unavailable = error.status().is_none_or(|status| status == 503);
                 let has_keys = summary.is_some_and(|old| old.keys > 0 && !old.keys_elsewhere);
-                match is_unavailable && has_keys {
-                    true => Verdict::Refuse(reason),
-                    false => Verdict::Keep(reason),
+                if is_unavailable && has_keys {
+                    Verdict::Refuse(reason)
+                } else {
+                    Verdict::Keep(reason)
                 }
             }
         }
@@ -205,8 +206,8 @@ fn finish(
     });
     if let Some(kept) = &kept {
         // Prefer a second link, so that the path has a snapshot at every moment.
-        let linked = std::fs::hard_link(&path, &kept.path);
-        let moved = linked.or_else(|_| rename_without_replacing(&path, &kept.path));
+        let moved = std::fs::hard_link(&path, &kept.path)
+            .or_else(|_| rename_without_replacing(&path, &kept.path));
         moved
             .and_then(|()| sync_parent(&path))
             .map_err(failed("rename"))?;

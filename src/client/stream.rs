@@ -71,16 +71,12 @@ impl<T: DeserializeOwned> LogStream<T> {
             Some(Err(_)) | None => None,
         };
 
-        match event.is_some() {
-            true => {
-                let end = values.byte_offset();
-                self.buffer.drain(..end);
-            }
-            false if self.buffer.len() > EVENT_BYTES_MAX => {
-                let limit = EVENT_BYTES_MAX;
-                return Err(ClientError::ResponseTooLarge { limit });
-            }
-            false => {}
+        if event.is_some() {
+            let end = values.byte_offset();
+            self.buffer.drain(..end);
+        } else if self.buffer.len() > EVENT_BYTES_MAX {
+            let limit = EVENT_BYTES_MAX;
+            return Err(ClientError::ResponseTooLarge { limit });
         }
         Ok(event)
     }

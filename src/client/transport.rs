@@ -153,9 +153,10 @@ impl Transport {
                 .tcp_keepalive(TCP_KEEP_ALIVE)
                 .pool_idle_timeout(IDLE_TIMEOUT)
                 .user_agent(concat!("keswick/", env!("CARGO_PKG_VERSION")));
-            let builder = match may_use_proxy {
-                true => builder.proxy(http_proxy::from_environment()),
-                false => builder.no_proxy(),
+            let builder = if may_use_proxy {
+                builder.proxy(http_proxy::from_environment())
+            } else {
+                builder.no_proxy()
             };
             builder
                 .build()
@@ -207,9 +208,10 @@ impl Transport {
         endpoint: &Endpoint,
         call: &Call,
     ) -> Result<Response, ClientError> {
-        let client = match endpoint.is_loopback {
-            true => &self.loopback,
-            false => &self.remote,
+        let client = if endpoint.is_loopback {
+            &self.loopback
+        } else {
+            &self.remote
         };
 
         let mut request = client.request(call.method.clone(), url);
@@ -253,11 +255,12 @@ fn redirect_target(
         }
         _ => false,
     };
-    let location = response
+    let Some(location) = response
         .headers()
         .get(LOCATION)
-        .and_then(|location| location.to_str().ok());
-    let Some(location) = location.filter(|_| follows) else {
+        .and_then(|location| location.to_str().ok())
+        .filter(|_| follows)
+    else {
         return Ok(None);
     };
 

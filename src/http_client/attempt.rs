@@ -36,20 +36,22 @@ impl HttpClient {
         is_fresh: bool,
         deadline: Instant,
     ) -> Result<RemoteResponse, RemoteError> {
-        let limit = match request.takes_long {
-            true => self.settings.request_timeout,
-            false => self.settings.attempt_timeout,
+        let limit = if request.takes_long {
+            self.settings.request_timeout
+        } else {
+            self.settings.attempt_timeout
         };
         let began = Instant::now();
         let own_deadline = deadline.min(began + limit);
 
         let write = (!request.is_read()).then(Write::begin);
         let client = self.connections.client(is_fresh);
-        let result = timeout_at(own_deadline, self.exchange(request, address, &client)).await;
-        let result = result.unwrap_or_else(|_elapsed| {
-            let origin = origin(address);
-            Err(RemoteError::TimedOut { origin, limit })
-        });
+        let result = timeout_at(own_deadline, self.exchange(request, address, &client))
+            .await
+            .unwrap_or_else(|_elapsed| {
+                let origin = origin(address);
+                Err(RemoteError::TimedOut { origin, limit })
+            });
 
         // With 501 and 507, a service refuses a change before it begins.
         let status = result.as_ref().map(|answer| answer.status);
@@ -75,8 +77,8 @@ impl HttpClient {
         client: &Client,
     ) -> Result<RemoteResponse, RemoteError> {
         let base = address.as_str().trim_end_matches('/');
-        let url = Url::parse(&format!("{base}{}", request.path));
-        let url = url.map_err(|error| RemoteError::Unusable(error.to_string()))?;
+        let url = Url::parse(&format!("{base}{}", request.path))
+            .map_err(|error| RemoteError::Unusable(error.to_string()))?;
 
         let mut response = self.send_to(&url, request, client).await?;
         if is_connection_expiry(&response) {
@@ -132,14 +134,18 @@ impl HttpClient {
     /// Looks up the hosts of `addresses` before the timeout of a request begins. An address that is
     /// not in use is then known, too, when the name servers fail.
     pub(crate) async fn prefetch(&self, addresses: &[Url]) {
-        let hosts = Vec::from_iter(addresses.iter().map(|url| self.dialed_host(url)));
+        let hosts = addresses
+            .iter()
+            .map(|url| self.dialed_host(url))
+            .collect::<Vec<_>>();
         Resolver::system().prefetch(&hosts).await;
     }
 
     fn dialed_host(&self, url: &Url) -> String {
-        match self.settings.uses_proxy {
-            true => http_proxy::dialed_host(url),
-            false => url.host_str().unwrap_or_default().to_owned(),
+        if self.settings.uses_proxy {
+            http_proxy::dialed_host(url)
+        } else {
+            url.host_str().unwrap_or_default().to_owned()
         }
     }
 
@@ -252,8 +258,10 @@ async fn read_body(
     limit: usize,
 ) -> Result<bool, RemoteError> {
     loop {
-        let chunk = response.chunk().await;
-        let Some(chunk) = chunk.map_err(|error| convert_reqwest_error(response.url(), &error))?
+        let Some(chunk) = response
+            .chunk()
+            .await
+            .map_err(|error| convert_reqwest_error(response.url(), &error))?
         else {
             return Ok(true);
         };
@@ -280,9 +288,11 @@ fn convert_reqwest_error(url: &Url, error: &reqwest::Error) -> RemoteError {
     };
 
     let origin = origin(url);
-    match error.is_connect() {
-        true => RemoteError::Connect { origin, reason },
-        false if error.is_builder() => RemoteError::Unusable(format!("{origin}: {reason}")),
-        false => RemoteError::Broken { origin, reason },
+    if error.is_connect() {
+        RemoteError::Connect { origin, reason }
+    } else if error.is_builder() {
+        RemoteError::Unusable(format!("{origin}: {reason}"))
+    } else {
+        RemoteError::Broken { origin, reason }
     }
 }

@@ -222,8 +222,9 @@ impl HttpClient {
         self.prefetch(self.addresses()).await;
 
         let deadline = Instant::now() + self.settings.request_timeout;
-        let turn = timeout_at(deadline, self.questions.acquire()).await;
-        let _turn = turn.map_err(|_| RemoteError::Overloaded)?;
+        let _turn = timeout_at(deadline, self.questions.acquire())
+            .await
+            .map_err(|_| RemoteError::Overloaded)?;
 
         let first = self.addresses.preferred();
         let (responder, result) = self
@@ -344,23 +345,26 @@ impl HttpClient {
 
         let addresses = self.addresses.count();
         let first = self.addresses.preferred();
-        let attempts = match is_probe {
-            true => addresses,
-            false => addresses.max(REMOTE_ATTEMPTS_MAX),
+        let attempts = if is_probe {
+            addresses
+        } else {
+            addresses.max(REMOTE_ATTEMPTS_MAX)
         };
 
-        let mut at = match request.is_read() {
-            true => first,
-            false => self.addresses.first_for_change(),
+        let mut at = if request.is_read() {
+            first
+        } else {
+            self.addresses.first_for_change()
         };
         let mut may_have_been_done = false;
         // `rejection` is the last response of a server that works, but can't serve this request.
         let mut rejection: Option<RemoteResponse> = None;
         for attempt in 1.. {
             let is_fresh = attempt > addresses;
-            let (responder, result) = match rejection.is_some() && self.addresses.is_silent(at) {
-                true => Box::pin(self.brief_attempt(request, at, deadline)).await,
-                false => self.hedged_attempt(request, at, is_fresh, deadline).await,
+            let (responder, result) = if rejection.is_some() && self.addresses.is_silent(at) {
+                Box::pin(self.brief_attempt(request, at, deadline)).await
+            } else {
+                self.hedged_attempt(request, at, is_fresh, deadline).await
             };
             at = responder;
 
@@ -438,8 +442,10 @@ impl HttpClient {
     async fn acquire_slot(&self) -> Result<([SemaphorePermit<'_>; 2], Instant), RemoteError> {
         let began = Instant::now();
         let timeout = self.settings.request_timeout;
-        let place = self.places.try_acquire();
-        let place = place.map_err(|_| RemoteError::Overloaded)?;
+        let place = self
+            .places
+            .try_acquire()
+            .map_err(|_| RemoteError::Overloaded)?;
 
         // Stop waiting early enough that an attempt still ends before the gateway's timeout. The
         // semaphore is never closed.

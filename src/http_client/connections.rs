@@ -39,9 +39,10 @@ impl Connections {
 
     /// Returns the client that reuses connections, or the one that doesn't if `is_fresh` is set.
     pub(crate) fn client(&self, is_fresh: bool) -> Arc<Client> {
-        match is_fresh {
-            true => Arc::clone(&self.fresh),
-            false => self.pooled.load_full(),
+        if is_fresh {
+            Arc::clone(&self.fresh)
+        } else {
+            self.pooled.load_full()
         }
     }
 
@@ -66,9 +67,12 @@ fn build_client(
 ) -> Result<Client, SetUpError> {
     // No redirect leads from TLS to plain HTTP.
     let has_tls = settings.addresses.iter().all(|url| url.scheme() == "https");
-    let security_of = move |host: &str| match has_tls {
-        true => http_proxy::security_of(host),
-        false => Security::Plain,
+    let security_of = move |host: &str| {
+        if has_tls {
+            http_proxy::security_of(host)
+        } else {
+            Security::Plain
+        }
     };
 
     let builder = Client::builder()
@@ -81,9 +85,10 @@ fn build_client(
         .pool_idle_timeout(REMOTE_IDLE_TIMEOUT)
         .pool_max_idle_per_host(idle_max)
         .user_agent(concat!("keswick/", env!("CARGO_PKG_VERSION")));
-    let builder = match settings.uses_proxy {
-        true => builder.proxy(http_proxy::from_environment()),
-        false => builder.no_proxy(),
+    let builder = if settings.uses_proxy {
+        builder.proxy(http_proxy::from_environment())
+    } else {
+        builder.no_proxy()
     };
 
     builder.build().map_err(SetUpError::new)

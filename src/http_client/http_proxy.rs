@@ -25,12 +25,13 @@ pub fn error_prefix(url: &Url) -> String {
         // Cut off the user and the password, whichever characters they have.
         let address = proxy.rsplit('@').next().unwrap_or_default();
         // reqwest gives rustls such an address with its brackets, which is no valid server name.
-        match url.scheme() == "https" && url.host_str().is_some_and(|host| host.starts_with('[')) {
-            true => format!(
+        if url.scheme() == "https" && url.host_str().is_some_and(|host| host.starts_with('[')) {
+            format!(
                 "through the proxy {address}, which needs a host name instead of an IPv6 address; \
                  use one, or add the address to NO_PROXY: "
-            ),
-            false => format!("through the proxy {address}: "),
+            )
+        } else {
+            format!("through the proxy {address}: ")
         }
     })
 }
@@ -73,17 +74,21 @@ impl ProxySettings {
         let proxy = |name| {
             let value = values(name).into_iter().flatten().next();
             let value = value.filter(|value| !value.is_empty() && !is_cgi)?;
-            Some(match value.contains("://") {
-                true => value,
-                false => format!("http://{value}"),
+            Some(if value.contains("://") {
+                value
+            } else {
+                format!("http://{value}")
             })
         };
 
         // Other programs share this variable, and it often names a SOCKS proxy. Go ignores it.
         let for_all = proxy("ALL_PROXY").filter(|url| url.to_lowercase().starts_with("http"));
 
-        let mut lists = values("NO_PROXY").into_iter().flatten();
-        let exceptions = lists.find(|list| !list.is_empty()).unwrap_or_default();
+        let exceptions = values("NO_PROXY")
+            .into_iter()
+            .flatten()
+            .find(|list| !list.is_empty())
+            .unwrap_or_default();
 
         Self {
             http: proxy("HTTP_PROXY").or_else(|| for_all.clone()),
@@ -119,10 +124,13 @@ fn matches_entry(entry: &str, host: &str, port: u16) -> bool {
 
     let pattern = match entry.rsplit_once(':') {
         // The colons of an IPv6 address don't introduce a port.
-        Some((pattern, wanted)) if parse_ip(entry).is_none() => match wanted.parse() == Ok(port) {
-            true => pattern,
-            false => return false,
-        },
+        Some((pattern, wanted)) if parse_ip(entry).is_none() => {
+            if wanted.parse() == Ok(port) {
+                pattern
+            } else {
+                return false;
+            }
+        }
         _ => entry,
     };
 
@@ -169,8 +177,10 @@ mod tests {
 
     fn proxy_for(url: &str, variables: &[(&str, &str)]) -> Option<String> {
         let settings = ProxySettings::read(|wanted| {
-            let found = variables.iter().find(|(name, _)| *name == wanted);
-            found.map(|(_, value)| (*value).to_owned())
+            variables
+                .iter()
+                .find(|(name, _)| *name == wanted)
+                .map(|(_, value)| (*value).to_owned())
         });
         settings.proxy_for(&Url::parse(url).expect("a URL"))
     }

@@ -50,9 +50,10 @@ impl Request {
     /// [`Self::path_of`]). By default `GET`, `PUT` and `DELETE` may be retried;
     /// [`Self::retry_policy`] overrides this.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
-        let repeat = match method.is_idempotent() {
-            true => RetryPolicy::Always,
-            false => RetryPolicy::IfNoEffect,
+        let repeat = if method.is_idempotent() {
+            RetryPolicy::Always
+        } else {
+            RetryPolicy::IfNoEffect
         };
 
         Self {

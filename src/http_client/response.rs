@@ -81,11 +81,11 @@ impl RemoteResponse {
 
 /// Replaces control characters with spaces and truncates `text`, so that it is safe to log.
 fn printable(text: &str) -> String {
-    let kept = text
-        .trim()
+    text.trim()
         .chars()
-        .map(|char| if char.is_control() { ' ' } else { char });
-    kept.take(EXCERPT_CHARS).collect()
+        .map(|char| if char.is_control() { ' ' } else { char })
+        .take(EXCERPT_CHARS)
+        .collect()
 }
 
 /// A secret string in a JSON response.
@@ -145,8 +145,9 @@ mod tests {
         }
         let error = response_with_body(r#"{"secret": "geheim"}"#)
             .json::<Expected>()
-            .err();
-        let error = error.expect("no number").to_string();
+            .err()
+            .expect("no number")
+            .to_string();
         assert!(!error.contains("geheim"), "{error}");
     }
 

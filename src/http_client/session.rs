@@ -322,8 +322,8 @@ impl<L: Authenticator> Session<L> {
         match Arc::clone(&self.shared).replace(&token).await? {
             None => Ok(answer),
             Some(new) => {
-                let again = send(new).await;
-                let mut again = again
+                let mut again = send(new)
+                    .await
                     .map_err(|error| error.after_earlier_attempts(answer.may_have_been_done))?;
                 again.may_have_been_done |= answer.may_have_been_done;
 
@@ -435,9 +435,10 @@ impl<L: Authenticator> SessionInner<L> {
         }
 
         let full_lifetime = token.times.map(|times| times.full_lifetime);
-        let renewed = match token.may_be_renewed() {
-            true => self.login.renew(&token.secret).await,
-            false => return drop(self.log_in(&mut gate).await),
+        let renewed = if token.may_be_renewed() {
+            self.login.renew(&token.secret).await
+        } else {
+            return drop(self.log_in(&mut gate).await);
         };
         match renewed {
             Err(error) if is_token_error(&error) => {
@@ -513,9 +514,10 @@ impl LoginBackoff {
     /// Records a failed login or renewal and starts the backoff. If `own` is set, logins are also
     /// suspended for that service-specific duration.
     fn record_failure(&mut self, error: &RemoteError, own: Option<Duration>) {
-        let pause_max = match error.is_refusal() {
-            true => LOGIN_REFUSED_PAUSE_MAX,
-            false => LOGIN_PAUSE_MAX,
+        let pause_max = if error.is_refusal() {
+            LOGIN_REFUSED_PAUSE_MAX
+        } else {
+            LOGIN_PAUSE_MAX
         };
         let pause = match error {
             // Nothing was sent, and the circuit breaker has its own backoff.

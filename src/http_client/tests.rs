@@ -24,8 +24,11 @@ fn respond_ok(_: &FakeRequest) -> FakeResponse {
 
 /// Returns client settings for `servers`, with generous timeouts.
 fn settings(servers: &[&FakeServer]) -> ClientSettings {
-    let urls = servers.iter().map(|server| server.url());
-    let addresses = urls.map(|url| Url::parse(&url).expect("a URL")).collect();
+    let addresses = servers
+        .iter()
+        .map(|server| server.url())
+        .map(|url| Url::parse(&url).expect("a URL"))
+        .collect();
     ClientSettings {
         // The timeouts must be long enough for a busy machine.
         connect_timeout: Duration::from_secs(30),

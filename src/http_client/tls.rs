@@ -86,9 +86,10 @@ impl TlsConfigs {
                         others: Vec::new(),
                     };
                     let remote = server_verifier(roots.clone(), Vec::new(), &provider)?;
-                    match pinned.is_empty() {
-                        true => (Arc::clone(&remote), remote),
-                        false => (server_verifier(roots, pinned, &provider)?, remote),
+                    if pinned.is_empty() {
+                        (Arc::clone(&remote), remote)
+                    } else {
+                        (server_verifier(roots, pinned, &provider)?, remote)
                     }
                 }
             };
@@ -183,8 +184,7 @@ fn server_verifier(
             trusted.extend(system_roots());
         }
 
-        let verifier = TrustedServerVerifier::new(trusted, pinned.clone(), &own_provider);
-        verifier
+        TrustedServerVerifier::new(trusted, pinned.clone(), &own_provider)
             .map(Arc::new)
             .map_err(|error| TlsError::Setup(error.into()))
     };
@@ -276,8 +276,10 @@ fn certified_key(
 
     // Compare the keys by hand, because `CertifiedKey::keys_match` can't parse X.509 version 1
     // certificates.
-    let own = chain.first().ok_or(Error::NoCertificatesPresented);
-    let own = own.map_err(|error| unusable(&error))?;
+    let own = chain
+        .first()
+        .ok_or(Error::NoCertificatesPresented)
+        .map_err(|error| unusable(&error))?;
     let certified = certificate::spki_of(own).map_err(|error| unusable(&error))?;
     // Some signing keys don't expose their public key. In that case the server detects a mismatch.
     let key = signing_key.public_key();

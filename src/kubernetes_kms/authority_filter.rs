@@ -124,9 +124,10 @@ fn fields_with_valid_authority(
         }
     });
 
-    match decoded.is_ok() && bytes <= HEADERS_BYTES_MAX {
-        true => Ok(fields),
-        false => Err(ErrorKind::InvalidData.into()),
+    if decoded.is_ok() && bytes <= HEADERS_BYTES_MAX {
+        Ok(fields)
+    } else {
+        Err(ErrorKind::InvalidData.into())
     }
 }
 
@@ -238,7 +239,7 @@ mod tests {
             (TYPE_DATA, FLAG_END_STREAM, b"data".to_vec()),
         ]);
         assert_eq!(end, ErrorKind::UnexpectedEof);
-        let flags = Vec::from_iter(frames.iter().map(|frame| frame.flags));
+        let flags = frames.iter().map(|frame| frame.flags).collect::<Vec<_>>();
         assert_eq!(
             flags,
             [

@@ -89,9 +89,10 @@ impl Provider {
         let checked = self.call_with_failover(|server| async {
             let (ciphertext, version) = self.encrypt_at(server, PROBE).await?;
             let decrypted = server.decrypt(&self.key, &ciphertext, CONTEXT).await?;
-            match decrypted.expose() == PROBE {
-                true => Ok(version),
-                false => Err(ProviderError::Wrong),
+            if decrypted.expose() == PROBE {
+                Ok(version)
+            } else {
+                Err(ProviderError::Wrong)
             }
         });
 
@@ -201,9 +202,10 @@ impl Provider {
             }
         });
 
-        match futures_util::future::join_all(asked).await.contains(&false) {
-            true => Err(ProviderError::Unsettled),
-            false => Ok(()),
+        if futures_util::future::join_all(asked).await.contains(&false) {
+            Err(ProviderError::Unsettled)
+        } else {
+            Ok(())
         }
     }
 

@@ -108,8 +108,7 @@ impl IssuerClient {
     /// Counts a login as waiting for the issuer until the permit is dropped. Fails if too many
     /// logins wait.
     pub(crate) fn begin_waiting(&self) -> Result<SemaphorePermit<'_>, LoginError> {
-        let permit = self.waiting_logins.try_acquire();
-        permit.map_err(|_| {
+        self.waiting_logins.try_acquire().map_err(|_| {
             LoginError::Unavailable("too many logins are waiting for the issuer".to_owned())
         })
     }
@@ -168,8 +167,9 @@ impl IssuerClient {
 }
 
 fn read_token(path: &Path) -> Result<SecretString, String> {
-    let bytes = std::fs::read(path).map(Zeroizing::new);
-    let bytes = bytes.map_err(|error| os_error::describe("open", path, &error))?;
+    let bytes = std::fs::read(path)
+        .map(Zeroizing::new)
+        .map_err(|error| os_error::describe("open", path, &error))?;
     match std::str::from_utf8(&decoding::utf8(&bytes)).map(str::trim) {
         Ok("") | Err(_) => Err(format!("{}: contains no token", path.display())),
         Ok(text) => Ok(SecretString::new(text.to_owned())),

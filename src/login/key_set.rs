@@ -108,13 +108,18 @@ impl RemoteKeySet {
             document = self.get(&self.key_set_url(&document, issuer)?).await?;
         }
 
-        let keys = document["keys"].as_array().into_iter().flatten();
-        let keys = Arc::<[_]>::from_iter(keys.filter_map(PublicKey::from_jwk));
-        match keys.is_empty() {
-            true => Err(RemoteError::Malformed(
+        let keys = document["keys"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(PublicKey::from_jwk)
+            .collect::<Arc<[_]>>();
+        if keys.is_empty() {
+            Err(RemoteError::Malformed(
                 "its key set has no supported key for signatures".to_owned(),
-            )),
-            false => Ok(keys),
+            ))
+        } else {
+            Ok(keys)
         }
     }
 
@@ -128,13 +133,12 @@ impl RemoteKeySet {
         }
 
         let url = parse_url(text("jwks_uri")).ok();
-        let url =
-            url.filter(|url| ["https", self.client.address().scheme()].contains(&url.scheme()));
-        url.ok_or_else(|| {
-            RemoteError::Malformed(
-                "its discovery document has no https:// URL in 'jwks_uri'".to_owned(),
-            )
-        })
+        url.filter(|url| ["https", self.client.address().scheme()].contains(&url.scheme()))
+            .ok_or_else(|| {
+                RemoteError::Malformed(
+                    "its discovery document has no https:// URL in 'jwks_uri'".to_owned(),
+                )
+            })
     }
 
     async fn get(&self, url: &Url) -> Result<Value, RemoteError> {

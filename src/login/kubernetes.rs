@@ -77,7 +77,9 @@ pub(crate) struct TokenReviewer {
 impl TokenReviewer {
     pub(crate) fn new(client: IssuerClient) -> Self {
         let limits = |burst, interval| {
-            Vec::from_iter((0..RATE_LIMITS).map(|_| RateLimit::new(burst, interval)))
+            (0..RATE_LIMITS)
+                .map(|_| RateLimit::new(burst, interval))
+                .collect::<Vec<_>>()
         };
 
         Self {
@@ -124,8 +126,10 @@ impl TokenReviewer {
         let audiences = role.audience.as_slice();
         let status = self.client.record(self.review(jwt, audiences).await)?;
         if !status.authenticated {
-            let parts = jwt.split('.').filter(|part| part.len() > 8);
-            let reason = parts.fold(status.error, |reason, part| reason.replace(part, "…"));
+            let reason = jwt
+                .split('.')
+                .filter(|part| part.len() > 8)
+                .fold(status.error, |reason, part| reason.replace(part, "…"));
             let reason = truncate(&reason, REASON_BYTES_MAX);
             return Err(LoginError::Rejected(format!(
                 "Kubernetes rejects the JWT: {reason}"
@@ -154,10 +158,10 @@ impl TokenReviewer {
     }
 
     async fn review(&self, token: &str, audiences: &[String]) -> Result<ReviewStatus, RemoteError> {
-        let request = Request::new(Method::POST, "/apis/authentication.k8s.io/v1/tokenreviews");
-        let request = request.json(&ReviewRequest {
-            spec: ReviewSpec { token, audiences },
-        })?;
+        let request = Request::new(Method::POST, "/apis/authentication.k8s.io/v1/tokenreviews")
+            .json(&ReviewRequest {
+                spec: ReviewSpec { token, audiences },
+            })?;
 
         let response: ReviewResponse = self
             .client

@@ -36,13 +36,15 @@ impl Logins {
         mounts: &BTreeMap<String, MountSettings>,
         secrets: &[RootKey],
     ) -> Result<Self, String> {
-        let mounts = mounts.iter().map(|(name, settings)| {
-            Mount::load(name, settings.clone())
-                .map_err(|error| format!("transit.login.{name}.{error}"))
-        });
-        let mounts = mounts.collect::<Result<Vec<_>, _>>()?;
+        let mounts = mounts
+            .iter()
+            .map(|(name, settings)| {
+                Mount::load(name, settings.clone())
+                    .map_err(|error| format!("transit.login.{name}.{error}"))
+            })
+            .collect::<Result<Vec<_>, _>>()?;
 
-        let secret_ids = Vec::from_iter(secrets.iter().map(RootKey::id));
+        let secret_ids = secrets.iter().map(RootKey::id).collect::<Vec<_>>();
         let mut hash = Sha256::new();
         for mount in &mounts {
             for (name, (role, digest)) in &mount.roles {
@@ -172,8 +174,7 @@ impl Logins {
 
     /// Returns a message for each issuer whose last request has failed.
     pub fn issuer_problems(&self) -> impl Iterator<Item = String> {
-        let mounts = self.mounts.iter();
-        mounts.filter_map(|mount| {
+        self.mounts.iter().filter_map(|mount| {
             Some(format!(
                 "transit.login.{}: {}",
                 mount.name(),

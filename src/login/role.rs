@@ -104,9 +104,10 @@ impl Role {
                     .then(|| format!("its name is not in 'service_accounts' {names}")),
             },
             Binding::Claims(bound) => bound.iter().find_map(|(name, patterns)| {
-                let claim = match name.starts_with('/') {
-                    true => claims.pointer(name),
-                    false => claims.get(name),
+                let claim = if name.starts_with('/') {
+                    claims.pointer(name)
+                } else {
+                    claims.get(name)
                 };
                 let matches = claim.is_some_and(|claim| patterns.matches_claim(claim));
                 (!matches).then(|| {

@@ -65,6 +65,11 @@ impl Method {
                 KeyLocation::KeySet(_, access) | KeyLocation::Discovery(_, access) => access,
             },
         };
-        Vec::from_iter(access.ca.iter().chain(&access.token_file).cloned())
+        access
+            .ca
+            .iter()
+            .chain(&access.token_file)
+            .cloned()
+            .collect()
     }
 }

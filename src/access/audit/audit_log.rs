@@ -109,11 +109,11 @@ impl AuditLogState {
     fn facts(&self) -> AuditFacts {
         const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-        let error = match self.is_writable.load(Ordering::Relaxed) {
-            true => self
-                .is_writer_hung(Instant::now())
-                .then(|| "disk is not responding".to_owned()),
-            false => Some(self.last_error.load().to_string()),
+        let error = if self.is_writable.load(Ordering::Relaxed) {
+            self.is_writer_hung(Instant::now())
+                .then(|| "disk is not responding".to_owned())
+        } else {
+            Some(self.last_error.load().to_string())
         };
 
         AuditFacts {

@@ -67,8 +67,10 @@ impl OwnChangeRecorder {
 
     /// Writes a record for each of `changes`, and waits for the disk once.
     pub async fn record_all(&self, changes: impl IntoIterator<Item = OwnChange<'_>>) {
-        let pending = changes.into_iter().map(|change| self.submit(&change));
-        let last = pending.flatten().last();
+        let last = changes
+            .into_iter()
+            .filter_map(|change| self.submit(&change))
+            .last();
         if let Some(last) = last {
             // Ignore the error: the records wait in memory, and the changes can't be undone.
             let _ = last.done().await;

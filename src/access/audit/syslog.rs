@@ -163,9 +163,10 @@ fn header_field(text: &str) -> String {
         .filter(char::is_ascii_graphic)
         .take(48)
         .collect();
-    match word.is_empty() {
-        true => "-".to_owned(),
-        false => word,
+    if word.is_empty() {
+        "-".to_owned()
+    } else {
+        word
     }
 }
 
@@ -195,9 +196,10 @@ impl SyslogSender {
     fn run(mut self) {
         let mut has_given_up = false;
         while let Ok(group) = self.groups.recv() {
-            let unsent = match has_given_up {
-                true => &group[..],
-                false => self.send_batch(&group),
+            let unsent = if has_given_up {
+                &group[..]
+            } else {
+                self.send_batch(&group)
             };
 
             has_given_up = !unsent.is_empty();
@@ -305,9 +307,10 @@ impl SyslogSender {
         }
 
         self.is_away = true;
-        let reason = match is_slow {
-            true => "no response".to_owned(),
-            false => os_error::strip_error_number(&cause_text(error)),
+        let reason = if is_slow {
+            "no response".to_owned()
+        } else {
+            os_error::strip_error_number(&cause_text(error))
         };
         tracing::error!("failed to send audit records to the syslog server: {reason}");
     }

@@ -99,19 +99,20 @@ impl CapturingAuditSink {
     pub async fn requests(&self) -> Vec<String> {
         self.trail.close(Duration::from_secs(10)).await;
         let text = std::fs::read_to_string(self.path()).expect("the log");
-        let records = text
+        let requests = text
             .lines()
-            .map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
-        let requests = records.filter(|record| record["type"] == "request");
+            .map(|line| serde_json::from_str::<Value>(line).expect("JSON"))
+            .filter(|record| record["type"] == "request");
         let text = |value: &Value| match value.as_str() {
             None | Some("") => "-".to_owned(),
             Some(text) => text.to_owned(),
         };
-        let requests = requests.map(|record| {
-            let fields = ["path", "key", "identity", "outcome"].map(|name| text(&record[name]));
-            let answer = record["answer"].as_str().unwrap_or("sent");
-            format!("{} {} {answer}", fields.join(" "), record["status"])
-        });
-        requests.collect()
+        requests
+            .map(|record| {
+                let fields = ["path", "key", "identity", "outcome"].map(|name| text(&record[name]));
+                let answer = record["answer"].as_str().unwrap_or("sent");
+                format!("{} {} {answer}", fields.join(" "), record["status"])
+            })
+            .collect()
     }
 }

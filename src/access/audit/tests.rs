@@ -120,14 +120,15 @@ impl TestLog {
 
     fn lines(&self) -> Vec<Vec<u8>> {
         let text = self.text();
-        let lines = text.split_inclusive(|byte| *byte == b'\n');
-        lines.map(<[u8]>::to_vec).collect()
+        text.split_inclusive(|byte| *byte == b'\n')
+            .map(<[u8]>::to_vec)
+            .collect()
     }
 
     /// Returns all files of the log, oldest first.
     fn files(&self) -> Vec<PathBuf> {
-        let entries = std::fs::read_dir(self.dir.path()).expect("a directory");
-        let mut files: Vec<PathBuf> = entries
+        let mut files: Vec<PathBuf> = std::fs::read_dir(self.dir.path())
+            .expect("a directory")
             .map(|entry| entry.expect("an entry").path())
             .filter(|path| {
                 let name = path
@@ -165,12 +166,12 @@ fn verify_files(files: Vec<PathBuf>) -> Report {
 /// Writes batches of three requests each, with a `seal` line after every second batch.
 pub(super) fn write(log: &mut LogFile, groups: std::ops::Range<usize>) {
     for group in groups {
-        let written = log.write(|chain, out| {
+        log.write(|chain, out| {
             for number in 0..3 {
                 request(chain, out, group * 3 + number);
             }
-        });
-        written.expect("written");
+        })
+        .expect("written");
         if group % 2 == 1 {
             log.sync().expect("sealed");
         }
@@ -254,9 +255,10 @@ fn dropped_lines_are_reported() {
             let finding = log.finding();
             let seq = u64::try_from(from).expect("a number");
             assert_eq!(finding.seq, Some(seq), "{from} {count}: {finding:?}");
-            let expected = match from + count == lines.len() {
-                true => Problem::CutOff,
-                false => Problem::Dropped,
+            let expected = if from + count == lines.len() {
+                Problem::CutOff
+            } else {
+                Problem::Dropped
             };
             assert_eq!(finding.problem, expected, "{from} {count}");
             assert_eq!(finding.line, seq + u64::from(expected == Problem::Dropped));
@@ -591,8 +593,11 @@ async fn records_of_many_threads_are_each_written_once() {
 
 /// Submits the record of a change and waits until it is written.
 pub(super) async fn write_one(trail: &AuditLog, number: usize) -> Result<(), AuditLogUnwritable> {
-    let written = trail.submit_change(&record(number));
-    written.expect("something to wait for").done().await
+    trail
+        .submit_change(&record(number))
+        .expect("something to wait for")
+        .done()
+        .await
 }
 
 /// While a directory blocks the log's path, requests are rejected. Their records stay buffered and
@@ -697,8 +702,10 @@ fn no_new_key_is_created_for_an_existing_log() {
     let log = closed_log();
     std::fs::remove_file(log.key()).expect("removed");
     let refused = || {
-        let opened = KeyFile::open(&log.key(), log.path());
-        opened.map(|_| ()).expect_err("refused").to_string()
+        KeyFile::open(&log.key(), log.path())
+            .map(|_| ())
+            .expect_err("refused")
+            .to_string()
     };
     let (key, path) = (log.key(), log.path().display());
     let key = key.display();
@@ -751,5 +758,8 @@ fn a_new_chain_keeps_the_rotated_files_of_the_former_chain() {
         std::fs::remove_file(head_path(log.path())).expect("removed");
     }
     let read = |path: PathBuf| std::fs::read(path).expect("a file");
-    assert_eq!(Vec::from_iter(log.files().into_iter().map(read)), rotated);
+    assert_eq!(
+        log.files().into_iter().map(read).collect::<Vec<_>>(),
+        rotated
+    );
 }

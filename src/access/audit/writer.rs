@@ -141,10 +141,12 @@ impl Writer {
 
     fn wait_for_work(&self, has_written: bool) {
         // The pause ends early only if a request is waiting for its audit record to be written.
-        match has_written {
-            true => std::thread::park_timeout(AUDIT_BATCH_PAUSE),
-            false if self.is_blocked() => std::thread::park_timeout(self.time_until_due()),
-            false => self.shared.intake.sleep(self.time_until_due()),
+        if has_written {
+            std::thread::park_timeout(AUDIT_BATCH_PAUSE);
+        } else if self.is_blocked() {
+            std::thread::park_timeout(self.time_until_due());
+        } else {
+            self.shared.intake.sleep(self.time_until_due());
         }
     }
 
@@ -244,12 +246,13 @@ impl Writer {
 
         let is_due = |due| due <= Instant::now();
         let missing = self.shared.unrecorded_counts();
-        match self.denials_due().is_some_and(is_due) {
-            true => missing,
-            false => UnrecordedRequestCounts {
+        if self.denials_due().is_some_and(is_due) {
+            missing
+        } else {
+            UnrecordedRequestCounts {
                 denied: 0,
                 ..missing
-            },
+            }
         }
     }
 

@@ -178,12 +178,10 @@ impl Authorizer {
     /// rights of `identity`.
     pub(crate) fn allows_without_quorum(&self, identity: &Identity) -> bool {
         let policies = self.policies.load();
-        let known = self
-            .cluster
+        self.cluster
             .source
             .get()
-            .zip(policies.assigned_policy(identity));
-        known
+            .zip(policies.assigned_policy(identity))
             .is_some_and(|(source, assigned)| source.allows_without_quorum(identity, assigned.name))
     }
 
@@ -261,9 +259,10 @@ impl Authorizer {
         static ADMIN: LazyLock<Arc<str>> = LazyLock::new(|| ADMIN_POLICY.into());
 
         let policies = self.policies.load();
-        Some(Arc::clone(match policies.is_admin(identity) {
-            true => &ADMIN,
-            false => policies.assigned_policy(identity)?.name,
+        Some(Arc::clone(if policies.is_admin(identity) {
+            &ADMIN
+        } else {
+            policies.assigned_policy(identity)?.name
         }))
     }
 
@@ -291,8 +290,10 @@ mod tests {
         let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
         let authorizer = Authorizer::new(Published::new(policies.expect("policies")));
         let refused = |who: &str, path: &str| {
-            let decided = authorizer.authorize(&who.into(), path);
-            decided.map(drop).map_err(|denied| denied.to_string())
+            authorizer
+                .authorize(&who.into(), path)
+                .map(drop)
+                .map_err(|denied| denied.to_string())
         };
         assert_eq!(refused("app", "/v1/key/create/my-key"), Ok(()));
         assert_eq!(refused("root", "/v1/status"), Ok(()));

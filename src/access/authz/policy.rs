@@ -63,9 +63,10 @@ impl Policy {
     /// `path` is the percent-decoded URL path with its leading slash. Hot path: allocates nothing.
     pub fn allows(&self, path: impl AsRef<[u8]>) -> bool {
         let path = path.as_ref();
-        let is_granted = match path.starts_with(SECRET_RIGHTS_PATH.as_bytes()) {
-            true => self.grants_secret(path),
-            false => any_grants(&self.allow, path),
+        let is_granted = if path.starts_with(SECRET_RIGHTS_PATH.as_bytes()) {
+            self.grants_secret(path)
+        } else {
+            any_grants(&self.allow, path)
         };
         is_granted && !any_matches(&self.deny, path)
     }
@@ -106,8 +107,9 @@ impl Policy {
     pub(crate) fn matching_deny_rule_ignoring_case(&self, path: &str) -> Option<&Pattern> {
         let name_at = key_name_at(path)?;
         let path = path.as_bytes();
-        let mut rules = self.deny.iter();
-        rules.find(|rule| rule.matches_ignoring_case(path, name_at))
+        self.deny
+            .iter()
+            .find(|rule| rule.matches_ignoring_case(path, name_at))
     }
 
     /// Returns the allow rules, sorted.
@@ -173,8 +175,10 @@ fn any_grants(patterns: &[Pattern], path: &[u8]) -> bool {
     };
 
     let names_it = |pattern: &&Pattern| pattern.as_str().as_bytes().starts_with(named);
-    let mut naming = patterns.iter().filter(names_it);
-    naming.any(|pattern| pattern.matches(path))
+    patterns
+        .iter()
+        .filter(names_it)
+        .any(|pattern| pattern.matches(path))
 }
 
 fn is_secret_rule(rule: &Pattern) -> bool {

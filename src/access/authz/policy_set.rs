@@ -209,22 +209,23 @@ impl PolicySet {
 
     /// Returns the mount, the name and the policy of each login role.
     pub fn login_roles(&self) -> impl Iterator<Item = (&str, &str, &str)> {
-        let mounts = self.configured.login_roles.iter();
-        mounts.flat_map(|(mount, roles)| {
-            roles
-                .iter()
-                .map(move |(role, policy)| (&**mount, &**role, &**policy))
-        })
+        self.configured
+            .login_roles
+            .iter()
+            .flat_map(|(mount, roles)| {
+                roles
+                    .iter()
+                    .map(move |(role, policy)| (&**mount, &**role, &**policy))
+            })
     }
 
     /// Describes each policy that a login role names, but that this set lacks.
     pub fn missing_login_policies(&self) -> impl Iterator<Item = String> {
-        let roles = self
-            .login_roles()
-            .filter(|(.., policy)| self.policy(policy).is_none());
-        roles.map(|(mount, role, policy)| {
-            format!("the policy '{policy}' of 'transit.login.{mount}.roles.{role}'")
-        })
+        self.login_roles()
+            .filter(|(.., policy)| self.policy(policy).is_none())
+            .map(|(mount, role, policy)| {
+                format!("the policy '{policy}' of 'transit.login.{mount}.roles.{role}'")
+            })
     }
 
     /// Returns a copy of this set with the cluster policies replaced by `replicated`.
@@ -254,8 +255,10 @@ impl PolicySet {
 
     /// Iterates over the name and the identity of each named admin, in arbitrary order.
     pub fn named_admins(&self) -> impl Iterator<Item = (&str, &Identity)> {
-        let admins = self.replicated.admins.iter();
-        admins.filter_map(|(identity, admin)| Some((admin_of_policy(&admin.policy)?, identity)))
+        self.replicated
+            .admins
+            .iter()
+            .filter_map(|(identity, admin)| Some((admin_of_policy(&admin.policy)?, identity)))
     }
 
     /// Returns the rights of `identity` as a named admin, or `None` if it is not one. They have the
@@ -309,17 +312,20 @@ impl PolicySet {
 
     /// Returns the policy called `name`. A configured policy takes precedence over the cluster's.
     pub fn policy(&self, name: &str) -> Option<&PolicyDefinition> {
-        let configured = self.configured.policies.get(name);
-        configured.or_else(|| self.replicated.policy(name))
+        self.configured
+            .policies
+            .get(name)
+            .or_else(|| self.replicated.policy(name))
     }
 
     /// Returns the cluster policy named `name`, or `None` if it is missing or overridden by the
     /// configuration. Identities assigned to an overridden policy get no policy at all; they don't
     /// inherit the configured one.
     fn replicated_policy(&self, name: &str) -> Option<&PolicyDefinition> {
-        match self.overrides_policy(name) {
-            true => None,
-            false => self.replicated.policy(name),
+        if self.overrides_policy(name) {
+            None
+        } else {
+            self.replicated.policy(name)
         }
     }
 
@@ -344,33 +350,38 @@ impl PolicySet {
 
     /// Iterates over the configured policies with their names.
     pub fn configured_policies(&self) -> impl Iterator<Item = (&str, &Policy)> {
-        let policies = self.configured.policies.iter();
-        policies.map(|(name, defined)| (&**name, &*defined.policy))
+        self.configured
+            .policies
+            .iter()
+            .map(|(name, defined)| (&**name, &*defined.policy))
     }
 
     /// Returns the policy names that start with `prefix`, sorted bytewise.
     pub fn policy_names<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
         let configured = self.configured.policies.keys();
         let replicated = self.replicated.policies().map(|(name, _)| name);
-        let names = configured.chain(replicated).map(|name| &**name);
-        let names: BTreeSet<&str> = names.filter(|name| name.starts_with(prefix)).collect();
+        let names: BTreeSet<&str> = configured
+            .chain(replicated)
+            .map(|name| &**name)
+            .filter(|name| name.starts_with(prefix))
+            .collect();
         names.into_iter()
     }
 
     /// Returns the identities that start with `prefix`, sorted bytewise. Includes all admins.
     pub fn identities<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Identity> {
         let configured = self.configured.assigned.keys();
-        let replicated = self.replicated.assignments();
-        let replicated = replicated
+        let replicated = self
+            .replicated
+            .assignments()
             .filter(|(_, assigned)| self.replicated_policy(&assigned.policy).is_some())
             .map(|(identity, _)| identity);
         let admin = self.configured.admin.iter();
 
-        let everybody = admin
+        let found: BTreeSet<&Identity> = admin
             .chain(self.replicated.admins.keys())
             .chain(configured)
-            .chain(replicated);
-        let found: BTreeSet<&Identity> = everybody
+            .chain(replicated)
             .filter(|identity| identity.as_str().starts_with(prefix))
             .collect();
         found.into_iter()
@@ -427,8 +438,9 @@ mod tests {
 
     #[test]
     fn no_identity_is_the_admin_if_the_admin_is_disabled() {
-        let set = PolicySet::new("disabled".into(), Timestamp::ZERO, std::iter::empty());
-        let set = set.expect("a set").without_admin();
+        let set = PolicySet::new("disabled".into(), Timestamp::ZERO, std::iter::empty())
+            .expect("a set")
+            .without_admin();
         assert!(!set.is_admin(&"disabled".into()) && !set.is_admin(&Identity::unknown()));
         assert_eq!(set.identities("").count(), 0);
         assert!(

@@ -23,8 +23,9 @@ impl ShadowedEntries {
     /// Finds all cluster policies and assignments in `set` that the configuration overrides.
     pub(super) fn of(set: &PolicySet) -> Self {
         let policies = set.replicated().policies().map(|(name, _)| name);
-        let assignments = set.replicated().assignments();
-        let identities = assignments
+        let identities = set
+            .replicated()
+            .assignments()
             .filter(|(identity, assigned)| set.overrides_assignment(identity, assigned))
             .map(|(identity, _)| identity.clone());
 
@@ -125,8 +126,9 @@ pub fn replaced_rights(set: &PolicySet) -> Vec<String> {
 /// Inserts the value into the set if `is_in` is true, and removes it otherwise. Returns whether the
 /// set changed.
 fn set_membership<T: Ord + Clone>(all: &mut BTreeSet<T>, one: &T, is_in: bool) -> bool {
-    match is_in {
-        true => all.insert(one.clone()),
-        false => all.remove(one),
+    if is_in {
+        all.insert(one.clone())
+    } else {
+        all.remove(one)
     }
 }

@@ -162,9 +162,10 @@ impl LogLimiter {
             return LogDecision::Log;
         }
 
-        match std::mem::replace(&mut logged.is_limit_reported, true) {
-            true => LogDecision::BeyondLimit,
-            false => LogDecision::LimitExceeded { client, lines },
+        if std::mem::replace(&mut logged.is_limit_reported, true) {
+            LogDecision::BeyondLimit
+        } else {
+            LogDecision::LimitExceeded { client, lines }
         }
     }
 }

@@ -40,9 +40,10 @@ impl RecentProblems {
     /// Counts `problem`, and returns how often its client has recently had a problem of this kind.
     pub(super) fn record(&mut self, problem: &ClientProblem<'_>, now: Instant) -> u64 {
         let ip = problem.ip.map(|ip| ip.to_string()).unwrap_or_default();
-        let client = match problem.identity.is_unknown() {
-            true => ip.clone(),
-            false => problem.identity.to_string(),
+        let client = if problem.identity.is_unknown() {
+            ip.clone()
+        } else {
+            problem.identity.to_string()
         };
         let group = Group {
             client,
@@ -75,11 +76,11 @@ impl RecentProblems {
     /// out.
     pub(super) fn summaries(&self, now: Instant) -> (Vec<ClientProblemSummary>, usize) {
         let age = |latest: &Instant| now.duration_since(*latest).as_secs();
-        let recent = self
+        let mut recent = self
             .0
             .iter()
-            .filter(|(_, (latest, _))| age(latest) < RETENTION.as_secs());
-        let mut recent = Vec::from_iter(recent);
+            .filter(|(_, (latest, _))| age(latest) < RETENTION.as_secs())
+            .collect::<Vec<_>>();
 
         // Compare the age in minutes first, so that a flood that has ended doesn't hide a current
         // problem.
@@ -87,16 +88,17 @@ impl RecentProblems {
             (group.kind, age(latest) / 60, Reverse(summary.count))
         });
 
-        let by_kind = recent.chunk_by(|(one, _), (next, _)| one.kind == next.kind);
-        let reported = by_kind.flat_map(|entries| entries.iter().take(CLIENTS_PER_KIND_MAX));
-        let reported = reported.map(|(group, (latest, summary))| ClientProblemSummary {
-            kind: group.kind,
-            client: group.client.clone(),
-            age: age(latest),
-            message: redact_keys(&summary.message).into_owned(),
-            ..summary.clone()
-        });
-        let reported = Vec::from_iter(reported);
+        let reported = recent
+            .chunk_by(|(one, _), (next, _)| one.kind == next.kind)
+            .flat_map(|entries| entries.iter().take(CLIENTS_PER_KIND_MAX))
+            .map(|(group, (latest, summary))| ClientProblemSummary {
+                kind: group.kind,
+                client: group.client.clone(),
+                age: age(latest),
+                message: redact_keys(&summary.message).into_owned(),
+                ..summary.clone()
+            });
+        let reported = reported.collect::<Vec<_>>();
 
         let left_out = recent.len() - reported.len();
         (reported, left_out)

@@ -103,5 +103,5 @@ fn floods_hide_no_client_that_retries_from_the_same_address() {
         }
     }
     let logged = (1..=40).filter(|_| record(&identity(8888), ""));
-    assert_eq!(Vec::from_iter(logged), [10]);
+    assert_eq!(logged.collect::<Vec<_>>(), [10]);
 }

@@ -80,10 +80,10 @@ pub(super) async fn change(
     let alias = body
         .alias_name
         .as_deref()
-        .and_then(|alias| alias.strip_prefix(ALIAS_PREFIX));
-    let alias = alias.ok_or(KeyError::InvalidAttribute(
-        "AliasName must begin with 'alias/'",
-    ))?;
+        .and_then(|alias| alias.strip_prefix(ALIAS_PREFIX))
+        .ok_or(KeyError::InvalidAttribute(
+            "AliasName must begin with 'alias/'",
+        ))?;
 
     let permission = Permission::of(&request.common)?;
     let change = match call {

@@ -24,9 +24,10 @@ pub(super) fn alias_name(id: &str) -> Option<&str> {
 }
 
 fn resource_of(id: &str) -> &str {
-    match id.starts_with("arn:") {
-        true => id.splitn(6, ':').last().unwrap_or_default(),
-        false => id,
+    if id.starts_with("arn:") {
+        id.splitn(6, ':').last().unwrap_or_default()
+    } else {
+        id
     }
 }
 

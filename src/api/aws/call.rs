@@ -102,8 +102,10 @@ impl AwsOperation {
     /// Returns the operation that an `X-Amz-Target` header names, or `None` if it is not supported.
     pub(super) fn from_target(target: &str) -> Option<Self> {
         let name = target.strip_prefix("TrentService.")?;
-        let found = OPERATIONS.iter().find(|(known, _)| *known == name);
-        found.map(|(_, operation)| *operation)
+        OPERATIONS
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, operation)| *operation)
     }
 
     /// Returns the variant of this operation that the fields of `request` select.

@@ -85,7 +85,7 @@ pub(super) async fn describe(
                 .tags
                 .iter()
                 .map(|(name, value)| json!({ "TagKey": name, "TagValue": value }));
-            json!({ "Tags": Value::from_iter(tags), "Truncated": false })
+            json!({ "Tags": tags.collect::<Value>(), "Truncated": false })
         }
         _ => json!({ "KeyMetadata": metadata(&known, purge_in_hours, scope) }),
     }))
@@ -108,11 +108,13 @@ fn list_rotations(
     }
 
     let limit = Some(body.limit.unwrap_or(LIST_PAGE))
-        .filter(|limit| (1..=ROTATIONS_PAGE_MAX).contains(limit));
-    let limit = limit.ok_or_else(|| invalid("Limit must be from 1 to 1000"))?;
+        .filter(|limit| (1..=ROTATIONS_PAGE_MAX).contains(limit))
+        .ok_or_else(|| invalid("Limit must be from 1 to 1000"))?;
 
-    let first = body.marker.as_deref().map_or(Ok(0), str::parse::<u32>);
-    let first = first
+    let first = body
+        .marker
+        .as_deref()
+        .map_or(Ok(0), str::parse::<u32>)
         .map_err(|_| invalid("Marker is not from a former response"))?
         .max(2);
 
@@ -121,22 +123,26 @@ fn list_rotations(
         .versions
         .iter()
         .filter(|version| version.version >= first && version.state != "added");
-    let rotations = Vec::from_iter(versions.by_ref().take(limit).map(|version| {
-        let date = Timestamp::parse_rfc3339(&version.created_at).map_or(0, |time| time.seconds);
-        let mut rotation = json!({ "KeyId": scope.key(&key.name), "RotationDate": date });
+    let rotations = versions
+        .by_ref()
+        .take(limit)
+        .map(|version| {
+            let date = Timestamp::parse_rfc3339(&version.created_at).map_or(0, |time| time.seconds);
+            let mut rotation = json!({ "KeyId": scope.key(&key.name), "RotationDate": date });
 
-        // A scheduled rotation has no creator. A purged version has neither a creator nor an
-        // algorithm.
-        if !version.algorithm.is_empty() {
-            rotation["RotationType"] = if version.created_by.is_empty() {
-                "AUTOMATIC"
-            } else {
-                "ON_DEMAND"
+            // A scheduled rotation has no creator. A purged version has neither a creator nor an
+            // algorithm.
+            if !version.algorithm.is_empty() {
+                rotation["RotationType"] = if version.created_by.is_empty() {
+                    "AUTOMATIC"
+                } else {
+                    "ON_DEMAND"
+                }
+                .into();
             }
-            .into();
-        }
-        rotation
-    }));
+            rotation
+        })
+        .collect::<Vec<_>>();
 
     Ok(page(
         "Rotations",
@@ -161,19 +167,26 @@ async fn list_aliases_of_key(
     let stored = key
         .aliases
         .iter()
-        .filter(|name| start.is_some_and(|start| name.as_str() >= start));
-    let stored = stored.map(|name| {
-        (
-            format!("{ALIAS_PREFIX}{name}"),
-            alias(name, Some(&key.name), scope),
-        )
-    });
+        .filter(|name| start.is_some_and(|start| name.as_str() >= start))
+        .map(|name| {
+            (
+                format!("{ALIAS_PREFIX}{name}"),
+                alias(name, Some(&key.name), scope),
+            )
+        });
 
-    let by_name = alias_by_name(api, &key.name, scope).await?;
-    let mut aliases = stored.chain(by_name.map(|alias| (key.name.clone(), alias)));
+    let mut aliases = stored.chain(
+        alias_by_name(api, &key.name, scope)
+            .await?
+            .map(|alias| (key.name.clone(), alias)),
+    );
 
     let limit = body.limit.map_or(usize::MAX, |limit| limit.max(1));
-    let items = Vec::from_iter(aliases.by_ref().take(limit).map(|(_, alias)| alias));
+    let items = aliases
+        .by_ref()
+        .take(limit)
+        .map(|(_, alias)| alias)
+        .collect::<Vec<_>>();
     Ok(page(
         "Aliases",
         items,

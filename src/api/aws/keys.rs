@@ -272,8 +272,9 @@ async fn re_encrypt(
     let destination =
         KeyName::parse(destination).ok_or_else(|| KeyError::InvalidName(destination.to_owned()))?;
 
-    let may_encrypt = permission.authorize_additional::<Encrypt>(api.guard(), destination);
-    let may_encrypt = may_encrypt.await?;
+    let may_encrypt = permission
+        .authorize_additional::<Encrypt>(api.guard(), destination)
+        .await?;
 
     let decrypt = decrypt_input(
         api,
@@ -323,11 +324,10 @@ async fn data_key(
 
     let context = context(body.encryption_context.as_ref());
     let (plaintext, ciphertext) = if bytes == 32 {
-        let key = api.keys().use_key(permission, Generate { context });
         let DataKey {
             plaintext,
             ciphertext,
-        } = key.await?;
+        } = api.keys().use_key(permission, Generate { context }).await?;
         (SecretBytes::new(plaintext.to_vec()), ciphertext)
     } else {
         let plaintext = random_bytes(bytes)?;

@@ -246,9 +246,10 @@ async fn authenticate_client(
 
         let (secret, is_trusted) = derive_secret(api, clients_key, &client, message).await?;
         if signature::is_authentic(request, &authorization, &secret, Timestamp::now()) {
-            return Ok(match is_trusted {
-                true => Ok((client, age)),
-                false => Err(AuthenticationError::UntrustedSecret),
+            return Ok(if is_trusted {
+                Ok((client, age))
+            } else {
+                Err(AuthenticationError::UntrustedSecret)
             });
         }
     }
@@ -275,8 +276,9 @@ async fn derive_secret(
         return Ok((secret_of(&mac.sum), true));
     }
 
-    let mac = keys.hmac_for_server(clients_key, HmacWithCreator(hmac));
-    let MacWithCreator { mac, created_by } = mac.await?;
+    let MacWithCreator { mac, created_by } = keys
+        .hmac_for_server(clients_key, HmacWithCreator(hmac))
+        .await?;
     let by_admin = api.guard().is_admin(&Identity::from(&*created_by));
     Ok((
         secret_of(&mac.sum),
@@ -314,8 +316,7 @@ impl FrontEndOperation for AwsOperation {
         request: &RoutedRequest<'_>,
         body: Body,
     ) -> Result<Reply, ApiError> {
-        let body = serde_json::from_slice(&body.complete()?);
-        let body = body.map_err(|_| ApiError::InvalidBody)?;
+        let body = serde_json::from_slice(&body.complete()?).map_err(|_| ApiError::InvalidBody)?;
         keys::handle_operation(api, request, self, body).await
     }
 }

@@ -153,8 +153,10 @@ pub(crate) fn sign_request(
     };
 
     let header = |name: &str| {
-        let found = headers.iter().find(|(known, _)| *known == name);
-        found.map(|(_, value)| value.as_str())
+        headers
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, value)| value.as_str())
     };
     let request = SignedRequest {
         method: "POST",
@@ -241,8 +243,9 @@ mod tests {
                 .map(|(name, value)| (name.as_str(), value.as_str())),
             SignableBody::Bytes(BODY),
         );
-        let signed = sign(request.expect("a request"), &settings.into()).expect("signed");
-        let (instructions, _) = signed.into_parts();
+        let (instructions, _) = sign(request.expect("a request"), &settings.into())
+            .expect("signed")
+            .into_parts();
         for (name, value) in instructions.headers() {
             headers.push((name.to_owned(), value.to_owned()));
         }
@@ -251,8 +254,10 @@ mod tests {
 
     fn accepts(headers: &[(String, String)], body: &[u8], secret: &str, now: i64) -> bool {
         let header = |name: &str| {
-            let found = headers.iter().find(|(known, _)| known == name);
-            found.map(|(_, value)| value.as_str())
+            headers
+                .iter()
+                .find(|(known, _)| known == name)
+                .map(|(_, value)| value.as_str())
         };
         let authorization = header("authorization").expect("a header");
         let authorization = Authorization::parse(authorization).expect("a signature");

@@ -102,13 +102,14 @@ async fn sign_or_verify(
         return Err(invalid("Signature must have 1 to 6144 bytes"));
     }
 
-    match api
+    if api
         .keys()
         .verify(Permission::of(&request.common)?, Verify(input))
         .await?
     {
-        true => Ok(json!({ "SignatureValid": true, "SigningAlgorithm": algorithm })),
-        false => Err(KeyError::Signature(SignatureError::Mismatch)),
+        Ok(json!({ "SignatureValid": true, "SigningAlgorithm": algorithm }))
+    } else {
+        Err(KeyError::Signature(SignatureError::Mismatch))
     }
 }
 
@@ -122,8 +123,8 @@ fn public_key(known: KeyDescription) -> Result<Value, KeyError> {
     let first = known
         .public_keys
         .iter()
-        .find(|key| key.version == FIRST_VERSION);
-    let first = first.ok_or(KeyError::Signature(SignatureError::DisabledVersion))?;
+        .find(|key| key.version == FIRST_VERSION)
+        .ok_or(KeyError::Signature(SignatureError::DisabledVersion))?;
 
     let mut response = Value::from_iter(purpose_fields(Some(key_type)));
     response["PublicKey"] = base64::encode(&first.der).into();

@@ -25,9 +25,8 @@ pub(crate) async fn change(
     request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
-    let body = serde_json::from_slice::<AwsSecretsRequest>(&body.complete()?);
-    let body =
-        body.map_err(|error| ApiError::Unusable(format!("invalid request body: {error}").into()))?;
+    let body = serde_json::from_slice::<AwsSecretsRequest>(&body.complete()?)
+        .map_err(|error| ApiError::Unusable(format!("invalid request body: {error}").into()))?;
 
     let keys = api.keys().clone();
     let clients_key = clients_key(api)?;
@@ -51,9 +50,10 @@ pub(crate) async fn change(
         keep_old_seconds: body.keep_old_seconds,
     };
 
-    let what = match change.replaces {
-        true => "AWS secrets replaced",
-        false => "end of the old AWS secrets changed",
+    let what = if change.replaces {
+        "AWS secrets replaced"
+    } else {
+        "end of the old AWS secrets changed"
     };
     let detail = format!("{what}; the old ones work for {} s", body.keep_old_seconds);
     request.common.add_detail("change", Detail::Text(detail));
@@ -112,12 +112,14 @@ pub(crate) async fn hmac_input(
         secrets.check_confirmed()?;
     }
 
-    let message = message.or_else(|| secrets.message_for(&client, SecretAge::Current));
-    Ok(message.unwrap_or_else(|| message_for(client.as_str()).into_bytes()))
+    Ok(message
+        .or_else(|| secrets.message_for(&client, SecretAge::Current))
+        .unwrap_or_else(|| message_for(client.as_str()).into_bytes()))
 }
 
 fn clients_key(api: &Api) -> Result<OwnedKeyName, KeyError> {
     let routes = api.routes.load();
-    let name = KeyName::parse(routes.clients_key()).map(OwnedKeyName::from);
-    name.ok_or_else(|| KeyError::InvalidName(routes.clients_key().to_owned()))
+    KeyName::parse(routes.clients_key())
+        .map(OwnedKeyName::from)
+        .ok_or_else(|| KeyError::InvalidName(routes.clients_key().to_owned()))
 }

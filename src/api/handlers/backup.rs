@@ -33,11 +33,11 @@ pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
 
 pub(crate) async fn fetch(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let text = |name| {
-        let encoded = parameter(request.head.query, name);
-        let decoded = encoded
+        parameter(request.head.query, name)
             .filter(|text| text.len() <= NAME_BYTES_MAX)
-            .and_then(path::decode);
-        decoded.map(String::from).ok_or_else(|| invalid(name))
+            .and_then(path::decode)
+            .map(String::from)
+            .ok_or_else(|| invalid(name))
     };
     let member = text("member")?;
     let name = text("name")?;

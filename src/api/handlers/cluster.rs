@@ -200,8 +200,10 @@ pub(crate) async fn end_takeover(
 pub(crate) async fn erase(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let keystore = cluster(api)?.keystore();
     let change = async move {
-        let erased = keystore.erase_deleted_keys().await;
-        let summary = erased.map_err(|error| KeyError::store(StoreCall::Change, error))?;
+        let summary = keystore
+            .erase_deleted_keys()
+            .await
+            .map_err(|error| KeyError::store(StoreCall::Change, error))?;
         Ok(Reply::json(to_go_json(&summary)))
     };
     run_recorded(api, request, change).await
@@ -224,9 +226,10 @@ pub(crate) async fn remove_essential_key(
 ) -> Result<Reply, ApiError> {
     let keystore = cluster(api)?.keystore();
     let name = key_name(request)?;
-    let check = match is_forced(request, body) {
-        true => PurgePrecondition::Skipped,
-        false => PurgePrecondition::Required,
+    let check = if is_forced(request, body) {
+        PurgePrecondition::Skipped
+    } else {
+        PurgePrecondition::Required
     };
 
     let change =
@@ -236,9 +239,10 @@ pub(crate) async fn remove_essential_key(
 
 fn key_name(request: &RoutedRequest<'_>) -> Result<String, KeyError> {
     let name = request.resource().to_owned();
-    match is_valid_key_name(&name) {
-        true => Ok(name),
-        false => Err(KeyError::InvalidName(name)),
+    if is_valid_key_name(&name) {
+        Ok(name)
+    } else {
+        Err(KeyError::InvalidName(name))
     }
 }
 
@@ -314,11 +318,12 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
     let view = &overview.view;
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let essential_keys = |has_ended| {
-        let keys = overview
+        overview
             .essential_keys
             .iter()
-            .filter(|key| key.1 == has_ended);
-        keys.map(|(name, _)| name.clone()).collect()
+            .filter(|key| key.1 == has_ended)
+            .map(|(name, _)| name.clone())
+            .collect()
     };
 
     ClusterStatus {
@@ -417,9 +422,10 @@ fn migration_status(overview: &ClusterStatusView) -> MigrationStatus {
 
     let copying = overview.copying.clone().unwrap_or_default();
     MigrationStatus {
-        to: match migration.into_cluster {
-            true => "cluster",
-            false => "keystore",
+        to: if migration.into_cluster {
+            "cluster"
+        } else {
+            "keystore"
         }
         .to_owned(),
         step: match migration.step {
@@ -450,21 +456,24 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
     let reachable = is_own || asked.is_some();
     let failure = overview.unreachable.iter().find(|(id, _)| *id == known.id);
 
-    let disk_full = match is_own {
-        true => overview.is_disk_full,
-        false => asked.is_some_and(|member| member.is_disk_full),
+    let disk_full = if is_own {
+        overview.is_disk_full
+    } else {
+        asked.is_some_and(|member| member.is_disk_full)
     };
 
-    let copies = match is_own {
-        true => Some(&overview.other_copies),
-        false => asked.map(|member| &member.other_copies),
+    let copies = if is_own {
+        Some(&overview.other_copies)
+    } else {
+        asked.map(|member| &member.other_copies)
     };
 
     // Prefer the index that the member reports. Fall back to the index that the leader has
     // replicated to it.
-    let applied = match is_own {
-        true => Some(view.applied_index),
-        false => asked.and_then(|member| member.applied).or(known.matched),
+    let applied = if is_own {
+        Some(view.applied_index)
+    } else {
+        asked.and_then(|member| member.applied).or(known.matched)
     };
 
     MemberStatus {
@@ -498,9 +507,10 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
             .map_or("", |(_, reason)| reason.cause.as_str())
             .to_owned(),
         disk_full,
-        rejects_leader: match is_own {
-            true => overview.rejects_leader,
-            false => asked.is_some_and(|member| member.rejects_leader),
+        rejects_leader: if is_own {
+            overview.rejects_leader
+        } else {
+            asked.is_some_and(|member| member.rejects_leader)
         },
         other_copies: copies.map_or_else(Vec::new, |copies| copies.paths.clone()),
         copies_in_data_directory: copies
@@ -513,9 +523,10 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
                 .map(|member| member.version.clone())
                 .unwrap_or_default()
         },
-        level: match is_own {
-            true => Some(supported().into()),
-            false => asked.map(|member| member.level.into()),
+        level: if is_own {
+            Some(supported().into())
+        } else {
+            asked.map(|member| member.level.into())
         },
         phase: if is_own {
             overview.phase.map_or("", Phase::as_str).to_owned()
@@ -528,9 +539,9 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
 /// Returns the highest log index that this node knows of. A follower's own log may lag, so the
 /// applied indexes of reachable members count too.
 fn newest_index(overview: &ClusterStatusView) -> u64 {
-    let applied = overview
+    overview
         .reachable
         .iter()
-        .filter_map(|member| member.applied);
-    applied.fold(overview.view.last_log_index, u64::max)
+        .filter_map(|member| member.applied)
+        .fold(overview.view.last_log_index, u64::max)
 }

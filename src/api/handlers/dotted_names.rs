@@ -37,8 +37,9 @@ pub(crate) async fn check(
         return Ok(());
     };
     let is_about_removed_key = matches!(operation, Operation::Restore | Operation::Purge);
-    match keys.exists(name).await? || (is_about_removed_key && keys.has_removed(name).await?) {
-        true => Ok(()),
-        false => Err(KeyError::InvalidName(target.to_owned())),
+    if keys.exists(name).await? || (is_about_removed_key && keys.has_removed(name).await?) {
+        Ok(())
+    } else {
+        Err(KeyError::InvalidName(target.to_owned()))
     }
 }

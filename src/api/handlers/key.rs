@@ -186,9 +186,10 @@ pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     };
     let warning = api.keys().change(permission, delete).await?.warning;
 
-    Ok(match warning.is_empty() {
-        true => Reply::empty(),
-        false => Reply::json(to_go_json(&KeyDeletionResponse { warning })),
+    Ok(if warning.is_empty() {
+        Reply::empty()
+    } else {
+        Reply::json(to_go_json(&KeyDeletionResponse { warning }))
     })
 }
 
@@ -221,8 +222,9 @@ pub(crate) async fn parse_body<T: Send + 'static>(
     parse: fn(&[u8]) -> Result<T, InvalidBody>,
 ) -> Result<T, ApiError> {
     let body = body.complete()?;
-    let parsed = offload_if_large(body.len(), move || parse(&body)).await?;
-    parsed.map_err(|_| ApiError::InvalidBody)
+    offload_if_large(body.len(), move || parse(&body))
+        .await?
+        .map_err(|_| ApiError::InvalidBody)
 }
 
 pub(super) async fn ciphertext_reply(ciphertext: Vec<u8>) -> Result<Reply, ApiError> {

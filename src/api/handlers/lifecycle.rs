@@ -51,8 +51,8 @@ pub(crate) async fn handle_operation(
         }
         keswick_keys::Operation::Remove => {
             let permission = Permission::of(request)?;
-            let version = record_version(parse_body::<KeyVersionChangeRequest>(body)?.version);
-            let version = version.ok_or(ApiError::InvalidBody)?;
+            let version = record_version(parse_body::<KeyVersionChangeRequest>(body)?.version)
+                .ok_or(ApiError::InvalidBody)?;
             keys.change(permission, Remove { version }).await?;
         }
         keswick_keys::Operation::Restore => {
@@ -69,9 +69,10 @@ pub(crate) async fn handle_operation(
 
             let purge = Purge {
                 deleted: parse_deleted_target(request.version, request.id.as_deref())?,
-                check: match request.skip_member_check {
-                    true => PurgePrecondition::Skipped,
-                    false => PurgePrecondition::Required,
+                check: if request.skip_member_check {
+                    PurgePrecondition::Skipped
+                } else {
+                    PurgePrecondition::Required
                 },
             };
             let pending = keys.change(permission, purge).await?.unwiped_nodes;
@@ -107,12 +108,14 @@ async fn list(api: &Api, request: &keswick_access::Request<'_>) -> Result<Reply,
             id: format!("{:032x}", deleted.id),
             deleted_at: deleted.deleted_at.to_rfc3339(),
             purge_in_hours: deleted.hours,
-            restorable_versions: Vec::from_iter(deleted.restorable_versions.iter().map(
-                |&(version, purge_in_hours)| RestorableVersion {
+            restorable_versions: deleted
+                .restorable_versions
+                .iter()
+                .map(|&(version, purge_in_hours)| RestorableVersion {
                     version,
                     purge_in_hours,
-                },
-            )),
+                })
+                .collect(),
         });
 
     Ok(Reply::json(to_go_json(&DeletedKeyList {
@@ -125,10 +128,7 @@ async fn list(api: &Api, request: &keswick_access::Request<'_>) -> Result<Reply,
 /// Parses a JSON body. An empty body is treated as `{}`.
 pub(super) fn parse_body<T: serde::de::DeserializeOwned>(body: Body) -> Result<T, ApiError> {
     let body = body.complete()?;
-    let body: &[u8] = match body.is_empty() {
-        true => b"{}",
-        false => &body,
-    };
+    let body: &[u8] = if body.is_empty() { b"{}" } else { &body };
     serde_json::from_slice(body).map_err(|_| ApiError::InvalidBody)
 }
 
@@ -136,8 +136,10 @@ pub(super) fn parse_deleted_target(
     version: Option<u32>,
     id: Option<&str>,
 ) -> Result<Deleted, ApiError> {
-    let id = id.map(|id| u128::from_str_radix(id, 16));
-    let id = id.transpose().map_err(|_| ApiError::InvalidBody)?;
+    let id = id
+        .map(|id| u128::from_str_radix(id, 16))
+        .transpose()
+        .map_err(|_| ApiError::InvalidBody)?;
 
     match (version, id) {
         (Some(version), None) => Ok(Deleted::Version(version)),
@@ -152,10 +154,13 @@ fn parse_restore(request: RestoreOrPurgeRequest) -> Result<Restore, ApiError> {
     let how = match (request.to, request.add, request.hmac) {
         (None, false, false) => RestoreHow::OriginalName,
         (None, true, gives_hmac) => RestoreHow::AddToKey { gives_hmac },
-        (Some(to), false, false) => match is_valid_name(&to) {
-            true => RestoreHow::As(to),
-            false => return Err(keswick_keys::KeyError::InvalidName(to).into()),
-        },
+        (Some(to), false, false) => {
+            if is_valid_name(&to) {
+                RestoreHow::As(to)
+            } else {
+                return Err(keswick_keys::KeyError::InvalidName(to).into());
+            }
+        }
         _ => return Err(ApiError::InvalidBody),
     };
 

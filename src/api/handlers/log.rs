@@ -70,8 +70,7 @@ fn stream_reply<T: Clone + Send + 'static>(
     let guard = api.guard().clone();
     let path = request.route.path;
     // A route that `skip_auth` opens needs no right.
-    let client = Some(request.common.identity().clone());
-    let client = client.filter(|_| request.common.is_authorized());
+    let client = Some(request.common.identity().clone()).filter(|_| request.common.is_authorized());
 
     let denied = client
         .clone()
@@ -140,10 +139,12 @@ mod tests {
             sender.send(number).expect("a subscriber");
         }
         drop(sender);
-        let lines = until_drained(events, draining, |number, lost| {
+        let lines: Vec<Bytes> = until_drained(events, draining, |number, lost| {
             format!("{number} {lost:?}").into_bytes()
-        });
-        let lines: Vec<Bytes> = lines.map(|line| line.expect("a line")).collect().await;
+        })
+        .map(|line| line.expect("a line"))
+        .collect()
+        .await;
         assert_eq!(lines, ["3 Some(3)", "4 None"]);
     }
 }

@@ -52,15 +52,17 @@ pub(crate) fn change(api: &Api, request: &Request<'_>, body: &Body) -> Result<Re
 }
 
 fn to_wire(levels: &EffectiveLevels) -> LogLevels {
-    let configured = levels.configured.modules.iter();
-    let configured = configured.map(|(module, severity)| ModuleLevel {
-        module: module.name().to_owned(),
-        level: severity.to_string(),
-        seconds: 0,
-    });
+    let configured = levels
+        .configured
+        .modules
+        .iter()
+        .map(|(module, severity)| ModuleLevel {
+            module: module.name().to_owned(),
+            level: severity.to_string(),
+            seconds: 0,
+        });
 
-    let temporary = levels.temporary.iter();
-    let temporary = temporary.map(|change| ModuleLevel {
+    let temporary = levels.temporary.iter().map(|change| ModuleLevel {
         module: change.module.name().to_owned(),
         level: change.severity.to_string(),
         // Round up, so that a change that is still active doesn't show as expired.

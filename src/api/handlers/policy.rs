@@ -94,8 +94,9 @@ pub(crate) async fn write(
 ) -> Result<Reply, ApiError> {
     let name = policy_name(request)?.to_owned();
     let body = body.complete()?;
-    let parsed = offload_if_large(body.len(), move || parse_policy_request(&body)).await?;
-    let rules = parsed.map_err(|_| ApiError::InvalidBody)?;
+    let rules = offload_if_large(body.len(), move || parse_policy_request(&body))
+        .await?
+        .map_err(|_| ApiError::InvalidBody)?;
 
     let mut patterns = rules.allow.0.iter().chain(&rules.deny.0);
     if let Some(pattern) = patterns.find(|pattern| pattern.contains(is_deceptive)) {
@@ -175,9 +176,10 @@ pub(crate) enum Source {
 
 impl From<&Origin> for Source {
     fn from(origin: &Origin) -> Self {
-        match origin.is_replicated {
-            true => Self::Cluster,
-            false => Self::Configuration,
+        if origin.is_replicated {
+            Self::Cluster
+        } else {
+            Self::Configuration
         }
     }
 }
@@ -193,8 +195,11 @@ pub(crate) async fn policies_for_lookup(
 ) -> Result<Arc<PolicySet>, ApiError> {
     let known = api.authorizer.policies();
     let found = find(&known);
-    let cluster = api.policies.as_ref();
-    let Some(cluster) = cluster.filter(|_| found != Some(Source::Configuration)) else {
+    let Some(cluster) = api
+        .policies
+        .as_ref()
+        .filter(|_| found != Some(Source::Configuration))
+    else {
         return Ok(known);
     };
 

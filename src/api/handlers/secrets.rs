@@ -89,9 +89,12 @@ pub(crate) async fn import(
     }
 
     let subject = format!("KV secret '{path}'");
-    let message = move |existed: &bool| match *existed || is_dry_run {
-        true => subject + " compared",
-        false => subject + " imported",
+    let message = move |existed: &bool| {
+        if *existed || is_dry_run {
+            subject + " compared"
+        } else {
+            subject + " imported"
+        }
     };
     let work = async move {
         let versions = SecretImportRequest::parse(&body).ok_or(ApiError::InvalidBody)?;

@@ -77,14 +77,15 @@ async fn parse<T: DeserializeOwned + Send + 'static>(
         body => body.complete()?,
     };
 
-    let parsed = offload_if_large(body.len(), move || serde_json::from_slice(&body)).await?;
-    parsed.map_err(|error| {
-        ApiError::Unusable(
-            format!(
-                "invalid request body: {}",
-                truncate(&error.to_string(), 300)
+    offload_if_large(body.len(), move || serde_json::from_slice(&body))
+        .await?
+        .map_err(|error| {
+            ApiError::Unusable(
+                format!(
+                    "invalid request body: {}",
+                    truncate(&error.to_string(), 300)
+                )
+                .into(),
             )
-            .into(),
-        )
-    })
+        })
 }

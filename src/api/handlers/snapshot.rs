@@ -102,8 +102,10 @@ pub(crate) async fn upload_chunk(
         return Err(ApiError::InvalidBody);
     };
 
-    let place = request.resource().split_once('/');
-    let (id, offset) = place.ok_or(ApiError::UnknownRestore)?;
+    let (id, offset) = request
+        .resource()
+        .split_once('/')
+        .ok_or(ApiError::UnknownRestore)?;
     let id = parse(id).ok_or(ApiError::UnknownRestore)?;
     let offset = parse_offset(offset).ok_or(ApiError::InvalidOffset)?;
 
@@ -174,8 +176,10 @@ pub(crate) async fn commit_merge(
     let recorder = api.audit.own_changes().clone();
 
     let merged = async move {
-        let merged = restores.merge(id, &recorder).await;
-        Ok(merged.inspect_err(|error| tracing::warn!(%error, "failed to merge the snapshot"))?)
+        Ok(restores
+            .merge(id, &recorder)
+            .await
+            .inspect_err(|error| tracing::warn!(%error, "failed to merge the snapshot"))?)
     };
 
     let message =

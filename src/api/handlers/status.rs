@@ -133,10 +133,11 @@ pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
         phase.as_str().clone_into(&mut status.phase);
 
         if phase != Phase::Ready {
-            let others = phase::all_obstacles(api)
+            status.other_phases = phase::all_obstacles(api)
                 .into_iter()
-                .filter(|other| *other != phase);
-            status.other_phases = others.map(|other| other.as_str().to_owned()).collect();
+                .filter(|other| *other != phase)
+                .map(|other| other.as_str().to_owned())
+                .collect();
         }
 
         if let Some(expiry) = api.metrics.certificate_expiry() {

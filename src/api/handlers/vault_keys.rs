@@ -75,8 +75,10 @@ pub(crate) async fn compare(
 
         // Without a backup, the client is about to make the key exportable, which can't be undone.
         if key.is_none() {
-            let checked = cluster.check_accepts_keys().await;
-            checked.map_err(|error| KeyError::store(StoreCall::Create, error))?;
+            cluster
+                .check_accepts_keys()
+                .await
+                .map_err(|error| KeyError::store(StoreCall::Create, error))?;
         }
     }
 

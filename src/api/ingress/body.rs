@@ -132,9 +132,10 @@ async fn receive_all(
 
         // Reserve all of a large body early. Otherwise concurrent bodies could all be rejected
         // halfway.
-        let expected = match has_length && total > SMALL_BODY_BYTES_MAX {
-            true => keep,
-            false => total,
+        let expected = if has_length && total > SMALL_BODY_BYTES_MAX {
+            keep
+        } else {
+            total
         };
         if total > TINY_BODY_BYTES_MAX {
             values += memchr::memchr_iter(b',', &chunk).count();

@@ -52,9 +52,10 @@ pub fn warning(valid: &RangeInclusive<i64>) -> Option<String> {
 }
 
 fn notice(valid: &RangeInclusive<i64>, now: i64, told: &mut Option<i64>) -> Option<Notice> {
-    let days = match now < *valid.start() {
-        true => NOT_YET_VALID,
-        false => valid.end().saturating_sub(now).div_euclid(DAY),
+    let days = if now < *valid.start() {
+        NOT_YET_VALID
+    } else {
+        valid.end().saturating_sub(now).div_euclid(DAY)
     };
 
     let is_to_be_told = days < WARNING_DAYS || days == NOT_YET_VALID;

@@ -114,9 +114,10 @@ impl ConnectionMemory {
     /// Records that all responses were written. `has_backlog` says whether input is still waiting.
     pub(super) fn record_flushed(&self, has_backlog: bool) {
         self.unflushed.set(0);
-        match has_backlog {
-            true => self.record_blocked(),
-            false => self.is_blocked.set(false),
+        if has_backlog {
+            self.record_blocked();
+        } else {
+            self.is_blocked.set(false);
         }
     }
 

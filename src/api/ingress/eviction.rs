@@ -155,11 +155,14 @@ impl WorkerConnections {
         GROWTH.set(0);
 
         let mut open = self.open.borrow_mut();
-        let mut estimates = Vec::from_iter(open.iter().filter_map(|(id, connection)| {
-            let state = connection.state.get()?;
-            let is_known = handler.is_known_client(state);
-            Some((is_known, Reverse(state.memory.estimate(is_known)), *id))
-        }));
+        let mut estimates = open
+            .iter()
+            .filter_map(|(id, connection)| {
+                let state = connection.state.get()?;
+                let is_known = handler.is_known_client(state);
+                Some((is_known, Reverse(state.memory.estimate(is_known)), *id))
+            })
+            .collect::<Vec<_>>();
 
         let mut total: usize = estimates.iter().map(|(_, Reverse(bytes), _)| bytes).sum();
         if total <= limit {
@@ -211,15 +214,17 @@ impl WorkerConnections {
         let spares_known = handshakes.count() > limit.div_ceil(10);
 
         let now = Instant::now();
-        let idle = open.iter().filter_map(|(id, connection)| {
-            let state = connection.state.get()?;
-            let since = state
-                .idle_since()
-                .filter(|since| now - *since >= IDLE_TIME_MIN)?;
-            let is_known = handler.keep_alive(state) == KEEP_ALIVE;
-            (!is_known || !spares_known).then_some((is_known, since, *id))
-        });
-        let mut idle: Vec<_> = idle.collect();
+        let mut idle: Vec<_> = open
+            .iter()
+            .filter_map(|(id, connection)| {
+                let state = connection.state.get()?;
+                let since = state
+                    .idle_since()
+                    .filter(|since| now - *since >= IDLE_TIME_MIN)?;
+                let is_known = handler.keep_alive(state) == KEEP_ALIVE;
+                (!is_known || !spares_known).then_some((is_known, since, *id))
+            })
+            .collect();
         idle.sort_unstable();
 
         // Close several connections at a time, so that not every new connection costs a search.

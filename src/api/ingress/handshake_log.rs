@@ -28,17 +28,19 @@ pub(super) fn report_failure(
     reason: &str,
     rejected: Option<&CertificateDer<'_>>,
 ) {
-    let identity = rejected.and_then(|certificate| identity_of(certificate).ok());
-    let identity = identity.unwrap_or_else(Identity::unknown);
+    let identity = rejected
+        .and_then(|certificate| identity_of(certificate).ok())
+        .unwrap_or_else(Identity::unknown);
     let message = match rejected {
         Some(certificate) => &format!("{reason} ({})", describe(certificate, &identity)),
         None => reason,
     };
 
     let problem = ClientProblem {
-        kind: match rejected.is_some() && api.authorizer.is_known_identity(&identity) {
-            true => ClientProblemKind::RejectedCertificate,
-            false => ClientProblemKind::Handshake,
+        kind: if rejected.is_some() && api.authorizer.is_known_identity(&identity) {
+            ClientProblemKind::RejectedCertificate
+        } else {
+            ClientProblemKind::Handshake
         },
         identity: &identity,
         // The handshake ended before the client proved that it has the certificate's key.
@@ -52,9 +54,10 @@ pub(super) fn report_failure(
     };
 
     let from = address.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
-    match api.client_problems().record(&problem, Instant::now()) {
-        true => tracing::info!("http: TLS handshake error from {from}: {message}"),
-        false => tracing::debug!("http: TLS handshake error from {from}: {message}"),
+    if api.client_problems().record(&problem, Instant::now()) {
+        tracing::info!("http: TLS handshake error from {from}: {message}");
+    } else {
+        tracing::debug!("http: TLS handshake error from {from}: {message}");
     }
 }
 

@@ -77,13 +77,17 @@ mod tests {
     use crate::ingress::connection::{ClientChain, peer};
 
     async fn until_overdue(watch: &mut RequestHeadTimer, connection: &Connection) {
-        let overdue = poll_fn(|context| match watch.is_overdue(connection, context) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        let overdue = poll_fn(|context| {
+            if watch.is_overdue(connection, context) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         });
         let limit = REQUEST_HEAD_TIMEOUT * 2;
-        let noticed = tokio::time::timeout(limit, overdue).await;
-        noticed.expect("the head is overdue");
+        tokio::time::timeout(limit, overdue)
+            .await
+            .expect("the head is overdue");
     }
 
     #[tokio::test(start_paused = true)]

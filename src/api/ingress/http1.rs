@@ -305,8 +305,10 @@ impl Headers for HttpRequest {
     }
 
     fn last(&self, name: &str) -> Option<&[u8]> {
-        let last = self.headers().get_all(name).next_back();
-        last.map(|value| value.as_bytes())
+        self.headers()
+            .get_all(name)
+            .next_back()
+            .map(|value| value.as_bytes())
     }
 }
 

@@ -154,8 +154,9 @@ fn start(
     let connection = Rc::clone(connection);
     let active = ActiveStream::start(activity);
 
-    let headers = request.headers().iter();
-    let headers: usize = headers
+    let headers: usize = request
+        .headers()
+        .iter()
         .map(|(name, value)| header_bytes(name.as_str(), value.as_bytes()))
         .sum();
     let target = request.uri().path_and_query();
@@ -465,8 +466,12 @@ mod tests {
         let (client, server) = duplex(1 << 16);
         let served = async move {
             let mut connection = h2::server::handshake(server).await.expect("a handshake");
-            let accepted = connection.accept().await.expect("a request");
-            let mut respond = accepted.expect("a stream").1;
+            let mut respond = connection
+                .accept()
+                .await
+                .expect("a request")
+                .expect("a stream")
+                .1;
             let reply = Reply {
                 body,
                 ..Reply::empty()

@@ -89,8 +89,9 @@ impl ServerLimits {
 ///
 /// Some descriptors are held back, because serving clients also requires opening log and key files.
 fn connections_per_worker(workers: usize, files: Option<u64>) -> usize {
-    let files = files.and_then(|files| usize::try_from(files).ok());
-    let files = files.unwrap_or(usize::MAX);
+    let files = files
+        .and_then(|files| usize::try_from(files).ok())
+        .unwrap_or(usize::MAX);
     let for_clients =
         files - (files / 2).min(RESERVED_DESCRIPTORS + workers * DESCRIPTORS_PER_WORKER);
     (for_clients / workers.max(1)).clamp(1, CONNECTIONS_PER_WORKER_MAX)

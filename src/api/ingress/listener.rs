@@ -239,8 +239,7 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: Con
     if is_http2 {
         http2::serve(Rc::clone(&shared.exchange), connection, stream).await;
     } else {
-        let served = shared.http1.serve(&shared.exchange, stream, address);
-        served.await;
+        shared.http1.serve(&shared.exchange, stream, address).await;
     }
 }
 

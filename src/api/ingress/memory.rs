@@ -179,9 +179,10 @@ impl Reservation {
     /// server is overloaded.
     pub(super) fn resize(&mut self, extra: usize) -> bool {
         let wanted = self.base + extra;
-        let class = match wanted <= SMALL_REQUEST_BYTES_MAX {
-            true => RequestClass::Small,
-            false => RequestClass::Large,
+        let class = if wanted <= SMALL_REQUEST_BYTES_MAX {
+            RequestClass::Small
+        } else {
+            RequestClass::Large
         };
 
         if wanted > self.held && !self.budget.take(wanted - self.held, class) {

@@ -60,9 +60,11 @@ pub(super) fn forwarded_peer(
             .record_forwarded(identity, presented);
     }
 
-    let forwarded_for = headers.last("x-forwarded-for");
-    let forwarded_for = forwarded_for.filter(|_| !tls.proxy.ignores_forwarded_for);
-    client.ip = forwarded_for.and_then(parse_address).or(proxy.ip);
+    client.ip = headers
+        .last("x-forwarded-for")
+        .filter(|_| !tls.proxy.ignores_forwarded_for)
+        .and_then(parse_address)
+        .or(proxy.ip);
     Ok(Some(client))
 }
 
@@ -88,13 +90,14 @@ pub(super) fn forwarded_certificate(
 fn parse_certificate(value: &[u8]) -> Result<CertificateDer<'static>, ApiError> {
     let parse = || {
         let value = certificate_field(std::str::from_utf8(value).ok()?)?;
-        let value = match value.contains("BEGIN+") {
-            true => value.replace('+', " "),
-            false => value.to_owned(),
+        let value = if value.contains("BEGIN+") {
+            value.replace('+', " ")
+        } else {
+            value.to_owned()
         };
 
         let text = has_valid_escapes(value.as_bytes())
-            .then(|| Vec::from_iter(percent_decode(value.as_bytes())))?;
+            .then(|| percent_decode(value.as_bytes()).collect::<Vec<_>>())?;
         let der = match pem::blocks(&text).into_iter().next() {
             Some(block) => (block.label == "CERTIFICATE").then(|| block.der.to_vec())?,
             None => base64::decode(text.split(|byte| *byte == b',').next()?).ok()?,

@@ -63,9 +63,10 @@ impl ReadAhead {
         }
 
         let allowed = &available[..available.len().min(self.bytes_left)];
-        let count = match self.is_data {
-            true => allowed.len(),
-            false => self.take_lines(allowed),
+        let count = if self.is_data {
+            allowed.len()
+        } else {
+            self.take_lines(allowed)
         };
         self.bytes_left -= count;
 
@@ -138,7 +139,7 @@ mod tests {
             (Expected::Nothing, ""),
             (Expected::Lines, "GET /c\n\nGET /d\n"),
         ];
-        let input = String::from_iter(turns.map(|(_, text)| text)) + "\n";
+        let input = turns.map(|(_, text)| text).concat() + "\n";
         for read_size in 1..input.len() {
             let (mut reader, mut rest) = (ReadAhead::default(), input.as_bytes());
             for (expected, text) in turns {

@@ -172,9 +172,10 @@ impl RequestHandler {
 
     /// Returns the idle timeout of `connection`.
     pub(super) fn keep_alive(&self, connection: &Connection) -> Duration {
-        match self.is_known_client(connection) {
-            true => KEEP_ALIVE,
-            false => UNKNOWN_CLIENT_KEEP_ALIVE,
+        if self.is_known_client(connection) {
+            KEEP_ALIVE
+        } else {
+            UNKNOWN_CLIENT_KEEP_ALIVE
         }
     }
 
@@ -186,9 +187,10 @@ impl RequestHandler {
         head: &RequestHead<'_>,
     ) -> Result<Option<Peer>, ApiError> {
         let tls = self.tls.load();
-        match connection.chain.is_trusted_by(&tls) {
-            true => forwarded_peer(&self.api, &tls, &connection.peer, head.headers),
-            false => Err(ApiError::OutdatedConnection),
+        if connection.chain.is_trusted_by(&tls) {
+            forwarded_peer(&self.api, &tls, &connection.peer, head.headers)
+        } else {
+            Err(ApiError::OutdatedConnection)
         }
     }
 
@@ -255,9 +257,10 @@ impl RequestHandler {
         }
 
         if let (ReplyBody::Bytes(bytes), Some(memory)) = (&mut reply.body, &mut body.reservation) {
-            match bytes.len() > TINY_BODY_BYTES_MAX {
-                true => *bytes = memory.transfer_to(std::mem::take(bytes)),
-                false => drop(memory.resize(0)),
+            if bytes.len() > TINY_BODY_BYTES_MAX {
+                *bytes = memory.transfer_to(std::mem::take(bytes));
+            } else {
+                memory.resize(0);
             }
         }
 

@@ -149,10 +149,10 @@ impl RunningServer {
             .snapshot(&NodeStats::default())
             .render(Format::Text)
             .expect("metrics");
-        let line = text
-            .lines()
-            .find_map(|line| line.strip_prefix("kes_http_request_active "));
-        line.and_then(|value| value.parse().ok()).expect("a gauge")
+        text.lines()
+            .find_map(|line| line.strip_prefix("kes_http_request_active "))
+            .and_then(|value| value.parse().ok())
+            .expect("a gauge")
     }
 
     async fn wait_until(&self, what: &str, is_so: impl Fn(&Self) -> bool) {
@@ -174,11 +174,11 @@ fn describe(name: usize) -> http::Request<()> {
 #[test]
 fn resetting_a_stream_cancels_its_request() {
     actix::System::with_tokio_rt(|| {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
+        tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
-            .build();
-        runtime.expect("a runtime")
+            .build()
+            .expect("a runtime")
     })
     .block_on(async {
         let served = RunningServer::start();
@@ -187,8 +187,10 @@ fn resetting_a_stream_cancels_its_request() {
         for round in 0..4 {
             let streams: Vec<_> = (0..H2_STREAMS_MAX as usize)
                 .map(|number| {
-                    let sent = client.send_request(describe(round * 1000 + number), true);
-                    sent.expect("a stream").0
+                    client
+                        .send_request(describe(round * 1000 + number), true)
+                        .expect("a stream")
+                        .0
                 })
                 .collect();
             let all = i64::from(H2_STREAMS_MAX);

@@ -279,17 +279,16 @@ impl TlsState {
         let chain = Arc::from(key.cert.as_slice());
         let key = Arc::new(SingleCertResolver(Arc::new(key)));
 
-        let open = match clients.has_open_ports {
-            true => {
-                let anybody = ClientAuth {
-                    required: false,
-                    ..clients
-                };
-                let verifier = client_verifier(provider, roots.clone(), anybody)?;
-                let key = Arc::clone(&key);
-                Some(Arc::new(server_config(provider, key, verifier)?))
-            }
-            false => None,
+        let open = if clients.has_open_ports {
+            let anybody = ClientAuth {
+                required: false,
+                ..clients
+            };
+            let verifier = client_verifier(provider, roots.clone(), anybody)?;
+            let key = Arc::clone(&key);
+            Some(Arc::new(server_config(provider, key, verifier)?))
+        } else {
+            None
         };
 
         let verifier = client_verifier(provider, roots, clients)?;
@@ -308,8 +307,10 @@ impl TlsState {
     /// Returns the rustls configuration for a port. If `is_open_port` is set, a client certificate
     /// is not required.
     pub(super) fn config(&self, is_open_port: bool) -> &Arc<ServerConfig> {
-        let open = self.open.as_ref().filter(|_| is_open_port);
-        open.unwrap_or(&self.config)
+        self.open
+            .as_ref()
+            .filter(|_| is_open_port)
+            .unwrap_or(&self.config)
     }
 
     /// Returns whether client certificates must come from a trusted authority (`tls.auth: on`).
@@ -404,11 +405,12 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// Reads a file into a buffer that is wiped on drop, because any TLS file may contain a private
 /// key.
 fn read(what: &'static str, path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
-    let content = std::fs::read(path).map(Zeroizing::new);
-    content.map_err(|error| TlsError::Read {
-        what,
-        reason: os_error::describe("open", path, &error),
-    })
+    std::fs::read(path)
+        .map(Zeroizing::new)
+        .map_err(|error| TlsError::Read {
+            what,
+            reason: os_error::describe("open", path, &error),
+        })
 }
 
 fn to_pem_error(what: &'static str, path: &Path) -> impl Fn(PemError) -> TlsError {
@@ -422,12 +424,12 @@ fn to_pem_error(what: &'static str, path: &Path) -> impl Fn(PemError) -> TlsErro
 fn load_key(files: &TlsFiles, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
     const WHAT: &str = "certificate";
 
-    let chain = pem::certificates(&read(WHAT, &files.certificate)?);
-    let chain = chain.map_err(to_pem_error(WHAT, &files.certificate))?;
+    let chain = pem::certificates(&read(WHAT, &files.certificate)?)
+        .map_err(to_pem_error(WHAT, &files.certificate))?;
 
     let password = files.password.as_ref().map(SecretString::expose);
-    let key = pem::private_key(&read(WHAT, &files.key)?, password);
-    let key = key.map_err(to_pem_error(WHAT, &files.key))?;
+    let key = pem::private_key(&read(WHAT, &files.key)?, password)
+        .map_err(to_pem_error(WHAT, &files.key))?;
 
     let leaf = chain.first().ok_or(TlsError::NoName)?.clone();
     let key = CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {

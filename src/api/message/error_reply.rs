@@ -100,8 +100,9 @@ pub(crate) fn redirect(method: &str, location: String) -> Reply {
         let target = location
             .replace('&', "&amp;")
             .replace('"', "&#34;")
-            .replace('\'', "&#39;");
-        let target = target.replace('<', "&lt;").replace('>', "&gt;");
+            .replace('\'', "&#39;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;");
         let page = format!("<a href=\"{target}\">Moved Permanently</a>.\n\n");
         reply.body = ReplyBody::Bytes(Bytes::from(page));
     }

@@ -59,8 +59,9 @@ impl RequestHead<'_> {
 
 /// Returns the value of a query parameter, or `None` if it is missing or empty.
 pub(crate) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<&'a str> {
-    let mut pairs = query?.split('&').filter_map(|pair| pair.split_once('='));
-    pairs
+    query?
+        .split('&')
+        .filter_map(|pair| pair.split_once('='))
         .find(|(key, _)| *key == name)
         .map(|(_, value)| value)
         .filter(|value| !value.is_empty())

@@ -129,13 +129,12 @@ pub(crate) async fn dispatch(
             ));
 
             let span = &request.common.info.span;
-            let result = match span.is_disabled() {
-                true => with_lazy_timeout(timeout, handler).await,
-                false => {
-                    with_lazy_timeout(timeout, handler)
-                        .instrument(span.clone())
-                        .await
-                }
+            let result = if span.is_disabled() {
+                with_lazy_timeout(timeout, handler).await
+            } else {
+                with_lazy_timeout(timeout, handler)
+                    .instrument(span.clone())
+                    .await
             };
             result.unwrap_or(Err(ApiError::TimedOut))
         }

@@ -127,7 +127,7 @@ fn retain_missing_keys(api: &Api, summary: &mut ClientProblemSummary) -> bool {
             .is_some_and(|cluster| cluster.has_key(name))
             || KeyName::parse(name).is_some_and(|name| api.cache.contains(name))
     };
-    let created = Vec::from_iter(summary.keys.extract_if(.., exists));
+    let created = summary.keys.extract_if(.., exists).collect::<Vec<_>>();
 
     if summary
         .whole_key
@@ -169,15 +169,16 @@ fn update_version(api: &Api, summary: &mut ClientProblemSummary) {
             && cluster.version_created_at(name, number) > summary.occurred_at;
 
         summary.is_resolved = !is_number_reused;
-        summary.message = match is_number_reused {
-            true => format!(
+        summary.message = if is_number_reused {
+            format!(
                 "a ciphertext needed version {number} of key '{name}', which was missing; the \
                  present version {number} was created later, and does not replace it"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "version {number} of key '{name}' was requested while it was missing or disabled, \
                  and is usable now"
-            ),
+            )
         };
     }
 }
@@ -195,13 +196,14 @@ fn update_removed_key(api: &Api, summary: &mut ClientProblemSummary) {
     }
 
     summary.is_resolved = cluster.latest_removal(name).is_none();
-    summary.message = match summary.is_resolved {
-        true => format!("key '{name}' was requested while it was removed, and exists again"),
-        false => format!(
+    summary.message = if summary.is_resolved {
+        format!("key '{name}' was requested while it was removed, and exists again")
+    } else {
+        format!(
             "key '{name}' exists again, and so does a removed key of that name; if old data is \
              unreadable, see 'kes key restore --add {name}'; for a signing key, see 'Limits' in \
              use/signing.md"
-        ),
+        )
     };
 }
 

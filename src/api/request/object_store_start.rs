@@ -75,8 +75,8 @@ async fn error_for_any_body(api: &Api, request: &RoutedRequest<'_>, refusal: Ref
         return refusal.into();
     }
 
-    let name = KeyName::parse(request.resource());
-    let Some(name) = name.filter(|_| may_decrypt(api, request)) else {
+    let Some(name) = KeyName::parse(request.resource()).filter(|_| may_decrypt(api, request))
+    else {
         return ApiError::CreateDenied;
     };
 

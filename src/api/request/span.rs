@@ -29,8 +29,9 @@ pub(crate) fn begin(
         let path = &*redact_name(path);
         let pattern = route.path;
         let resource = if pattern.ends_with('/') { "{name}" } else { "" };
-        let key = matches!(route.operation, Operation::Key(_));
-        let key = key.then(|| path.get(pattern.len()..)).flatten();
+        let key = matches!(route.operation, Operation::Key(_))
+            .then(|| path.get(pattern.len()..))
+            .flatten();
 
         let route = format!("{pattern}{resource}");
         let method = match head.method {

@@ -21,8 +21,10 @@ async fn only_a_key_hash_is_accepted_as_an_access_key_id() {
     before.create(&former, "aws-kms-clients").await;
     let after = TestApi::new(store, ENABLED(), &nobody, policy);
     for client in [&nobody, &name] {
-        let secret = before.aws_secret(&former, "aws-kms-clients", client.as_str());
-        let secret = secret.await.expect("a secret");
+        let secret = before
+            .aws_secret(&former, "aws-kms-clients", client.as_str())
+            .await
+            .expect("a secret");
         let (status, text) = after.aws(client.as_str(), &secret, "ListKeys", "{}").await;
         assert!(
             text.contains("InvalidSignatureException"),

@@ -22,7 +22,9 @@ async fn a_client_with_too_many_listings_gets_503_and_is_named() {
 
     store.hold_responses(Some(Operation::List));
     let list = |client| test.kes_request(client, "/v1/key/list/*", "");
-    let mut listings = FuturesUnordered::from_iter((0..300).map(|_| list(&client)));
+    let mut listings = (0..300)
+        .map(|_| list(&client))
+        .collect::<FuturesUnordered<_>>();
     for _ in 256..300 {
         assert_eq!(listings.next().await.expect("a response").0, 503);
     }
@@ -41,7 +43,7 @@ async fn a_client_with_too_many_listings_gets_503_and_is_named() {
         .iter()
         .map(|problem| (problem.kind, &*problem.client, problem.count));
     assert_eq!(
-        Vec::from_iter(problems),
+        problems.collect::<Vec<_>>(),
         [(ClientProblemKind::BusyClient, client.as_str(), 44)]
     );
 

@@ -33,8 +33,10 @@ async fn a_clients_key_created_by_a_client_cannot_authenticate_the_admin() {
         before.create(creator, key).await;
         let after = TestApi::new(store.clone(), with_key(key), &admin, policy);
         let list = async |who: &Identity| {
-            let secret = before.aws_secret(&client, key, who.as_str()).await;
-            let secret = secret.expect("a secret");
+            let secret = before
+                .aws_secret(&client, key, who.as_str())
+                .await
+                .expect("a secret");
             after.aws(who.as_str(), &secret, "ListKeys", "{}").await
         };
         // Clients with a secret from the existing key can still log in.
@@ -131,8 +133,10 @@ async fn an_aws_client_cannot_delete_the_key_of_another_server() {
     first.create(&admin, "first").await;
     second.create(&admin, "second").await;
     second.create(&client, "usual").await;
-    let secret = second.aws_secret(&admin, "second", client.as_str()).await;
-    let secret = secret.expect("a secret");
+    let secret = second
+        .aws_secret(&admin, "second", client.as_str())
+        .await
+        .expect("a secret");
     let delete = async |key: &str| {
         let body = format!(r#"{{"KeyId":"{key}"}}"#);
         second

@@ -16,9 +16,10 @@ async fn reserved_names_and_deny_rules_ignore_case_if_the_keystore_does() {
         "/v1/key/list/secret*",
     ];
     for ignores_case in [true, false] {
-        let store = match ignores_case {
-            true => MemoryStore::ignoring_case(),
-            false => MemoryStore::new(),
+        let store = if ignores_case {
+            MemoryStore::ignoring_case()
+        } else {
+            MemoryStore::new()
         };
         let policy = (&client, ANY, &deny[..]);
         let bench = TestApi::new(Arc::new(store), AwsSettings::default(), &admin, policy);

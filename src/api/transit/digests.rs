@@ -60,27 +60,31 @@ pub(super) async fn hmac(
     let verifies = matches!(call, TransitOperation::Verify(_));
 
     if data.batch.is_some() {
-        let run = async |item| match verifies {
-            true => verify(api, request, validate_request(item)?)
-                .await
-                .map(BatchResult::Valid),
-            false => compute(api, request, validate_request(item)?, version)
-                .await
-                .map(BatchResult::Hmac),
+        let run = async |item| {
+            if verifies {
+                verify(api, request, validate_request(item)?)
+                    .await
+                    .map(BatchResult::Valid)
+            } else {
+                compute(api, request, validate_request(item)?, version)
+                    .await
+                    .map(BatchResult::Hmac)
+            }
         };
         return batch::respond(api, request, call, data, run).await;
     }
 
-    Ok(match verifies {
-        true => data_reply(
+    Ok(if verifies {
+        data_reply(
             request,
             &json!({ "valid": verify(api, request, data).await? }),
-        ),
-        false => text_reply(
+        )
+    } else {
+        text_reply(
             request,
             "hmac",
             &compute(api, request, data, version).await?,
-        ),
+        )
     })
 }
 
@@ -137,14 +141,14 @@ async fn verify(
         Some(hmac) => hmac,
     };
 
-    let actual = sum(
+    let (_, actual) = sum(
         api,
         request,
         item.plaintext.unwrap_or_default().expose(),
         version,
     )
-    .await?;
-    let (_, actual) = actual.ok_or_else(|| invalid_request("invalid HMAC: version is too new"))?;
+    .await?
+    .ok_or_else(|| invalid_request("invalid HMAC: version is too new"))?;
     Ok(actual[..].ct_eq(&expected).into())
 }
 
@@ -172,8 +176,8 @@ pub(super) async fn hash(
     let algorithm = arguments
         .of(request.head)
         .next()
-        .or(body.algorithm.as_deref());
-    let algorithm = algorithm.unwrap_or(SHA_256);
+        .or(body.algorithm.as_deref())
+        .unwrap_or(SHA_256);
     let hash = HashAlgorithm::parse(algorithm)
         .ok_or_else(|| ApiError::Unusable(format!("unsupported algorithm {algorithm}").into()))?;
     let encode = encoder(body.format.as_deref().unwrap_or("hex"))?;

@@ -127,11 +127,13 @@ pub(super) async fn data_key(
 
     let (plaintext, ciphertext) = match bits {
         None | Some(Some(256)) => {
-            let key = api.keys().use_key(
-                permission.for_transit(),
-                Transit(Generate { context }, query),
-            );
-            let key = key.await?;
+            let key = api
+                .keys()
+                .use_key(
+                    permission.for_transit(),
+                    Transit(Generate { context }, query),
+                )
+                .await?;
             (SecretBytes::new(key.plaintext.to_vec()), key.ciphertext)
         }
         Some(Some(bits @ (128 | 512))) => {

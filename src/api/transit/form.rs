@@ -35,16 +35,21 @@ pub(super) async fn to_json(body: Body) -> Body {
         return body;
     };
 
-    let converted = offload_if_large(form.len(), move || encode(&form).unwrap_or(form)).await;
-    converted.map_or(Body::Overloaded, Body::Complete)
+    offload_if_large(form.len(), move || encode(&form).unwrap_or(form))
+        .await
+        .map_or(Body::Overloaded, Body::Complete)
 }
 
 /// Returns the JSON for `form`, or `None` if a field is repeated or a limit is exceeded.
 fn encode(form: &[u8]) -> Option<Bytes> {
-    let fields = form_urlencoded::parse(form).take(FIELDS_MAX + 1);
-    let fields =
-        Vec::from_iter(fields.map(|(name, value)| (name, Zeroizing::new(value.into_owned()))));
-    let object = BTreeMap::from_iter(fields.iter().map(|(name, value)| (name, value.as_str())));
+    let fields = form_urlencoded::parse(form)
+        .take(FIELDS_MAX + 1)
+        .map(|(name, value)| (name, Zeroizing::new(value.into_owned())))
+        .collect::<Vec<_>>();
+    let object = fields
+        .iter()
+        .map(|(name, value)| (name, value.as_str()))
+        .collect::<BTreeMap<_, _>>();
     if fields.len() > FIELDS_MAX || object.len() < fields.len() {
         return None;
     }

@@ -118,14 +118,13 @@ pub(super) async fn create(
         _ => false,
     };
 
-    match exists {
-        true => {
-            request
-                .common
-                .add_detail("unchanged", Detail::text("the key exists"));
-            warnings.push("the key already existed, and its settings are unchanged".to_owned());
-        }
-        false => drop(created?),
+    if exists {
+        request
+            .common
+            .add_detail("unchanged", Detail::text("the key exists"));
+        warnings.push("the key already existed, and its settings are unchanged".to_owned());
+    } else {
+        drop(created?);
     }
 
     let data = describe_after_change(api, describe)
@@ -164,8 +163,9 @@ pub(super) async fn rotate(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let version = api.keys().change(permission, Rotate).await?.version;
 
-    let data = describe_after_change(api, describe).await;
-    let data = data.unwrap_or_else(|| json!({ "latest_version": version }));
+    let data = describe_after_change(api, describe)
+        .await
+        .unwrap_or_else(|| json!({ "latest_version": version }));
     Ok(data_reply(request, &data))
 }
 
@@ -231,8 +231,9 @@ pub(super) async fn configure(
 /// Returns whether the client has sent a user agent. An agent of Vault or OpenBao sends its own,
 /// and appends that of its client after a semicolon.
 fn has_user_agent(head: &RequestHead<'_>) -> bool {
-    let user_agent = head.headers.text("user-agent");
-    user_agent.is_some_and(|text| !text.contains(" API Proxy/") || text.contains("); "))
+    head.headers
+        .text("user-agent")
+        .is_some_and(|text| !text.contains(" API Proxy/") || text.contains("); "))
 }
 
 /// Accepts a `requested` minimum version only if `key` has it already. An unknown key is assumed to
@@ -408,8 +409,10 @@ mod tests {
         let versions =
             json!([{ "version": 1, "state": "disabled" }, { "version": 2 }, { "version": 3 }]);
         let description = json!({ "name": "k", "versions": versions }).to_string();
-        let description = keswick_wire::key::parse_key_description(description.as_bytes());
-        let data = key_data(&description.expect("a description"));
+        let data = key_data(
+            &keswick_wire::key::parse_key_description(description.as_bytes())
+                .expect("a description"),
+        );
         assert_eq!(data["min_decryption_version"], 2);
         assert_eq!(data["latest_version"], 3);
     }

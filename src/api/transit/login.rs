@@ -69,9 +69,12 @@ pub(super) fn api_key_token(headers: &dyn Headers) -> Option<&str> {
             .or((value == b"Bearer").then_some(b""))
     };
 
-    let mut tokens = first.into_iter().chain(second);
-    let token = tokens.find(|token| !token.is_empty());
-    let token = token.or_else(bearer).or(first)?;
+    let token = first
+        .into_iter()
+        .chain(second)
+        .find(|token| !token.is_empty())
+        .or_else(bearer)
+        .or(first)?;
     let token = std::str::from_utf8(token).unwrap_or_default();
     (token != CERTIFICATE_TOKEN).then_some(token)
 }
@@ -103,11 +106,11 @@ pub(super) async fn approle_login(
     body: Body,
 ) -> Result<Reply, ApiError> {
     let body = body.complete()?;
-    let login = serde_json::from_slice::<AppRoleLogin>(&body);
-    let mut login = login.map_err(|_| ApiError::InvalidBody)?;
+    let mut login =
+        serde_json::from_slice::<AppRoleLogin>(&body).map_err(|_| ApiError::InvalidBody)?;
 
-    let key = ApiKey::parse(login.take_secret().expose());
-    let key = key.map_err(|_| ApiError::Unusable(INVALID_ROLE.into()))?;
+    let key = ApiKey::parse(login.take_secret().expose())
+        .map_err(|_| ApiError::Unusable(INVALID_ROLE.into()))?;
     let identity = key.identity();
 
     let is_accepted =
@@ -201,15 +204,19 @@ fn token_lifetime(settings: &TokenSettings) -> Result<u64, ApiError> {
     }
 
     let limits = [settings.ttl, settings.lease, settings.explicit_max_ttl];
-    let limits = limits.into_iter().flatten().filter(|seconds| *seconds > 0);
-    Ok(limits.fold(TOKEN_LEASE_SECONDS, u64::min))
+    Ok(limits
+        .into_iter()
+        .flatten()
+        .filter(|seconds| *seconds > 0)
+        .fold(TOKEN_LEASE_SECONDS, u64::min))
 }
 
 /// Returns the token with which the client has authenticated, or the placeholder for its
 /// certificate.
 fn current_token<'a>(request: &RoutedRequest<'a>) -> &'a str {
-    let token = api_key_token(request.head.headers).filter(|token| !token.is_empty());
-    token.unwrap_or(CERTIFICATE_TOKEN)
+    api_key_token(request.head.headers)
+        .filter(|token| !token.is_empty())
+        .unwrap_or(CERTIFICATE_TOKEN)
 }
 
 /// Returns the Unix time at which the accepted `token` expires, or `None` if it never does.
@@ -264,9 +271,10 @@ pub(super) async fn require_known_identity<'a>(
     request: &'a RoutedRequest<'_>,
 ) -> Result<&'a Identity, ApiError> {
     let identity = request.common.identity();
-    match is_known(api, identity).await? {
-        true => Ok(identity),
-        false => Err(Refusal::NotAllowed.into()),
+    if is_known(api, identity).await? {
+        Ok(identity)
+    } else {
+        Err(Refusal::NotAllowed.into())
     }
 }
 
@@ -278,9 +286,10 @@ pub(super) async fn is_known(api: &Api, identity: &Identity) -> Result<bool, Api
     }
 
     // Another node may have assigned a policy in the meantime.
-    match api.authorizer.catch_up().await {
-        true => Ok(api.authorizer.is_known_identity(identity)),
-        false => Err(Refusal::Undecided.into()),
+    if api.authorizer.catch_up().await {
+        Ok(api.authorizer.is_known_identity(identity))
+    } else {
+        Err(Refusal::Undecided.into())
     }
 }
 

@@ -55,10 +55,12 @@ pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<Trans
         return unserved::needs_vault_response(api, head).then_some(None);
     };
 
-    let found = settings
-        .find(head)
-        .or_else(|| route::find_login(&routes.logins, head));
-    Some(found.filter(|_| !unserved::has_namespace(head)))
+    Some(
+        settings
+            .find(head)
+            .or_else(|| route::find_login(&routes.logins, head))
+            .filter(|_| !unserved::has_namespace(head)),
+    )
 }
 
 /// Rejects a request that has arrived at the port of another API.
@@ -175,9 +177,10 @@ impl FrontEndOperation for TransitOperation {
             ));
         }
 
-        let body = match form::is_form(request.head, &body) {
-            true => Box::pin(form::to_json(body)).await,
-            false => body,
+        let body = if form::is_form(request.head, &body) {
+            Box::pin(form::to_json(body)).await
+        } else {
+            body
         };
 
         match self {

@@ -321,9 +321,12 @@ impl TransitSettings {
             "POST" => "PUT",
             method => method,
         };
-        let only_if = |is_allowed: bool, call: TransitOperation| match is_allowed {
-            true => call,
-            false => TransitOperation::Unsupported,
+        let only_if = |is_allowed: bool, call: TransitOperation| {
+            if is_allowed {
+                call
+            } else {
+                TransitOperation::Unsupported
+            }
         };
 
         let Some(below) = self.strip_mount(path) else {
@@ -350,8 +353,9 @@ impl TransitSettings {
 
         let mut found = None;
         for (expected, before, after, call) in KEY_ROUTES {
-            let name = below.strip_prefix(before);
-            let name = name.and_then(|rest| rest.strip_suffix(after));
+            let name = below
+                .strip_prefix(before)
+                .and_then(|rest| rest.strip_suffix(after));
             if let Some(name) = name.filter(|name| !name.contains('/')) {
                 found = Some((only_if(method == expected, call), name));
                 if method == expected {
@@ -433,7 +437,7 @@ pub(super) fn find_login<'a>(logins: &Logins, head: &RequestHead<'a>) -> Option<
 
 /// Returns the operation and the key name for a path `below` the mount that may end with arguments.
 fn route_with_arguments(below: &str) -> Option<(TransitOperation, &str)> {
-    let segments = Vec::from_iter(below.splitn(5, '/'));
+    let segments = below.splitn(5, '/').collect::<Vec<_>>();
     let arguments = PathArguments(u8::try_from(segments.len() - 1).ok()?);
     Some(match segments[..] {
         ["hmac", name, _algorithm] => (TransitOperation::Hmac(PathArguments(1)), name),

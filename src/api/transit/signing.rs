@@ -40,8 +40,12 @@ pub(super) async fn sign_or_verify(
     }
 
     let data = validate_request(body.data)?;
-    let hash = arguments.of(request.head).next().map(str::to_owned);
-    let hash = hash.or(body.options.hash_algorithm).or(body.algorithm);
+    let hash = arguments
+        .of(request.head)
+        .next()
+        .map(str::to_owned)
+        .or(body.options.hash_algorithm)
+        .or(body.algorithm);
 
     // Vault's defaults differ from those of the KES API.
     let options = SignatureRequest {
@@ -76,13 +80,14 @@ pub(super) async fn sign_or_verify(
 
                 let item = validate_request(item)?;
                 let options = options.clone();
-                match signs {
-                    true => sign(api, request, item, options, is_jws)
+                if signs {
+                    sign(api, request, item, options, is_jws)
                         .await
-                        .map(|(version, text)| BatchResult::Signature(version, text)),
-                    false => verify(api, request, item, options)
+                        .map(|(version, text)| BatchResult::Signature(version, text))
+                } else {
+                    verify(api, request, item, options)
                         .await
-                        .map(BatchResult::Valid),
+                        .map(BatchResult::Valid)
                 }
             };
             Box::pin(batch::respond(api, request, call, data, run)).await
@@ -174,22 +179,25 @@ pub(super) async fn export_public_key(
             Some(number) => number.trim_start_matches('v').parse() == Ok(key.version),
         });
 
-        let keys = Map::from_iter(selected.map(|key| {
-            (
-                key.version.to_string(),
-                encode(&PublicKey {
-                    key_type,
-                    der: key.der,
-                })
-                .into(),
-            )
-        }));
+        let keys = selected
+            .map(|key| {
+                (
+                    key.version.to_string(),
+                    encode(&PublicKey {
+                        key_type,
+                        der: key.der,
+                    })
+                    .into(),
+                )
+            })
+            .collect::<Map<_, _>>();
 
-        match keys.is_empty() {
-            true => Err(KeyError::Signature(SignatureError::InvalidInput(
+        if keys.is_empty() {
+            Err(KeyError::Signature(SignatureError::InvalidInput(
                 "version does not exist or is disabled",
-            ))),
-            false => Ok(json!({ "name": known.name, "type": key_type.as_str(), "keys": keys })),
+            )))
+        } else {
+            Ok(json!({ "name": known.name, "type": key_type.as_str(), "keys": keys }))
         }
     };
 

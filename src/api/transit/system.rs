@@ -106,10 +106,13 @@ pub(super) async fn mounts(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
 
     let routes = api.routes.load();
     let mounts = routes.transit().into_iter().flat_map(|settings| {
-        let mounts = settings.mounts.iter().chain(&settings.kv_mounts);
-        mounts.map(|mount| (format!("{mount}/"), engine(settings, mount)))
+        settings
+            .mounts
+            .iter()
+            .chain(&settings.kv_mounts)
+            .map(|mount| (format!("{mount}/"), engine(settings, mount)))
     });
-    Ok(data_reply(request, &Value::from_iter(mounts)))
+    Ok(data_reply(request, &mounts.collect::<Value>()))
 }
 
 /// Handles `sys/mounts/MOUNT`, its `tune`, and `sys/internal/ui/mounts/PATH`. Clients learn the
@@ -119,11 +122,13 @@ pub(super) async fn mount(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
 
     let routes = api.routes.load();
     let path = path::decode(request.head.path).unwrap_or_default();
-    let found = routes.transit().and_then(|settings| {
-        let mount = settings.described_mount(path.strip_prefix("/v1/")?)?;
-        Some((mount, engine(settings, mount)))
-    });
-    let (mount, mut engine) = found.ok_or(invalid_request("a reload has removed the mount"))?;
+    let (mount, mut engine) = routes
+        .transit()
+        .and_then(|settings| {
+            let mount = settings.described_mount(path.strip_prefix("/v1/")?)?;
+            Some((mount, engine(settings, mount)))
+        })
+        .ok_or(invalid_request("a reload has removed the mount"))?;
     engine["path"] = format!("{mount}/").into();
 
     // MariaDB looks for the options outside of `data`.

@@ -102,24 +102,25 @@ pub(super) fn reject(api: &Api, head: &RequestHead<'_>, peer: &Peer) -> Reply {
     }
 
     let is_for_kv = is_for_kv(api, head);
-    let cause = match is_for_kv {
-        _ if has_namespace(head) => "namespaces are not supported",
-        _ if api.routes.load().transit().is_none() => "'transit.enabled' is off on this node",
-        true => {
-            "its mount is not in 'transit.kv_mount' of this node, or it is not a supported request \
+    let cause = if has_namespace(head) {
+        "namespaces are not supported"
+    } else if api.routes.load().transit().is_none() {
+        "'transit.enabled' is off on this node"
+    } else if is_for_kv {
+        "its mount is not in 'transit.kv_mount' of this node, or it is not a supported request \
              of KV version 2"
-        }
-        false if head.path.contains("/export/") => "secret keys cannot be exported",
-        false => "its mount is not in 'transit.mount', or its operation is not supported",
+    } else if head.path.contains("/export/") {
+        "secret keys cannot be exported"
+    } else {
+        "its mount is not in 'transit.mount', or its operation is not supported"
     };
 
     // The 400 omits the path, because clients search the text for words.
-    let reply = match is_for_kv {
-        true => {
-            let error = ApiError::Unusable(format!("the request is not served: {cause}").into());
-            error_reply(TransitOperation::Unsupported, &error)
-        }
-        false => no_route(head.path),
+    let reply = if is_for_kv {
+        let error = ApiError::Unusable(format!("the request is not served: {cause}").into());
+        error_reply(TransitOperation::Unsupported, &error)
+    } else {
+        no_route(head.path)
     };
 
     // Working clients probe for optional features there, and some of these paths contain tokens.
@@ -132,8 +133,12 @@ pub(super) fn reject(api: &Api, head: &RequestHead<'_>, peer: &Peer) -> Reply {
 
 /// Records the request of a known client for a diagnosis, and logs it unless it is a repetition.
 fn report(api: &Api, head: &RequestHead<'_>, peer: &Peer, result: &str) {
-    let identity = peer.identity.as_ref().ok();
-    let Some(identity) = identity.filter(|client| api.authorizer.is_known_identity(client)) else {
+    let Some(identity) = peer
+        .identity
+        .as_ref()
+        .ok()
+        .filter(|client| api.authorizer.is_known_identity(client))
+    else {
         return;
     };
 

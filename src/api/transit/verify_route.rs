@@ -78,9 +78,10 @@ pub(super) async fn respond(
 
     // A body without either field is invalid. Report that instead of a missing right.
     let (index, route) =
-        match fields.has_signature || (!fields.has_hmac && !allows(&hmac) && allows(&signature)) {
-            true => (signature_index, signature),
-            false => (hmac_index, hmac),
+        if fields.has_signature || (!fields.has_hmac && !allows(&hmac) && allows(&signature)) {
+            (signature_index, signature)
+        } else {
+            (hmac_index, hmac)
         };
 
     let mut request = RoutedRequest::new(api, head, peer, index, route.path);

@@ -16,8 +16,7 @@ async fn changes_are_sent_as_documented() {
     client.write_policy("app", &policy).await.expect("write");
     client.assign_policy("a/b", "amy").await.expect("assign");
     client.delete_policy("app").await.expect("delete");
-    let unused = client.delete_unused_policy("app").await;
-    unused.expect("delete");
+    client.delete_unused_policy("app").await.expect("delete");
     client.delete_identity("amy").await.expect("delete");
     assert_eq!(
         server.request_lines(),

@@ -42,8 +42,10 @@ async fn a_retry_hides_a_single_fault() {
     ];
     for fault in faults {
         server.inject(&fault, 1);
-        let answer = client.send(&get("/")).await;
-        let answer = answer.unwrap_or_else(|error| panic!("{fault:?}: {error}"));
+        let answer = client
+            .send(&get("/"))
+            .await
+            .unwrap_or_else(|error| panic!("{fault:?}: {error}"));
         assert_eq!(answer.status, 200, "{fault:?}");
     }
     assert_eq!(client.circuit().failures, 0);
@@ -140,8 +142,11 @@ async fn a_request_is_not_retried_if_retry_after_is_too_long() {
 async fn the_response_size_is_limited() {
     let server = FakeServer::start(respond_ok);
     let client = client(&[&server]);
-    let large = client.send(&get("/").response_bytes_max(10)).await;
-    let error = large.err().expect("too large");
+    let error = client
+        .send(&get("/").response_bytes_max(10))
+        .await
+        .err()
+        .expect("too large");
     assert!(
         matches!(error, RemoteError::TooLarge { limit: 10, .. }),
         "{error}"

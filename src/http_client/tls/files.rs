@@ -27,9 +27,10 @@ pub(super) fn load_ca_certificates(path: &Path) -> Result<Vec<CertificateDer<'st
         }
     }
 
-    match all.is_empty() {
-        true => Err(no_certificate(path)),
-        false => Ok(all),
+    if all.is_empty() {
+        Err(no_certificate(path))
+    } else {
+        Ok(all)
     }
 }
 
@@ -68,6 +69,7 @@ pub(super) fn client_certificate(
 }
 
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
-    let bytes = std::fs::read(path).map(Zeroizing::new);
-    bytes.map_err(|error| TlsError::File(os_error::describe("open", path, &error)))
+    std::fs::read(path)
+        .map(Zeroizing::new)
+        .map_err(|error| TlsError::File(os_error::describe("open", path, &error)))
 }

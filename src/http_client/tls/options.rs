@@ -69,8 +69,8 @@ impl TlsOptions {
             Roots::Unverified => None,
         };
 
-        let config = tls::config_for_service(roots, credentials);
-        let mut config = config.map_err(|error| SetUpError(error.to_string()))?;
+        let mut config = tls::config_for_service(roots, credentials)
+            .map_err(|error| SetUpError(error.to_string()))?;
 
         // Use HTTP/1.1, so that a dead connection fails only one request.
         config.alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -121,8 +121,9 @@ fn remove_oldest(path: &Path, keep_files: usize, keep_bytes: u64) -> io::Result<
 ///
 /// [`io::Error`] if the directory can't be read, or doesn't have exactly one head file.
 pub fn log_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = std::fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
-    let mut heads = entries.collect::<io::Result<Vec<_>>>()?;
+    let mut heads = std::fs::read_dir(directory)?
+        .map(|entry| Ok(entry?.path()))
+        .collect::<io::Result<Vec<_>>>()?;
     heads.retain(|path| {
         path.extension()
             .is_some_and(|extension| extension == "head")
@@ -136,13 +137,19 @@ pub fn log_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     };
 
     let current = head.with_extension("");
-    let rotated = rotated_files(&current)?.into_iter().map(|file| file.path);
-    Ok(rotated.chain([current]).collect())
+    Ok(rotated_files(&current)?
+        .into_iter()
+        .map(|file| file.path)
+        .chain([current])
+        .collect())
 }
 
 /// Lists the rotated files of the audit log at `path`, oldest first.
 pub(in crate::audit) fn rotated_paths(path: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut paths = Vec::from_iter(rotated_entries(path)?.iter().map(|(entry, _)| entry.path()));
+    let mut paths = rotated_entries(path)?
+        .iter()
+        .map(|(entry, _)| entry.path())
+        .collect::<Vec<_>>();
     paths.sort();
     Ok(paths)
 }

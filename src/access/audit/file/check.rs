@@ -24,12 +24,11 @@ pub fn check(settings: &AuditLogSettings) -> Result<(), AuditLogError> {
     match found.file.map(|file| file.end) {
         // An unclosed log file must be writable, because the server appends to it. Any other log
         // file is only renamed.
-        Some(FileEnding::Open | FileEnding::Torn(_)) => {
-            let opened = OpenOptions::new().append(true).open(log);
-            opened
-                .map(drop)
-                .map_err(|source| AuditLogError::io("open", log, source))
-        }
+        Some(FileEnding::Open | FileEnding::Torn(_)) => OpenOptions::new()
+            .append(true)
+            .open(log)
+            .map(drop)
+            .map_err(|source| AuditLogError::io("open", log, source)),
         _ => Ok(()),
     }
 }

@@ -100,14 +100,16 @@ pub(in crate::audit) fn find(
 ) -> Result<Option<(SecretBytes, SigningKey)>, AuditLogError> {
     match read(path) {
         Err(AuditLogError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {
-            match log_exists(log) {
-                true => Err(AuditLogError::NoKey {
+            if log_exists(log) {
+                Err(AuditLogError::NoKey {
                     key: path.to_owned(),
                     log: log.to_owned(),
-                }),
+                })
+            } else if path.is_symlink() {
                 // The target of the link may be on a volume that is not mounted yet.
-                false if path.is_symlink() => Err(AuditLogError::io("read", path, source)),
-                false => Ok(None),
+                Err(AuditLogError::io("read", path, source))
+            } else {
+                Ok(None)
             }
         }
         found => found.map(Some),

@@ -107,7 +107,7 @@ fn try_lock(log: &Path) -> Result<File, TryLockError> {
         .append(true)
         .create(true)
         .open(&path)
-        .or_else(|_| File::open(&path));
-    let file = file.map_err(TryLockError::Error)?;
+        .or_else(|_| File::open(&path))
+        .map_err(TryLockError::Error)?;
     file.try_lock().map(|()| file)
 }

@@ -448,9 +448,10 @@ impl LogFile {
             return Ok(());
         };
         self.device = open.inode.map(|inode| inode.device);
-        match open.is_torn {
-            true => open.truncate_to_valid(),
-            false => Ok(()),
+        if open.is_torn {
+            open.truncate_to_valid()
+        } else {
+            Ok(())
         }
     }
 
@@ -477,19 +478,20 @@ impl LogFile {
         {
             let is_changed =
                 there.len() < open.bytes || (there.len() > open.bytes && !open.is_torn);
-            return Ok(match is_changed {
-                true => PathState::Changed,
-                false => PathState::Own,
+            return Ok(if is_changed {
+                PathState::Changed
+            } else {
+                PathState::Own
             });
         }
 
-        Ok(match system::is_deleted(&open.file.metadata()?) {
+        Ok(if !system::is_deleted(&open.file.metadata()?) {
+            PathState::Moved
+        } else if there.is_some_and(|there| there.is_file() && there.len() > 0) {
             // Editors such as `sed -i` replace the file with an edited copy.
-            true if there.is_some_and(|there| there.is_file() && there.len() > 0) => {
-                PathState::Changed
-            }
-            true => PathState::Removed,
-            false => PathState::Moved,
+            PathState::Changed
+        } else {
+            PathState::Removed
         })
     }
 

@@ -206,9 +206,10 @@ fn scan(
 
         scan.place.next += 1;
         scan.place.last = next.hash();
-        scan.place.unsealed = match next.kind.is_signed() {
-            true => 0,
-            false => scan.place.unsealed + 1,
+        scan.place.unsealed = if next.kind.is_signed() {
+            0
+        } else {
+            scan.place.unsealed + 1
         };
 
         scan.contradicts |= differs(next.seq, scan.place.last);

@@ -91,8 +91,9 @@ pub(in crate::audit) fn is_line_signed_by(line: &[u8], public_key: &[u8; 32]) ->
 /// was overwritten. JSON strings can't cause a false match, because their quotes are escaped.
 fn contains_another_line(text: &[u8]) -> bool {
     let braces = text.iter().enumerate().filter(|(_, byte)| **byte == b'{');
-    let mut rests = braces.filter_map(|(at, _)| text.get(at..));
-    rests.any(|rest| rest.starts_with(b"{\"seq\":"))
+    braces
+        .filter_map(|(at, _)| text.get(at..))
+        .any(|rest| rest.starts_with(b"{\"seq\":"))
 }
 
 /// Parses a decimal number without leading zeros, and returns it with the remaining text.

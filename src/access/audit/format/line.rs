@@ -258,9 +258,10 @@ pub(in crate::audit) fn string(out: &mut Vec<u8>, text: &str) {
     // Most strings need no escaping. This `fold` has no early exit, so it can check many bytes at a
     // time.
     let bytes = text.as_bytes().iter();
-    match bytes.fold(false, |has, byte| has | may_need_escaping(byte)) {
-        true => escape(out, text),
-        false => out.extend_from_slice(text.as_bytes()),
+    if bytes.fold(false, |has, byte| has | may_need_escaping(byte)) {
+        escape(out, text);
+    } else {
+        out.extend_from_slice(text.as_bytes());
     }
     out.push(b'"');
 }

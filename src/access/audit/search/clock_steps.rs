@@ -60,9 +60,11 @@ mod tests {
             ),
         ] {
             let mut steps = ClockSteps::default();
-            let periods = hours.iter().filter_map(|hour| steps.add(hour * 3600));
-            let periods = periods.map(|(from, to)| (from / 3600, to / 3600));
-            assert_eq!(Vec::from_iter(periods), expected, "{hours:?}");
+            let periods = hours
+                .iter()
+                .filter_map(|hour| steps.add(hour * 3600))
+                .map(|(from, to)| (from / 3600, to / 3600));
+            assert_eq!(periods.collect::<Vec<_>>(), expected, "{hours:?}");
         }
     }
 }

@@ -21,12 +21,14 @@ const IDENTITY_PREFIX_MIN: usize = 8;
 
 /// Returns the name of the operation with the request path `path`.
 pub fn operation_of(path: &str) -> &str {
-    let mut secret_routes = SecretRight::ALL.map(SecretRight::path).into_iter().chain([
-        routes::CLUSTER_KV_RESTORE,
-        routes::CLUSTER_KV_PURGE,
-        routes::CLUSTER_KV_IMPORT,
-    ]);
-    let path = secret_routes
+    let path = SecretRight::ALL
+        .map(SecretRight::path)
+        .into_iter()
+        .chain([
+            routes::CLUSTER_KV_RESTORE,
+            routes::CLUSTER_KV_PURGE,
+            routes::CLUSTER_KV_IMPORT,
+        ])
         .find(|route| path.starts_with(route))
         .unwrap_or(path);
 
@@ -100,17 +102,18 @@ impl<'a> Matcher<'a> {
             None => {
                 let record: Value = serde_json::from_slice(line).ok()?;
                 let former_key = record["former_key"].as_str().unwrap_or_default();
-                let found = uses(&record)
+                let counts = uses(&record)
                     .into_iter()
-                    .filter(|(uses, activity)| *uses > 0 && self.matches(activity, former_key));
-                let counts = Vec::from_iter(found.map(|(uses, activity)| {
-                    let count = ActivityCount {
-                        activity,
-                        count: 0,
-                        period: RecordPeriod::default(),
-                    };
-                    (uses, count)
-                }));
+                    .filter(|(uses, activity)| *uses > 0 && self.matches(activity, former_key))
+                    .map(|(uses, activity)| {
+                        let count = ActivityCount {
+                            activity,
+                            count: 0,
+                            period: RecordPeriod::default(),
+                        };
+                        (uses, count)
+                    })
+                    .collect::<Vec<_>>();
 
                 self.bytes += members.len();
                 self.known.entry(members.to_owned()).or_insert(counts)
@@ -134,12 +137,13 @@ impl<'a> Matcher<'a> {
     fn matches(&mut self, activity: &Activity, former_key: &str) -> bool {
         let query = self.query;
         let has_key = |wanted: &str| {
-            let mut names = [&*activity.key, &*activity.other_key, former_key].into_iter();
-            names.any(|name| {
-                wanted
-                    .strip_suffix('*')
-                    .map_or(name == wanted, |start| name.starts_with(start))
-            })
+            [&*activity.key, &*activity.other_key, former_key]
+                .into_iter()
+                .any(|name| {
+                    wanted
+                        .strip_suffix('*')
+                        .map_or(name == wanted, |start| name.starts_with(start))
+                })
         };
 
         accepts(&query.key, &query.or_keys, has_key)

@@ -292,9 +292,10 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
 
     fn send_part(&mut self) -> ControlFlow<()> {
         self.sent_at = Instant::now();
-        match (self.send)(self.matcher.take()) {
-            true => ControlFlow::Continue(()),
-            false => ControlFlow::Break(()),
+        if (self.send)(self.matcher.take()) {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
         }
     }
 }

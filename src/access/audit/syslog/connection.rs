@@ -120,10 +120,7 @@ pub(super) struct Udp {
 impl Udp {
     fn open(address: &str) -> io::Result<Self> {
         let socket = connect_to_any(address, Security::Plain, |to| {
-            let any = match to.is_ipv4() {
-                true => "0.0.0.0:0",
-                false => "[::]:0",
-            };
+            let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
             let socket = UdpSocket::bind(any)?;
             socket.connect(to)?;
             Ok(socket)
@@ -322,8 +319,7 @@ fn connect_to_any<T>(
 
 fn tls_session(address: &str, ca: Option<&Path>) -> io::Result<ClientConnection> {
     let (host, _) = split_address(address)?;
-    let name = ServerName::try_from(host.to_owned());
-    let name = name.map_err(io::Error::other)?;
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
 
     let mut session =
         ClientConnection::new(Arc::new(tls_config(ca)?), name).map_err(io::Error::other)?;

@@ -53,8 +53,9 @@ fn udp_server(address: &str) -> UdpSocket {
 
 fn tcp_server(address: &str) -> TcpListener {
     let server = TcpListener::bind(address).expect("a socket");
-    let limited = SockRef::from(&server).set_read_timeout(Some(LIMIT));
-    limited.expect("a limit");
+    SockRef::from(&server)
+        .set_read_timeout(Some(LIMIT))
+        .expect("a limit");
     server
 }
 
@@ -171,11 +172,15 @@ async fn every_line_arrives_as_it_is_in_the_file_over_each_transport() {
 }
 
 fn lost(metrics: &Metrics) -> u64 {
-    let text = metrics.snapshot(&NodeStats::default()).render(Format::Text);
-    let text = text.expect("metrics");
-    let mut lines = text.lines();
-    let value = lines.find_map(|line| line.strip_prefix("kes_audit_syslog_lost "));
-    value.expect("the figure").parse().expect("a number")
+    let text = metrics
+        .snapshot(&NodeStats::default())
+        .render(Format::Text)
+        .expect("metrics");
+    text.lines()
+        .find_map(|line| line.strip_prefix("kes_audit_syslog_lost "))
+        .expect("the figure")
+        .parse()
+        .expect("a number")
 }
 
 /// Test fixture that sends numbered lines and captures the sender thread's log.

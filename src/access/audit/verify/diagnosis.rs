@@ -72,12 +72,13 @@ pub(super) fn broken_link(
         return finding(&place, Some(expected), Problem::Reordered, detail);
     }
 
-    let detail = match expected == seq - 1 {
-        true => "it is missing before this line".to_owned(),
-        false => format!(
+    let detail = if expected == seq - 1 {
+        "it is missing before this line".to_owned()
+    } else {
+        format!(
             "records {expected} to {} are missing before this line",
             seq - 1
-        ),
+        )
     };
     finding(at, Some(expected), Problem::Dropped, detail)
 }

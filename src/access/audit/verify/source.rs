@@ -39,9 +39,10 @@ impl Source {
         let is_compressed = magic == ZSTD_MAGIC;
         file.seek(SeekFrom::Start(0))?;
 
-        let reader: Box<dyn BufRead> = match is_compressed {
-            true => Box::new(BufReader::with_capacity(1 << 18, Decoder::new(file)?)),
-            false => Box::new(BufReader::with_capacity(1 << 18, file)),
+        let reader: Box<dyn BufRead> = if is_compressed {
+            Box::new(BufReader::with_capacity(1 << 18, Decoder::new(file)?))
+        } else {
+            Box::new(BufReader::with_capacity(1 << 18, file))
         };
 
         Ok(Self {

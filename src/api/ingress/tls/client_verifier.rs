@@ -69,11 +69,18 @@ impl ClientCertVerifier for ClientVerifier {
             return spki(end_entity).map(|_| ClientCertVerified::assertion());
         };
 
-        let verified = webpki.verify_client_cert(end_entity, intermediates, now);
-        let verified = verified.or_else(|refusal| {
-            fallback.verify_rejected(refusal, end_entity, intermediates, Purpose::Client, now)?;
-            Ok(ClientCertVerified::assertion())
-        });
+        let verified = webpki
+            .verify_client_cert(end_entity, intermediates, now)
+            .or_else(|refusal| {
+                fallback.verify_rejected(
+                    refusal,
+                    end_entity,
+                    intermediates,
+                    Purpose::Client,
+                    now,
+                )?;
+                Ok(ClientCertVerified::assertion())
+            });
 
         if verified.is_err() {
             // Ignore the error: it occurs if the certificate is verified outside of a handshake.
@@ -154,8 +161,9 @@ mod tests {
                 has_open_ports: false,
             };
             let verifier = client_verifier(&provider(), roots, clients).expect("a verifier");
-            let verified = verifier.verify_client_cert(&client, &[], UnixTime::now());
-            verified.map(drop)
+            verifier
+                .verify_client_cert(&client, &[], UnixTime::now())
+                .map(drop)
         };
         let ca = include_bytes!("../../../crypto/testdata/pem/v1-ca.pem");
         assert_eq!(verify(ca), Ok(()));

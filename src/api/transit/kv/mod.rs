@@ -83,8 +83,8 @@ pub(super) async fn config(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
 
 async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let path = secret_path(request)?;
-    let number = parameter(request.head.query, "version");
-    let number = parse_version(&number.into()).map_err(invalid_request)?;
+    let number =
+        parse_version(&parameter(request.head.query, "version").into()).map_err(invalid_request)?;
 
     let (version, json) = secrets(api)?.read(&path, number).await?;
     if request.common.is_audited() {
@@ -165,7 +165,7 @@ async fn change_versions(
     let subject = format!("KV secret '{path}'");
     let message = move |changed: &Vec<u32>| format!("versions {changed:?} of {subject} {effect}");
     let listed = |changed: &Vec<u32>| {
-        let numbers = Vec::from_iter(changed.iter().map(u32::to_string));
+        let numbers = changed.iter().map(u32::to_string).collect::<Vec<_>>();
         (!numbers.is_empty()).then(|| numbers.join(","))
     };
 

@@ -63,11 +63,14 @@ pub(in crate::transit) fn find(method: &str, mount: &str, below: &str) -> KvMatc
     }
 
     let (segment, path) = below.split_once('/').unwrap_or((below, ""));
-    let mut routes = KV_ROUTES.into_iter();
-    let Some((.., operation)) = routes.find(|route| (route.0, route.1) == (method, segment)) else {
-        return match is_kv_segment(segment) || below == "config" {
-            true => KvMatch::Unsupported,
-            false => KvMatch::Unknown,
+    let Some((.., operation)) = KV_ROUTES
+        .into_iter()
+        .find(|route| (route.0, route.1) == (method, segment))
+    else {
+        return if is_kv_segment(segment) || below == "config" {
+            KvMatch::Unsupported
+        } else {
+            KvMatch::Unknown
         };
     };
 
