@@ -287,8 +287,12 @@ impl ClusterAdmin {
     /// that its unseal services need.
     pub fn required_root_keys(&self) -> Vec<RootKeyId> {
         let keyring = self.seals.keyring();
-        let own = keyring.keys().iter().map(RootKey::id);
-        own.chain(self.kept.required_by_services()).collect()
+        keyring
+            .keys()
+            .iter()
+            .map(RootKey::id)
+            .chain(self.kept.required_by_services())
+            .collect()
     }
 
     /// Returns what to do about a lost data directory, or `None` if this node has its directory.
@@ -334,8 +338,11 @@ impl ClusterAdmin {
     pub async fn overview(&self) -> ClusterStatusView {
         // Read the index at once, because a silent member delays the other results.
         let read_index = async {
-            let barrier = self.raft.reads().read_barrier().await;
-            barrier.map(|()| self.raft.local().applied_index())
+            self.raft
+                .reads()
+                .read_barrier()
+                .await
+                .map(|()| self.raft.local().applied_index())
         };
         let (quorum, (reachable, unreachable), level) = futures_util::future::join3(
             read_index,
@@ -364,8 +371,10 @@ impl ClusterAdmin {
         let is_restoring = state.restore_in_progress().is_some();
 
         let root_problem = self.kept.problem();
-        let problem = self.directory_problem().or_else(|| self.problem());
-        let problem = problem.or_else(|| self.kept.join_secret_problem());
+        let problem = self
+            .directory_problem()
+            .or_else(|| self.problem())
+            .or_else(|| self.kept.join_secret_problem());
 
         let old_records = match state.current_root() {
             Some(root) => {
@@ -415,9 +424,9 @@ impl ClusterAdmin {
             other_copies: self.raft.old_records().other_copies(),
             phase,
             level,
-            essential_keys: Vec::from_iter(
-                essential.map(|(name, mark)| (name.to_owned(), mark.ended_by.is_some())),
-            ),
+            essential_keys: essential
+                .map(|(name, mark)| (name.to_owned(), mark.ended_by.is_some()))
+                .collect(),
             is_directory_lost: self.raft.local().is_directory_lost(),
             sites: state.sites().clone(),
             site_lags: self.raft.members().site_lags(),
@@ -546,10 +555,9 @@ impl ClusterAdmin {
 
         match rotation.await {
             Ok(rotated) => rotated,
-            Err(aborted) => {
-                let failed = ClusterError::task_failed(aborted);
-                Err(RotationError::Propose(failed.into()))
-            }
+            Err(aborted) => Err(RotationError::Propose(
+                ClusterError::task_failed(aborted).into(),
+            )),
         }
     }
 
@@ -577,13 +585,17 @@ pub(crate) fn members_with_old_records(
 
     let is_clean = |id: NodeId| {
         let others = reachable.iter().find(|member| member.id == id);
-        match id == view.node_id {
-            true => own == epoch,
-            false => others.and_then(|member| member.clean_epoch) == Some(epoch),
+        if id == view.node_id {
+            own == epoch
+        } else {
+            others.and_then(|member| member.clean_epoch) == Some(epoch)
         }
     };
-    let members = view.members.iter().filter(|member| !is_clean(member.id));
-    members.map(|member| member.member.name.clone()).collect()
+    view.members
+        .iter()
+        .filter(|member| !is_clean(member.id))
+        .map(|member| member.member.name.clone())
+        .collect()
 }
 
 /// Returns whether a member can serve keys, judging by the phase (readiness state) it reports. An

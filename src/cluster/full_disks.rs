@@ -28,12 +28,11 @@ impl<'a> MemberDisks<'a> {
         is_own_disk_full: bool,
     ) -> Self {
         let members = view.members.iter().filter_map(|member| {
-            let (is_disk_full, phase) = match member.id == view.node_id {
-                true => (is_own_disk_full, own_phase),
-                false => {
-                    let report = others.iter().find(|report| report.id == member.id)?;
-                    (report.is_disk_full, report.phase.as_str())
-                }
+            let (is_disk_full, phase) = if member.id == view.node_id {
+                (is_own_disk_full, own_phase)
+            } else {
+                let report = others.iter().find(|report| report.id == member.id)?;
+                (report.is_disk_full, report.phase.as_str())
             };
             Some(RespondingMember {
                 name: &member.member.name,
@@ -90,8 +89,12 @@ impl<'a> MemberDisks<'a> {
     }
 
     fn names(&self, is_selected: impl Fn(&RespondingMember<'_>) -> bool) -> String {
-        let selected = self.members.iter().filter(|member| is_selected(member));
-        let mut names = Vec::from_iter(selected.map(|member| member.name));
+        let mut names = self
+            .members
+            .iter()
+            .filter(|member| is_selected(member))
+            .map(|member| member.name)
+            .collect::<Vec<_>>();
         names.sort_unstable();
         names.join(", ")
     }

@@ -105,9 +105,10 @@ pub enum PolicyChangeError {
 impl PolicyChangeError {
     /// Extends an error about a configured entry, if an entry of the same name `is_stored`.
     fn overriding(self, is_stored: bool) -> Self {
-        match is_stored {
-            true => Self::Overridden(Box::new(self)),
-            false => self,
+        if is_stored {
+            Self::Overridden(Box::new(self))
+        } else {
+            self
         }
     }
 }
@@ -289,12 +290,13 @@ impl PolicyAdmin {
             }
 
             // Below this level, an older member would let other clients assign the policy.
-            match level >= SECRETS_LEVEL {
-                true => policy = policy.granting_secrets(),
-                false => tracing::warn!(
+            if level >= SECRETS_LEVEL {
+                policy = policy.granting_secrets();
+            } else {
+                tracing::warn!(
                     "policy '{name}': its KV rules grant nothing; write it again after 'kes \
                      cluster upgrade'"
-                ),
+                );
             }
         }
 
@@ -459,8 +461,9 @@ impl PolicyAdmin {
             Some(_) => return Err(PolicyChangeError::RevokeAdmin),
         };
 
-        let deleted = self.change(op).await;
-        deleted.map_err(|error| replace_not_found(error, PolicyChangeError::IdentityNotFound))
+        self.change(op)
+            .await
+            .map_err(|error| replace_not_found(error, PolicyChangeError::IdentityNotFound))
     }
 
     /// Waits until all committed policy changes have taken effect on this node. Afterwards, a "not
@@ -532,8 +535,11 @@ impl PolicyAdmin {
     /// request sees it.
     async fn change(&self, op: Op) -> Result<(), PolicyChangeError> {
         self.raft.writes().propose(op).await?;
-        let in_force = self.in_force.until_applied().await;
-        Ok(in_force.map_err(ProposeError::from)?)
+        Ok(self
+            .in_force
+            .until_applied()
+            .await
+            .map_err(ProposeError::from)?)
     }
 }
 
@@ -557,8 +563,11 @@ fn update_since(known: Option<u64>, state: &State, changes: &PolicyChanges) -> R
     match known.and_then(|known| changes.since(known)) {
         Some(ids) if state.restore_in_progress().is_none() => {
             // `ids` lists policies before assignments.
-            let changes = ids.into_iter().filter_map(|id| change_of(state, id));
-            ReplicatedUpdate::Changes(changes.collect())
+            ReplicatedUpdate::Changes(
+                ids.into_iter()
+                    .filter_map(|id| change_of(state, id))
+                    .collect(),
+            )
         }
         _ => ReplicatedUpdate::All(replicated_policies(state)),
     }
@@ -572,10 +581,12 @@ pub fn replicated_policies(state: &State) -> ReplicatedPolicies {
         return ReplicatedPolicies::default();
     }
 
-    let policies = state.policies();
-    let policies = policies.map(|(name, record)| policy_change(name, Some(record)));
-    let identities = state.identities();
-    let identities = identities.map(|(identity, record)| identity_change(identity, Some(record)));
+    let policies = state
+        .policies()
+        .map(|(name, record)| policy_change(name, Some(record)));
+    let identities = state
+        .identities()
+        .map(|(identity, record)| identity_change(identity, Some(record)));
     let admins = state
         .admins()
         .map(|(identity, record)| admin_change(identity, Some(record)));
@@ -620,9 +631,10 @@ fn rules_of(record: &PolicyRecord) -> Policy {
         record.deny.iter().map(String::as_str),
     );
 
-    match record.grants_secrets() {
-        true => rules,
-        false => rules.with_inactive_secret_rules(),
+    if record.grants_secrets() {
+        rules
+    } else {
+        rules.with_inactive_secret_rules()
     }
 }
 

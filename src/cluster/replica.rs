@@ -188,9 +188,10 @@ pub(crate) async fn check_name_level(
         replica.read_barrier().await?;
     }
 
-    match is_allowed() {
-        true => Ok(()),
-        false => Err(ProposeError::Rejected(Rejection::LevelTooLow)),
+    if is_allowed() {
+        Ok(())
+    } else {
+        Err(ProposeError::Rejected(Rejection::LevelTooLow))
     }
 }
 

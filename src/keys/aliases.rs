@@ -61,10 +61,9 @@ impl Keys {
         let alias = KeyName::parse(alias).ok_or_else(not_found)?;
         let owned = OwnedKeyName::from(alias);
         let call = async move { central.resolve_alias(owned.as_str(), freshness).await };
-        let name = self
-            .gateway()
-            .read(StoreCall::Use, "describe", Some(alias), call);
-        name.await
+        self.gateway()
+            .read(StoreCall::Use, "describe", Some(alias), call)
+            .await
             .map_err(|error| KeyError::store(StoreCall::Use, error))
     }
 
@@ -119,8 +118,10 @@ impl Keys {
         alias: &str,
         freshness: Freshness,
     ) -> Result<Option<AliasTarget>, KeyError> {
-        let found = self.gateway().find_alias(alias, freshness).await;
-        found.map_err(|error| KeyError::store(StoreCall::Get, error))
+        self.gateway()
+            .find_alias(alias, freshness)
+            .await
+            .map_err(|error| KeyError::store(StoreCall::Get, error))
     }
 }
 

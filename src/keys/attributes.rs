@@ -43,9 +43,10 @@ impl ChangeRequest for CreateWith {
     fn into_change(self, creator: &str) -> Result<Change, KeyError> {
         let value = KeyVersion::generate_encoded_for(self.1, creator)
             .map_err(|_| KeyError::CreateFailed)?;
-        Ok(match self.0 == KeyEdit::default() {
-            true => Change::Create(value, KeyOrigin::Generated),
-            false => Change::CreateWith(value, validated(self.0)?),
+        Ok(if self.0 == KeyEdit::default() {
+            Change::Create(value, KeyOrigin::Generated)
+        } else {
+            Change::CreateWith(value, validated(self.0)?)
         })
     }
 }
@@ -89,15 +90,16 @@ impl ChangeRequest for ChangeAlias {
     fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/_-".contains(&byte);
         let alias = self.alias;
-        match (1..=250).contains(&alias.len())
+        if (1..=250).contains(&alias.len())
             && alias.bytes().all(is_allowed)
             && !alias.starts_with("aws/")
         {
-            true => Ok(Change::Alias(alias, self.change)),
-            false => Err(KeyError::InvalidAttribute(
+            Ok(Change::Alias(alias, self.change))
+        } else {
+            Err(KeyError::InvalidAttribute(
                 "an alias has 1 to 250 letters, digits, '/', '_' and '-' after 'alias/', and does \
                  not begin with 'alias/aws/'",
-            )),
+            ))
         }
     }
 }

@@ -186,19 +186,20 @@ impl Keys {
         }
 
         let refreshed = self.refresh_aws_secrets(clients_key);
-        let refreshed = tokio::time::timeout(REFRESH_WAIT_MAX, refreshed).await;
-        refreshed.unwrap_or_else(|_elapsed| {
-            // Later requests don't wait. The search in the background replaces this result.
-            let error = Some(KeyError::Overloaded);
-            Ok(self.aws_secrets.set(
-                clients_key,
-                Search {
-                    started,
-                    error,
-                    ..known
-                },
-            ))
-        })
+        tokio::time::timeout(REFRESH_WAIT_MAX, refreshed)
+            .await
+            .unwrap_or_else(|_elapsed| {
+                // Later requests don't wait. The search in the background replaces this result.
+                let error = Some(KeyError::Overloaded);
+                Ok(self.aws_secrets.set(
+                    clients_key,
+                    Search {
+                        started,
+                        error,
+                        ..known
+                    },
+                ))
+            })
     }
 
     fn refresh_in_background(&self, clients_key: KeyName<'_>) {
@@ -316,8 +317,8 @@ impl Keys {
             )));
         };
 
-        let value = KeyVersion::generate_encoded(&salts.to_creator());
-        let value = value.map_err(|_| KeyError::CreateFailed)?;
+        let value = KeyVersion::generate_encoded(&salts.to_creator())
+            .map_err(|_| KeyError::CreateFailed)?;
         let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Generated));
 
         match self.gateway().change(&command).await {

@@ -20,10 +20,11 @@ pub async fn offload_if_large<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Overloaded> {
-    match is_small(bytes) {
-        true => Ok(work()),
+    if is_small(bytes) {
+        Ok(work())
+    } else {
         // Box the offloading future, so that small inputs don't pay for its size.
-        false => Box::pin(on_blocking_pool(work)).await,
+        Box::pin(on_blocking_pool(work)).await
     }
 }
 

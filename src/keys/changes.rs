@@ -53,9 +53,10 @@ impl Keys {
         let is_new = matches!(R::OPERATION, Operation::Create | Operation::Import);
         // Record a fixed creator for the key used to derive AWS KMS client secrets. Every server
         // then recognizes the key, regardless of its own configuration.
-        let creator = match is_new && self.guard.is_reserved(name.as_str()) {
-            true => CLIENTS_KEY_CREATOR,
-            false => client.as_str(),
+        let creator = if is_new && self.guard.is_reserved(name.as_str()) {
+            CLIENTS_KEY_CREATOR
+        } else {
+            client.as_str()
         };
         let mut command = KeyCommand::new(name, request.into_change(creator)?);
         let (call, _) = StoreCall::of(&command.change);
@@ -97,10 +98,11 @@ impl Keys {
                 Err(error) => Err(KeyError::store(call, error)),
             }
         };
-        let audited = self
+        Ok(self
             .guard
-            .run_audited(permission.request, event_message, work);
-        Ok(audited.await?.1)
+            .run_audited(permission.request, event_message, work)
+            .await?
+            .1)
     }
 }
 
@@ -238,9 +240,10 @@ impl ChangeRequest for Rotate {
 
 impl ChangeRequest for Delete {
     fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
-        Ok(match self.only_if_restorable {
-            true => Change::DeleteRestorably,
-            false => Change::Delete,
+        Ok(if self.only_if_restorable {
+            Change::DeleteRestorably
+        } else {
+            Change::Delete
         })
     }
 }

@@ -102,9 +102,10 @@ impl Keys {
         created_by: &str,
         client: &Identity,
     ) -> Result<(), KeyError> {
-        match created_by == CLIENTS_KEY_CREATOR && !self.guard.is_admin(client) {
-            true => Err(KeyError::ClientsKey),
-            false => Ok(()),
+        if created_by == CLIENTS_KEY_CREATOR && !self.guard.is_admin(client) {
+            Err(KeyError::ClientsKey)
+        } else {
+            Ok(())
         }
     }
 }

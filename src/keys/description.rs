@@ -43,10 +43,13 @@ impl Keys {
 
         if let Some(stored) = self.key_without_quorum(permission.request, Operation::Describe, name)
         {
-            let described = stored.and_then(|stored| match with_versions {
-                true => all_versions(name, &stored)
-                    .map_err(|error| KeyError::Corrupt(error.to_string())),
-                false => Ok(describe(&*CachedKey::uncached(&stored)?)),
+            let described = stored.and_then(|stored| {
+                if with_versions {
+                    all_versions(name, &stored)
+                        .map_err(|error| KeyError::Corrupt(error.to_string()))
+                } else {
+                    Ok(describe(&*CachedKey::uncached(&stored)?))
+                }
             });
 
             let check = |key: KeyDescription| {
@@ -59,8 +62,8 @@ impl Keys {
         let description = if with_versions && gateway.has_versions() {
             let stored = gateway
                 .get_from(gateway.current(), name, FIRST_VERSION)
-                .await;
-            let stored = stored.map_err(|error| KeyError::store(StoreCall::Get, error))?;
+                .await
+                .map_err(|error| KeyError::store(StoreCall::Get, error))?;
             all_versions(name, &stored).map_err(|error| KeyError::Corrupt(error.to_string()))?
         } else if let Some(description) = self.cache.with_cached(name, |cached| describe(cached)) {
             description
@@ -178,10 +181,10 @@ impl Keys {
     /// [`KeyError`] if the keystore fails.
     pub async fn is_signing_key(&self, name: KeyName<'_>) -> Result<Option<bool>, KeyError> {
         match self.describe_latest(name).await {
-            Err(error) if error.is_not_found() && self.gateway().has_versions() => {
-                let removed = last_removed(self.first_removed_keys(name.as_str()).await?, name);
-                Ok(removed.map(|key| key.signing_type.is_some()))
-            }
+            Err(error) if error.is_not_found() && self.gateway().has_versions() => Ok(
+                last_removed(self.first_removed_keys(name.as_str()).await?, name)
+                    .map(|key| key.signing_type.is_some()),
+            ),
             Err(error) if error.is_not_found() => Ok(None),
             key => Ok(key?.map(|key| SigningKeyType::parse(&key.algorithm).is_some())),
         }
@@ -197,8 +200,10 @@ impl Keys {
         }
 
         // Request a version that no key has, so that a lagging node catches up first.
-        let key = gateway.get_from(gateway.current(), name, u32::MAX).await;
-        let key = key.map_err(|error| KeyError::store(StoreCall::Get, error))?;
+        let key = gateway
+            .get_from(gateway.current(), name, u32::MAX)
+            .await
+            .map_err(|error| KeyError::store(StoreCall::Get, error))?;
         let key = all_versions(name, &key).map_err(|error| KeyError::Corrupt(error.to_string()))?;
         Ok(Some(key))
     }
@@ -212,10 +217,8 @@ impl Keys {
     ) -> Result<KeyDescription, KeyError> {
         let key = OwnedKeyName::from(name);
         let call = async move { central.describe_key(key.as_str(), with_versions).await };
-        let described = self
-            .gateway()
-            .read(StoreCall::Use, "describe", Some(name), call);
-        described
+        self.gateway()
+            .read(StoreCall::Use, "describe", Some(name), call)
             .await
             .map_err(|error| KeyError::store(StoreCall::Use, error))
     }
@@ -251,15 +254,18 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
     let first = AnyVersion::decode(stored.value.expose())?;
 
     let later = stored.later.iter().filter_map(|version| version.last_use);
-    let uses = stored.first_use.into_iter().chain(later);
-    let last = uses.reduce(|one, other| match one.at.cmp(&other.at) {
-        Ordering::Less => other,
-        Ordering::Greater => one,
-        Ordering::Equal => LastUse {
-            operations: one.operations | other.operations,
-            ..one
-        },
-    });
+    let last = stored
+        .first_use
+        .into_iter()
+        .chain(later)
+        .reduce(|one, other| match one.at.cmp(&other.at) {
+            Ordering::Less => other,
+            Ordering::Greater => one,
+            Ordering::Equal => LastUse {
+                operations: one.operations | other.operations,
+                ..one
+            },
+        });
 
     let stored_first = StoredVersion {
         number: FIRST_VERSION,
@@ -326,8 +332,9 @@ fn public_keys<'a>(
 
 fn version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError> {
     let value = version.value.as_ref();
-    let decoded = value.map(|value| AnyVersion::decode(value.expose()));
-    let decoded = decoded.transpose()?;
+    let decoded = value
+        .map(|value| AnyVersion::decode(value.expose()))
+        .transpose()?;
     let algorithm = decoded
         .as_ref()
         .map_or("", |decoded| decoded.summary().algorithm);

@@ -326,8 +326,11 @@ impl Keys {
         name: KeyName<'_>,
         call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, KeyError> {
-        let done = self.gateway().forward(operation.name(), name, call);
-        let done = done.await.map_err(KeyError::from_central_use)?;
+        let done = self
+            .gateway()
+            .forward(operation.name(), name, call)
+            .await
+            .map_err(KeyError::from_central_use)?;
         self.metrics.key_used(name.as_str());
         Ok(done)
     }
@@ -335,8 +338,7 @@ impl Keys {
     /// Returns `error`, or a retryable error if the keystore may lack acknowledged changes, as
     /// after a takeover.
     pub(crate) fn unless_incomplete(&self, error: KeyError) -> KeyError {
-        let complete = self.gateway().store().check_complete();
-        complete.map_or_else(
+        self.gateway().store().check_complete().map_or_else(
             |incomplete| KeyError::store(StoreCall::Use, incomplete),
             |()| error,
         )
@@ -543,8 +545,9 @@ pub(crate) fn generate(key: &VersionedKey, context: &[u8]) -> Result<DataKey, Ke
         .first_chunk::<RANDOM_BYTES>()
         .ok_or(KeyError::GenerateFailed)?;
 
-    let sealed = key.seal(seal_random, plaintext, context);
-    let ciphertext = sealed.map_err(|_| KeyError::GenerateFailed)?;
+    let ciphertext = key
+        .seal(seal_random, plaintext, context)
+        .map_err(|_| KeyError::GenerateFailed)?;
 
     let plaintext = Key256::new(*plaintext);
     Ok(DataKey {
@@ -559,8 +562,9 @@ pub(crate) fn seal(
     context: &[u8],
 ) -> Result<Encrypted, KeyError> {
     let random = random::array::<RANDOM_BYTES>().map_err(|_| KeyError::EncryptFailed)?;
-    let sealed = key.seal(&random, plaintext, context);
-    let ciphertext = sealed.map_err(|_| KeyError::EncryptFailed)?;
+    let ciphertext = key
+        .seal(&random, plaintext, context)
+        .map_err(|_| KeyError::EncryptFailed)?;
     Ok(Encrypted { ciphertext })
 }
 
@@ -569,19 +573,21 @@ pub(crate) fn open(
     ciphertext: &[u8],
     context: &[u8],
 ) -> Result<Decrypted, KeyError> {
-    let opened = key.open(ciphertext, context);
-    let plaintext = opened.map_err(|_| match key.disabled_version_of(ciphertext, context) {
-        Some(version) => KeyError::VersionDisabled(version),
-        None => decryption_error(key, version_of(ciphertext)),
+    let plaintext = key.open(ciphertext, context).map_err(|_| {
+        match key.disabled_version_of(ciphertext, context) {
+            Some(version) => KeyError::VersionDisabled(version),
+            None => decryption_error(key, version_of(ciphertext)),
+        }
     })?;
     Ok(Decrypted { plaintext })
 }
 
 /// Returns the error for a ciphertext that names `version`, and that `key` has failed to decrypt.
 pub(crate) fn decryption_error(key: &VersionedKey, version: u32) -> KeyError {
-    match key.has_version(version) {
-        true => KeyError::NotAuthentic,
-        false => KeyError::VersionMissing(version),
+    if key.has_version(version) {
+        KeyError::NotAuthentic
+    } else {
+        KeyError::VersionMissing(version)
     }
 }
 

@@ -58,8 +58,11 @@ impl Keys {
     ///
     /// [`KeyError`] if the keystore fails.
     pub async fn has_name_with_prefix(&self, prefix: &str) -> Result<bool, KeyError> {
-        let current = self.gateway().list(prefix, None, 1).await;
-        let current = current.map_err(|error| KeyError::store(StoreCall::List, error))?;
+        let current = self
+            .gateway()
+            .list(prefix, None, 1)
+            .await
+            .map_err(|error| KeyError::store(StoreCall::List, error))?;
         if !current.names.is_empty() {
             return Ok(true);
         }

@@ -183,8 +183,10 @@ impl Keys {
         start: &str,
         limit: usize,
     ) -> Result<Vec<(String, AliasTarget)>, KeyError> {
-        let listed = self.gateway().list_aliases(start, limit).await;
-        listed.map_err(|error| KeyError::store(StoreCall::List, error))
+        self.gateway()
+            .list_aliases(start, limit)
+            .await
+            .map_err(|error| KeyError::store(StoreCall::List, error))
     }
 
     /// Lists the removed keys that can still be restored.
@@ -209,8 +211,8 @@ impl Keys {
     /// [`KeyError`] if there is no such key, or if listing or [`Self::change`] fails.
     pub async fn restore_last(&self, permission: Permission<'_, Restore>) -> Result<(), KeyError> {
         let name = permission.target;
-        let last = last_removed(self.list_deleted_with_prefix(name.as_str()).await?, name);
-        let last = last.ok_or_else(|| KeyError::store(StoreCall::Change, StoreError::NotFound))?;
+        let last = last_removed(self.list_deleted_with_prefix(name.as_str()).await?, name)
+            .ok_or_else(|| KeyError::store(StoreCall::Change, StoreError::NotFound))?;
 
         let restore = Restore {
             deleted: Deleted::Key(last.id),
@@ -251,8 +253,10 @@ impl Keys {
         let failed = |error| KeyError::store(StoreCall::List, error);
 
         let Some(central) = gateway.central() else {
-            let page = gateway.list_deleted(pattern.prefix, pattern.start(), limit);
-            let (keys, next) = page.await.map_err(failed)?;
+            let (keys, next) = gateway
+                .list_deleted(pattern.prefix, pattern.start(), limit)
+                .await
+                .map_err(failed)?;
             let continue_at = next.map_or_else(String::new, |next| pattern.token(&next));
             let retention_hours = Some(gateway.store().retention_hours());
             return Ok(RemovedKeyPage {
@@ -264,8 +268,10 @@ impl Keys {
 
         let path = path.to_owned();
         let call = async move { central.deleted_keys(&path).await };
-        let page = gateway.read(StoreCall::List, "list", None, call);
-        let page = page.await.map_err(failed)?;
+        let page = gateway
+            .read(StoreCall::List, "list", None, call)
+            .await
+            .map_err(failed)?;
 
         let keys = page.keys.into_iter().map(|deleted| RemovedKeySummary {
             name: deleted.name,
@@ -275,9 +281,9 @@ impl Keys {
             id: u128::from_str_radix(&deleted.id, 16).unwrap_or_default(),
             deleted_at: Timestamp::parse_rfc3339(&deleted.deleted_at).unwrap_or(Timestamp::ZERO),
             hours: deleted.purge_in_hours,
-            restorable_versions: Vec::from_iter(
-                (deleted.restorable_versions.iter()).map(|one| (one.version, one.purge_in_hours)),
-            ),
+            restorable_versions: (deleted.restorable_versions.iter())
+                .map(|one| (one.version, one.purge_in_hours))
+                .collect(),
         });
 
         Ok(RemovedKeyPage {

@@ -306,8 +306,8 @@ macro_rules! about_several_keys {
             type Target<'a> = ListPattern<'a>;
 
             fn target(pattern: &str) -> Result<ListPattern<'_>, KeyError> {
-                let parsed = ListPattern::parse(pattern);
-                parsed.ok_or_else(|| KeyError::InvalidPattern(pattern.to_owned()))
+                ListPattern::parse(pattern)
+                    .ok_or_else(|| KeyError::InvalidPattern(pattern.to_owned()))
             }
         }
     )*};

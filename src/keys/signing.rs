@@ -125,8 +125,9 @@ impl Keys {
             Err(KeyError::Overloaded) => return Err(KeyError::Overloaded),
             Err(_) => {
                 cached = Box::pin(self.cache.load_version(name, NO_VERSION)).await?;
-                let done = run(&cached, &request, options, work).await;
-                done.map_err(|error| self.unless_incomplete(error))?
+                run(&cached, &request, options, work)
+                    .await
+                    .map_err(|error| self.unless_incomplete(error))?
             }
         };
 

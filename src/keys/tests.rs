@@ -66,8 +66,9 @@ impl TestFrontEnd {
         let recorder = CapturingAuditSink::start(room);
         let allow = vec!["/v1/key/encrypt/key-*".to_owned()];
         let app = ("app".to_owned(), allow, Vec::new(), vec!["app".into()]);
-        let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
-        let policies = Published::new(policies.expect("policies"));
+        let policies = Published::new(
+            PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter()).expect("policies"),
+        );
         let gateway = KeystoreHandle::new(store, Handle::current());
         let authorizer = Authorizer::new(policies);
         let guard = Guard::new(authorizer, recorder.sink(), Handle::current());
@@ -271,8 +272,8 @@ impl TestFrontEnd {
         let metrics = self.metrics.snapshot(&NodeStats::default());
         let text = metrics.render(Format::Text).expect("metrics");
         let start = format!("kes_key_uses_total{{key=\"{name}\"}} ");
-        let mut lines = text.lines();
-        lines.find_map(|line| line.strip_prefix(&start).map(str::to_owned))
+        text.lines()
+            .find_map(|line| line.strip_prefix(&start).map(str::to_owned))
     }
 }
 

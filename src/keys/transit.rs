@@ -55,11 +55,12 @@ pub fn combine_context(context: Vec<u8>, associated_data: Vec<u8>) -> Vec<u8> {
 /// Reverses [`combine_context`]. Returns `None` if `query` doesn't fit `combined`.
 fn split_context(combined: &[u8], query: TransitQuery) -> Option<TransitContext<'_>> {
     let length = usize::try_from(query.context_bytes).ok()?;
-    let both = match length == 0 || length == combined.len() {
-        true => combined,
-        false => combined
+    let both = if length == 0 || length == combined.len() {
+        combined
+    } else {
+        combined
             .strip_prefix(COMBINED_CONTEXT_PREFIX)?
-            .get(size_of::<u64>()..)?,
+            .get(size_of::<u64>()..)?
     };
 
     let (context, associated_data) = both.split_at_checked(length)?;
@@ -80,8 +81,11 @@ impl<R> Transit<R> {
         if !key.has_imported_versions() {
             return Ok(combined);
         }
-        let fields = split_context(combined, self.1).filter(|_| !self.lacks_context(key));
-        Ok(key.bound_context(fields.ok_or(KeyError::MissingContext)?))
+        Ok(key.bound_context(
+            split_context(combined, self.1)
+                .filter(|_| !self.lacks_context(key))
+                .ok_or(KeyError::MissingContext)?,
+        ))
     }
 
     /// Returns the version that the request names. In a ciphertext of Vault, 0 stands for the first
@@ -97,9 +101,10 @@ impl<R> Transit<R> {
         combined: &[u8],
     ) -> Result<SecretBytes, KeyError> {
         if !key.has_imported_versions() {
-            return match self.1.version == version_of(ciphertext) {
-                true => Ok(open(key, ciphertext, combined)?.plaintext),
-                false => Err(KeyError::NotAuthentic),
+            return if self.1.version == version_of(ciphertext) {
+                Ok(open(key, ciphertext, combined)?.plaintext)
+            } else {
+                Err(KeyError::NotAuthentic)
             };
         }
 

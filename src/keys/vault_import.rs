@@ -164,11 +164,11 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
                 stored.first,
             ),
         };
-        let value =
-            value.filter(|_| !matches!(state, VersionState::Removed { .. } | VersionState::Erased));
-        let value = value.ok_or_else(|| {
-            format!("version {number} is missing, because it was removed from the cluster")
-        })?;
+        let value = value
+            .filter(|_| !matches!(state, VersionState::Removed { .. } | VersionState::Erased))
+            .ok_or_else(|| {
+                format!("version {number} is missing, because it was removed from the cluster")
+            })?;
 
         let cause = match (decode(value)?, source.version(number)) {
             (AnyVersion::Encryption(actual), Some(AnyVersion::Encryption(expected)))

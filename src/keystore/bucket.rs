@@ -235,8 +235,9 @@ impl<'a> ObjectWriter<'a> {
     pub async fn verify(&self) -> Result<ObjectEncryption, RemoteError> {
         let differs =
             || RemoteError::Malformed("the object differs from what was written".to_owned());
-        let reader = ObjectReader::open(self.bucket, self.name).await?;
-        let mut reader = reader.ok_or_else(differs)?;
+        let mut reader = ObjectReader::open(self.bucket, self.name)
+            .await?
+            .ok_or_else(differs)?;
 
         let mut digest = Sha256::new();
         loop {
@@ -246,9 +247,10 @@ impl<'a> ObjectWriter<'a> {
             }
         }
 
-        match digest.finalize() == self.digest.clone().finalize() {
-            true => Ok(reader.encryption),
-            false => Err(differs()),
+        if digest.finalize() == self.digest.clone().finalize() {
+            Ok(reader.encryption)
+        } else {
+            Err(differs())
         }
     }
 

@@ -194,11 +194,12 @@ async fn compare_in_time(
     new: &dyn KeyStore,
     name: KeyName<'_>,
 ) -> Result<KeyComparison, StoreError> {
-    let compared = timeout(STORE_CALL_TIMEOUT, KeyComparison::read(old, new, name)).await;
-    compared.map_err(|elapsed| StoreError::Unreachable {
-        store: "keystore",
-        source: elapsed.into(),
-    })?
+    timeout(STORE_CALL_TIMEOUT, KeyComparison::read(old, new, name))
+        .await
+        .map_err(|elapsed| StoreError::Unreachable {
+            store: "keystore",
+            source: elapsed.into(),
+        })?
 }
 
 /// Lists all names that start with `prefix`, in bytewise order. Makes one call, because most

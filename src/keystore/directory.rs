@@ -112,8 +112,9 @@ impl Directory {
         }
 
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let opened = rustix::fs::open(path, flags, Mode::empty());
-        let opened = File::from(opened.map_err(|source| failed(source.into()))?);
+        let opened = File::from(
+            rustix::fs::open(path, flags, Mode::empty()).map_err(|source| failed(source.into()))?,
+        );
 
         let is_syncable = match sync::sync_directory(&opened) {
             Ok(()) => true,
@@ -380,9 +381,10 @@ impl Directory {
     /// path. Valid key names always pass; this is a last defense against untrusted input.
     fn file_name<'a>(&self, name: &'a str) -> Result<Cow<'a, str>, StoreError> {
         let file = entry_name(name);
-        match file.is_empty() || file.contains(['/', '\\', '.']) {
-            true => Err(StoreError::InvalidName { store: self.store }),
-            false => Ok(file),
+        if file.is_empty() || file.contains(['/', '\\', '.']) {
+            Err(StoreError::InvalidName { store: self.store })
+        } else {
+            Ok(file)
         }
     }
 
@@ -425,11 +427,12 @@ impl Directory {
             }
         };
 
-        let written = file.write_all(content).and_then(|()| file.sync_all());
-        written.map_err(|source| {
-            self.remove_if_same(name, &file);
-            self.io_failed("write", self.path.join(name), source)
-        })
+        file.write_all(content)
+            .and_then(|()| file.sync_all())
+            .map_err(|source| {
+                self.remove_if_same(name, &file);
+                self.io_failed("write", self.path.join(name), source)
+            })
     }
 
     /// Removes `name` if it still refers to `file`.
@@ -454,8 +457,9 @@ impl Directory {
             return Ok(());
         }
 
-        let synced = self.syncs.sync(|| sync::sync_directory(&self.opened));
-        synced.map_err(|source| self.sync_error(source))
+        self.syncs
+            .sync(|| sync::sync_directory(&self.opened))
+            .map_err(|source| self.sync_error(source))
     }
 
     /// Syncs the directory before returning the error `answer`, so that the reported condition

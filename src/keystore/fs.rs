@@ -163,11 +163,13 @@ impl OperationLimiter {
             .try_acquire_owned()
             .map_err(|_full| StoreError::Overloaded { store })?;
 
-        let permit = Arc::clone(&self.permits).acquire_owned().await;
-        let permit = permit.map_err(|closed| StoreError::Failed {
-            store,
-            source: closed.into(),
-        })?;
+        let permit = Arc::clone(&self.permits)
+            .acquire_owned()
+            .await
+            .map_err(|closed| StoreError::Failed {
+                store,
+                source: closed.into(),
+            })?;
 
         Ok(OperationPermit {
             _place: place,
@@ -262,8 +264,10 @@ impl AsyncDirectory {
     /// Creates a marker file, which other nodes look for to check that they see the same directory.
     /// Returns its name, or `None` if the file can't be written.
     pub async fn create_marker(&self) -> Option<String> {
-        let left = self.run(&self.probes, |directory| Ok(directory.create_marker()));
-        left.await.ok().flatten()
+        self.run(&self.probes, |directory| Ok(directory.create_marker()))
+            .await
+            .ok()
+            .flatten()
     }
 
     /// Returns whether the marker file `mark` exists in this directory.
@@ -279,20 +283,22 @@ impl AsyncDirectory {
 
     /// Removes a marker file. Ignores errors, because a leftover marker file is harmless.
     pub async fn remove_marker(&self, mark: String) {
-        let removed = self.run(&self.probes, move |directory| {
-            directory.remove_marker(&mark);
-            Ok(())
-        });
-        let _ = removed.await;
+        let _ = self
+            .run(&self.probes, move |directory| {
+                directory.remove_marker(&mark);
+                Ok(())
+            })
+            .await;
     }
 
     /// Returns whether another process has removed or replaced a key file since the last call. Only
     /// covers files that this server has read.
     pub async fn has_external_removals(&self) -> bool {
-        let lost = self.run(&self.probes, |directory| {
+        self.run(&self.probes, |directory| {
             Ok(directory.has_external_removals())
-        });
-        lost.await.unwrap_or(false)
+        })
+        .await
+        .unwrap_or(false)
     }
 
     async fn run<T: Send + 'static>(
@@ -371,8 +377,10 @@ mod tests {
     /// Takes all permits from the queue, as if the maximum number of operations were running.
     async fn occupy(lane: &OperationLimiter) -> OwnedSemaphorePermit {
         let all = u32::try_from(FILE_OPERATIONS_MAX).expect("a small number");
-        let permits = Arc::clone(&lane.permits).acquire_many_owned(all).await;
-        permits.expect("the semaphore is open")
+        Arc::clone(&lane.permits)
+            .acquire_many_owned(all)
+            .await
+            .expect("the semaphore is open")
     }
 
     #[tokio::test]
@@ -383,8 +391,12 @@ mod tests {
         let busy = occupy(&store.files.reads).await;
         // Running operations also count toward the queue limit.
         let in_progress = u32::try_from(FILE_OPERATIONS_MAX).expect("a small number");
-        let places = store.files.reads.places.try_acquire_many(in_progress);
-        let places = places.expect("nobody waits");
+        let places = store
+            .files
+            .reads
+            .places
+            .try_acquire_many(in_progress)
+            .expect("nobody waits");
         let mut waiting = Vec::new();
         for _ in 0..FILE_OPERATIONS_WAITING_MAX {
             let mut get = store.get(name);

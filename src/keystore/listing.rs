@@ -30,9 +30,10 @@ pub fn page(
         }
     }
 
-    let next = match first.len() > limit {
-        true => first.pop_last(),
-        false => None,
+    let next = if first.len() > limit {
+        first.pop_last()
+    } else {
+        None
     };
     Page {
         names: first.into_iter().collect(),

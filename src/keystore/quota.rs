@@ -186,9 +186,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_call_waits_for_as_long_as_other_calls_succeed() {
         let (end, waiter) = (Instant::now() + 5 * QUOTA_STALL_MAX, QuotaWaiter::default());
-        let starved = waiter.run(|| match Instant::now() < end {
-            true => ready(Err(refused(429))),
-            false => ready(Ok(())),
+        let starved = waiter.run(|| {
+            if Instant::now() < end {
+                ready(Err(refused(429)))
+            } else {
+                ready(Ok(()))
+            }
         });
         let others = async {
             while Instant::now() < end {
@@ -220,8 +223,11 @@ mod tests {
             ready(is_allowed.then_some(()).ok_or_else(|| refused(429)))
         };
 
-        let calls = stream::iter(0..5000).map(|_| waiter.run(call));
-        let results = calls.buffer_unordered(32).collect::<Vec<_>>().await;
+        let results = stream::iter(0..5000)
+            .map(|_| waiter.run(call))
+            .buffer_unordered(32)
+            .collect::<Vec<_>>()
+            .await;
 
         assert!(results.iter().all(Result::is_ok));
         assert_eq!(blocks.get(), 1);

@@ -40,12 +40,12 @@ impl UnreportedKeyUses {
     /// Removes and returns all recorded uses.
     pub fn take(&self) -> Vec<KeyUse> {
         let uses = std::mem::take(&mut *self.uses()).into_iter();
-        let uses = uses.map(|((name, number), last)| KeyUse {
+        uses.map(|((name, number), last)| KeyUse {
             name: name.into(),
             number,
             last,
-        });
-        uses.collect()
+        })
+        .collect()
     }
 
     fn uses(&self) -> MutexGuard<'_, HashMap<(Box<str>, u32), LastUse>> {

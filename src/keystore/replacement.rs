@@ -259,8 +259,10 @@ async fn first_if_all_are_missing(central: Option<&KesStore>, names: &[String]) 
 }
 
 fn parse_names(names: &[String]) -> Vec<KeyName<'_>> {
-    let names = names.iter();
-    names.filter_map(|name| KeyName::parse(name)).collect()
+    names
+        .iter()
+        .filter_map(|name| KeyName::parse(name))
+        .collect()
 }
 
 #[derive(Default)]
@@ -333,8 +335,9 @@ mod tests {
         let keys = [("a", "1"), ("b", "2"), ("c", "3")];
         let current = store(&keys).await;
         let check = async |next: &[(&str, &str)], predefined: &[KeyName<'_>]| {
-            let checked = ensure_can_replace(&current, &store(next).await, predefined).await;
-            checked.map_err(|error| error.problem.to_string())
+            ensure_can_replace(&current, &store(next).await, predefined)
+                .await
+                .map_err(|error| error.problem.to_string())
         };
         let refused = async |next: &[(&str, &str)], predefined: &[KeyName<'_>]| {
             check(next, predefined).await.expect_err("refused")
@@ -358,16 +361,22 @@ mod tests {
 
     #[tokio::test]
     async fn a_copy_must_have_every_key_with_the_same_value() {
-        let names = Vec::from_iter((10..30).map(|number| format!("k{number}")));
-        let keys = Vec::from_iter(names.iter().map(|name| (name.as_str(), "1")));
+        let names = (10..30)
+            .map(|number| format!("k{number}"))
+            .collect::<Vec<_>>();
+        let keys = names
+            .iter()
+            .map(|name| (name.as_str(), "1"))
+            .collect::<Vec<_>>();
         let current: Arc<dyn KeyStore> = Arc::new(store(&keys).await);
         ensure_same_or_complete(&*current, &current)
             .await
             .expect("the same keystore");
         let copy: Arc<dyn KeyStore> = Arc::new(store(&keys).await);
         let check = async || {
-            let checked = ensure_same_or_complete(&*current, &copy).await;
-            checked.map_err(|error| error.problem.to_string())
+            ensure_same_or_complete(&*current, &copy)
+                .await
+                .map_err(|error| error.problem.to_string())
         };
         check().await.expect("a complete copy");
         copy.delete(name("k29")).await.expect("deleted");
@@ -400,8 +409,9 @@ mod tests {
     async fn any_keystore_can_replace_an_empty_one() {
         let (empty, full) = (store(&[]).await, store(&[("a", "1")]).await);
         for next in [&empty, &full] {
-            let checked = ensure_can_replace(&empty, next, &[name("a")]).await;
-            checked.expect("no keys in use");
+            ensure_can_replace(&empty, next, &[name("a")])
+                .await
+                .expect("no keys in use");
         }
         assert!(is_empty(&empty, &[name("a")]).await);
         assert!(!is_empty(&full, &[]).await && !is_empty(&full, &[name("a")]).await);
@@ -430,8 +440,9 @@ mod tests {
         let value = encoded_test_key("1");
         next.create(name("a"), value).await.expect("created");
         next.hide_from_listings("a", Duration::from_secs(3600));
-        let checked = ensure_can_replace(&current, &*next, &[]).await;
-        checked.expect("the same");
+        ensure_can_replace(&current, &*next, &[])
+            .await
+            .expect("the same");
         next.delete(name("a")).await.expect("deleted");
         let checked = ensure_can_replace(&current, &*next, &[]).await;
         assert!(checked.is_err(), "it is empty");
@@ -443,11 +454,14 @@ mod tests {
         let away = FaultStore::new();
         away.set_failing(true);
         let (empty, full) = (store(&[]).await, store(&[("a", "1")]).await);
-        let refused = ensure_can_replace(&*away, &empty, &[name("a")]).await;
-        let text = refused.expect_err("refused").to_string();
+        let text = ensure_can_replace(&*away, &empty, &[name("a")])
+            .await
+            .expect_err("refused")
+            .to_string();
         assert!(text.contains("cannot tell whether it has keys"), "{text}");
-        let checked = ensure_can_replace(&*away, &full, &[name("a")]).await;
-        checked.expect("it has keys");
+        ensure_can_replace(&*away, &full, &[name("a")])
+            .await
+            .expect("it has keys");
         // An unreachable keystore doesn't count as empty.
         ensure_can_replace(&full, &*away, &[name("a")])
             .await

@@ -57,9 +57,10 @@ impl RestOpenError {
     /// Creates the error for a failed login. It points to the credentials setting if the login was
     /// rejected, and to `endpoint` otherwise.
     pub fn login_failed(section: &'static str, credentials: &str, error: &RemoteError) -> Self {
-        let setting = match error.is_refusal() {
-            true => credentials,
-            false => "endpoint",
+        let setting = if error.is_refusal() {
+            credentials
+        } else {
+            "endpoint"
         };
         Self::new(section, setting, format!("failed to log in: {error}"))
             .transient_if(error.may_end_by_itself())
@@ -74,9 +75,10 @@ pub fn address(section: &'static str, endpoint: &str) -> Result<Url, RestOpenErr
         |url: &Url| url.query().is_none() && url.fragment().is_none() && url.username().is_empty();
 
     // Don't show an endpoint that may contain a password.
-    let shown = match endpoint.contains('@') {
-        true => "<redacted>",
-        false => endpoint,
+    let shown = if endpoint.contains('@') {
+        "<redacted>"
+    } else {
+        endpoint
     };
 
     url.filter(|url| is_plain(url) && url.password().is_none())
@@ -94,15 +96,16 @@ pub async fn check_reachable(
 ) -> Result<Duration, StoreError> {
     let began = Instant::now();
     let request = Request::new(Method::GET, "/");
-    let answer = client.probe_addresses(&request, |answer| !is_proxy_error(answer.status));
-    let answer = answer.await.map_err(|error| error.into_store(store))?;
+    let answer = client
+        .probe_addresses(&request, |answer| !is_proxy_error(answer.status))
+        .await
+        .map_err(|error| error.into_store(store))?;
 
-    match is_proxy_error(answer.status) {
-        true => {
-            let refused = answer.refused("health check", |_| None);
-            Err(refused.into_store(store))
-        }
-        false => Ok(began.elapsed()),
+    if is_proxy_error(answer.status) {
+        let refused = answer.refused("health check", |_| None);
+        Err(refused.into_store(store))
+    } else {
+        Ok(began.elapsed())
     }
 }
 
@@ -171,9 +174,10 @@ impl CreateOutcome {
             }
         };
 
-        match is_uncertain {
-            true => resolve_uncertain_create(written, outcome, stored).await,
-            false => Err(outcome),
+        if is_uncertain {
+            resolve_uncertain_create(written, outcome, stored).await
+        } else {
+            Err(outcome)
         }
     }
 }
@@ -195,8 +199,8 @@ pub fn client(
         ..ClientSettings::new(store, vec![address])
     };
 
-    let client = HttpClient::new(settings);
-    client.map_err(|error| RestOpenError::new(section, "tls.ca", error.to_string()))
+    HttpClient::new(settings)
+        .map_err(|error| RestOpenError::new(section, "tls.ca", error.to_string()))
 }
 
 /// Decodes a value that the service stores in base64.
@@ -204,12 +208,12 @@ pub fn decode_base64_value(
     store: &'static str,
     text: &SecretText,
 ) -> Result<SecretBytes, StoreError> {
-    let bytes = base64::decode(text.0.expose().as_bytes());
-    let bytes = bytes.map(SecretBytes::new);
-    bytes.map_err(|_| StoreError::Failed {
-        store,
-        source: "stored value is not a valid key".into(),
-    })
+    base64::decode(text.0.expose().as_bytes())
+        .map(SecretBytes::new)
+        .map_err(|_| StoreError::Failed {
+            store,
+            source: "stored value is not a valid key".into(),
+        })
 }
 
 /// Returns `value` as UTF-8, for services that can only store text. Encoded keys are always text.

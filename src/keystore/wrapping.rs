@@ -55,13 +55,14 @@ impl RequiredRootKeys {
 
     /// Remembers the root keys that `answer` reports.
     pub fn record(&self, answer: &RemoteResponse) {
-        let header = answer.headers.get(REQUIRED_ROOT_KEYS_HEADER);
-        let texts = header
+        let ids = answer
+            .headers
+            .get(REQUIRED_ROOT_KEYS_HEADER)
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default()
-            .split(',');
-        let numbers = texts.filter_map(|text| u64::from_str_radix(text.trim(), 16).ok());
-        let ids = numbers.map(|number| RootKeyId(number.to_be_bytes()));
+            .split(',')
+            .filter_map(|text| u64::from_str_radix(text.trim(), 16).ok())
+            .map(|number| RootKeyId(number.to_be_bytes()));
         self.0.publish(ids.take(REQUIRED_ROOT_KEYS_MAX).collect());
     }
 

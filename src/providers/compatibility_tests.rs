@@ -46,8 +46,10 @@ pub(crate) async fn check(
         let ours = format!("ours-{index}");
         let name = KeyName::parse(&ours).expect("a name");
         let value_again = SecretBytes::new(value.clone().into_bytes());
-        let created = store.create(name, value_again).await;
-        created.unwrap_or_else(|error| panic!("{error}"));
+        store
+            .create(name, value_again)
+            .await
+            .unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(&stored(&ours), value);
     }
 }

@@ -125,8 +125,8 @@ impl Pkcs11WrappingKey {
         // Some devices have no read-only sessions, and write-protected ones have no others.
         let session = module
             .open_rw_session(slot)
-            .or_else(|_| module.open_ro_session(slot));
-        let session = session.map_err(unavailable)?;
+            .or_else(|_| module.open_ro_session(slot))
+            .map_err(unavailable)?;
 
         if module
             .get_token_info(slot)
@@ -239,8 +239,9 @@ impl WrappingKey for Pkcs11WrappingKey {
 
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
-            let parts = wrapped.split_first_chunk::<IV_BYTES>();
-            let (iv, encrypted) = parts.ok_or_else(|| failed("what was wrapped is too short"))?;
+            let (iv, encrypted) = wrapped
+                .split_first_chunk::<IV_BYTES>()
+                .ok_or_else(|| failed("what was wrapped is too short"))?;
             let mut iv = *iv;
             let encrypted = encrypted.to_vec();
 

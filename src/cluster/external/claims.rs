@@ -214,10 +214,9 @@ impl<R: Replica> Claims<R> {
             .retain(|name, _| state.claim_record(name).is_some());
 
         let now = Instant::now();
-        let overdue = state
+        state
             .claims()
-            .filter(|(name, claim)| self.overdue_at(name, claim.holder) <= now);
-        overdue
+            .filter(|(name, claim)| self.overdue_at(name, claim.holder) <= now)
             .map(|(name, claim)| (name.to_owned(), claim.holder))
             .collect()
     }

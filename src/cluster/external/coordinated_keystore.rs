@@ -389,11 +389,10 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         name: KeyName<'_>,
         change: PendingKeyChange,
     ) -> Result<Option<HeldClaim>, StoreError> {
-        let made = self
-            .claims
+        self.claims
             .try_claim(name.as_str(), claim_record(change))
-            .await;
-        made.map_err(claim_error)
+            .await
+            .map_err(claim_error)
     }
 
     async fn load(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
@@ -538,8 +537,9 @@ async fn with_deadline<T>(
     deadline: Instant,
     call: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {
-    let answer = tokio::time::timeout_at(deadline, call).await;
-    answer.unwrap_or_else(|_elapsed| Err(timeout_error()))
+    tokio::time::timeout_at(deadline, call)
+        .await
+        .unwrap_or_else(|_elapsed| Err(timeout_error()))
 }
 
 fn claim_record(change: PendingKeyChange) -> ClaimRecord {

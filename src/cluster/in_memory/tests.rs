@@ -46,8 +46,10 @@ fn name(name: &str) -> KeyName<'_> {
 }
 
 fn value() -> SecretBytes {
-    let version = KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, "amy");
-    version.expect("random bytes").encode().expect("a value")
+    KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, "amy")
+        .expect("random bytes")
+        .encode()
+        .expect("a value")
 }
 
 /// Returns the output of a future that must be ready immediately.
@@ -74,8 +76,8 @@ fn each_deleted_key_is_listed_once() {
     }
     let (mut found, mut start) = (Vec::new(), None::<String>);
     for _ in 0..3 {
-        let page = expect_ready(store.list_deleted("a", start.as_deref(), 1));
-        let (page, next) = page.expect("listed");
+        let (page, next) =
+            expect_ready(store.list_deleted("a", start.as_deref(), 1)).expect("listed");
         found.extend(page.into_iter().map(|deleted| deleted.name));
         start = next;
     }
@@ -276,17 +278,24 @@ impl ModelHarness {
     fn id_of(&self, of: &str, uid: Option<usize>) -> Option<u128> {
         let uid = uid?;
         let ids = self.store.raft.with_state(|state| {
-            let deleted = state.removed_keys_of(of);
-            deleted.map(|(id, _)| id).collect::<Vec<_>>()
+            state
+                .removed_keys_of(of)
+                .map(|(id, _)| id)
+                .collect::<Vec<_>>()
         });
         // IDs are random, so identify the key by its HMAC.
         ids.into_iter().find(|id| {
             self.store.raft.with_state(|state| {
                 let deleted = state.removed_record(of, *id).expect("a deleted key");
                 let sealed = &deleted.key.versions[0].sealed;
-                let value = self.store.seals.open(state, "key", of, sealed);
-                let version = KeyVersion::decode(value.expect("opened").expose());
-                let version = version.expect("a key");
+                let version = KeyVersion::decode(
+                    self.store
+                        .seals
+                        .open(state, "key", of, sealed)
+                        .expect("opened")
+                        .expose(),
+                )
+                .expect("a key");
                 let sum = version.hmac.expect("an HMAC key").sum(b"text");
                 self.hmacs.get(&uid) == Some(&sum)
             })
@@ -318,8 +327,9 @@ impl ModelHarness {
         let (seals, raft) = (&self.store.seals, &self.store.raft);
         for name in snapshot.key_names() {
             let plan = || {
-                let plan = raft.with_state(|state| merge_plan::plan(snapshot, state, seals, name));
-                plan.expect("a plan").steps
+                raft.with_state(|state| merge_plan::plan(snapshot, state, seals, name))
+                    .expect("a plan")
+                    .steps
             };
             for step in (0..3).flat_map(|_| plan()) {
                 let id = step.request_id.map_or_else(request_id, Ok);
@@ -336,8 +346,11 @@ impl ModelHarness {
         self.saved = None;
         seals.replace(&test_samples::seals(&[self.root, self.root - 1]));
         let new = test_samples::root_key(self.root).id();
-        let begin = raft.with_state(|state| seals.next_root_key_op(state, new));
-        self.propose(begin.expect("a root key")).expect("begun");
+        self.propose(
+            raft.with_state(|state| seals.next_root_key_op(state, new))
+                .expect("a root key"),
+        )
+        .expect("begun");
         for batch in rotation::RESEAL_BATCH_FNS {
             let mut start = String::new();
             loop {

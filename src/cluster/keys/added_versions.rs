@@ -27,8 +27,11 @@ impl<R: Replica> RaftKeyStore<R> {
                 let versions = restorable_versions(state, name, *id);
                 is_usable && versions.iter().any(|(known, _)| *known == number)
             };
-            let added = state.added_keys(name, key).map(|(id, _)| id);
-            Vec::from_iter(added.filter(has_version))
+            state
+                .added_keys(name, key)
+                .map(|(id, _)| id)
+                .filter(has_version)
+                .collect::<Vec<_>>()
         });
 
         match candidates[..] {
@@ -65,13 +68,14 @@ pub(crate) fn restorable_versions(
     name: &str,
     id: RequestId,
 ) -> Vec<(u32, Option<u64>)> {
-    let versions = state.removed_versions_of(name, id);
-    let restorable = versions.filter_map(|(number, version)| match version.stage {
-        VersionStage::Disabled => Some((number, None)),
-        VersionStage::Removed { until } => {
-            Some((number, Some(until.saturating_sub(state.hours()))))
-        }
-        VersionStage::Added | VersionStage::Used | VersionStage::Erased => None,
-    });
+    let restorable = state
+        .removed_versions_of(name, id)
+        .filter_map(|(number, version)| match version.stage {
+            VersionStage::Disabled => Some((number, None)),
+            VersionStage::Removed { until } => {
+                Some((number, Some(until.saturating_sub(state.hours()))))
+            }
+            VersionStage::Added | VersionStage::Used | VersionStage::Erased => None,
+        });
     restorable.collect()
 }

@@ -35,10 +35,9 @@ impl<R: Replica> RaftKeyStore<R> {
     ) -> Result<(), StoreError> {
         let attributes = KeyAttributes::default().edited(edit);
         // No key has the ID 0.
-        let fits = self
-            .raft
-            .with_state(|state| state.check_attribute_limits(name, 0, &attributes));
-        fits.map_err(|rejection| propose_error(ProposeError::Rejected(rejection)))
+        self.raft
+            .with_state(|state| state.check_attribute_limits(name, 0, &attributes))
+            .map_err(|rejection| propose_error(ProposeError::Rejected(rejection)))
     }
 
     pub(crate) async fn edit(&self, name: &str, edit: &KeyEdit) -> Result<(), StoreError> {

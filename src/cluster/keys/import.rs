@@ -47,9 +47,10 @@ impl<R: Replica> RaftKeyStore<R> {
         versions: &[StoredVersion],
         edit: &KeyEdit,
     ) -> Result<(), StoreError> {
-        let first = versions.first().and_then(|first| first.value.as_ref());
-        let first =
-            first.ok_or_else(|| StoreError::Refused("the key has no first version".to_owned()))?;
+        let first = versions
+            .first()
+            .and_then(|first| first.value.as_ref())
+            .ok_or_else(|| StoreError::Refused("the key has no first version".to_owned()))?;
         let signing_type = SigningKeyVersion::decode(first.expose())
             .ok()
             .map(|first| first.public_key.key_type);

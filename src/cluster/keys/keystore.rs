@@ -269,9 +269,10 @@ impl<R: Replica> RaftKeyStore<R> {
                 KeyLocation::Migrating(migration) if !migration.into_cluster
             ) && state.level() >= KEPT_AFTER_MIGRATION_LEVEL
         };
-        match self.raft.with_state(keeps_keys) {
-            true => self.configured_retention(),
-            false => 0,
+        if self.raft.with_state(keeps_keys) {
+            self.configured_retention()
+        } else {
+            0
         }
     }
 
@@ -448,9 +449,10 @@ impl<R: Replica> RaftKeyStore<R> {
         list: impl FnOnce(&State) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
         let state = self.read_state(Freshness::Confirmed, State::clone).await?;
-        match limit <= INLINE_LISTING_MAX {
-            true => Ok(list(&state)),
-            false => (self.raft.run_blocking(move || list(&state)).await).map_err(unavailable),
+        if limit <= INLINE_LISTING_MAX {
+            Ok(list(&state))
+        } else {
+            (self.raft.run_blocking(move || list(&state)).await).map_err(unavailable)
         }
     }
 
@@ -621,9 +623,10 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
     }
 
     fn check_complete(&self) -> Result<(), StoreError> {
-        match self.raft.with_state(State::awaits_merge) {
-            true => Err(awaits_merge()),
-            false => Ok(()),
+        if self.raft.with_state(State::awaits_merge) {
+            Err(awaits_merge())
+        } else {
+            Ok(())
         }
     }
 
@@ -633,9 +636,10 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
     }
 
     fn retention_hours(&self) -> u32 {
-        match self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL {
-            true => self.configured_retention(),
-            false => 0,
+        if self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL {
+            self.configured_retention()
+        } else {
+            0
         }
     }
 
@@ -669,8 +673,9 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
     ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
         let start = start.to_owned();
         Box::pin(self.list_state(limit, move |state| {
-            let aliases = state.aliases_from(&start).take(limit);
-            aliases
+            state
+                .aliases_from(&start)
+                .take(limit)
                 .map(|(alias, target)| (alias.to_owned(), target))
                 .collect()
         }))

@@ -176,10 +176,13 @@ async fn run_clock<R: Replica>(
 
     loop {
         // Wake up exactly at the end of the hour, because every delay would add up.
-        let rest = hour
-            .checked_sub(began.1.elapsed())
-            .filter(|rest| !rest.is_zero());
-        tokio::time::sleep(rest.unwrap_or(hour).min(hour / 60)).await;
+        tokio::time::sleep(
+            hour.checked_sub(began.1.elapsed())
+                .filter(|rest| !rest.is_zero())
+                .unwrap_or(hour)
+                .min(hour / 60),
+        )
+        .await;
         if now() != began.0 {
             began = (now(), Instant::now());
         }
@@ -350,8 +353,10 @@ impl<R: Replica> RaftKeyStore<R> {
             let rotated = names
                 .iter()
                 .map(|name| self.rotate_if_due(name, recorder, forget));
-            let rotated = join_all(rotated).await;
-            rotated.into_iter().collect::<Result<(), StoreError>>()?;
+            join_all(rotated)
+                .await
+                .into_iter()
+                .collect::<Result<(), StoreError>>()?;
         }
 
         Ok(())
@@ -427,9 +432,10 @@ fn corrected_hour(hour: u32, time: MembersTime) -> u32 {
     let hour_at = |seconds: i64| u32::try_from(seconds / 3600).unwrap_or_default();
     let now = hour_at(time.seconds);
     let earliest = hour_at(time.seconds - USE_REPORT_SECONDS_MAX);
-    match hour < earliest || hour > now && time.has_majority {
-        true => now,
-        false => hour,
+    if hour < earliest || hour > now && time.has_majority {
+        now
+    } else {
+        hour
     }
 }
 

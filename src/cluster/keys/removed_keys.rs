@@ -220,10 +220,11 @@ impl<R: Replica> RaftKeyStore<R> {
         self.check_removed_key_exists(name, id).await?;
         self.raft.with_state(|state| {
             let all = state.named_keys(name).removed;
-            let found = all
+            let key = &all
                 .iter()
-                .find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
-            let key = &found.ok_or(StoreError::NotFound)?.key;
+                .find(|removed| removed.key.id() == id && removed.stage.added_to().is_none())
+                .ok_or(StoreError::NotFound)?
+                .key;
 
             match key.record.latest().filter(|_| key.fits_one_value(&all)) {
                 Some(first) => open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed)
@@ -279,8 +280,8 @@ impl<R: Replica> RaftKeyStore<R> {
         for _ in 0..SEAL_ATTEMPTS_MAX {
             let op = self
                 .raft
-                .with_state(|state| move_op(state, &self.seals, name, id, to));
-            let op = op.map_err(failed)?;
+                .with_state(|state| move_op(state, &self.seals, name, id, to))
+                .map_err(failed)?;
             if op.size_hint() > ENCODED_BYTES_MAX - 1024 {
                 let reason = "the key has too many versions to get another name; restore it under \
                               its own name";
@@ -308,8 +309,9 @@ fn check_both_encrypt(
     removed: RequestId,
     current: RequestId,
 ) -> Result<(), StoreError> {
-    let current = state.key(name).filter(|key| key.request_id == current);
-    let (current, removed) = current
+    let (current, removed) = state
+        .key(name)
+        .filter(|key| key.request_id == current)
         .zip(state.removed_record(name, removed))
         .ok_or(StoreError::NotFound)?;
 
@@ -326,9 +328,9 @@ fn check_both_encrypt(
 /// Returns metadata for the removed keys with the given name, most recently removed first.
 pub(crate) fn removed_keys_newest_first(state: &State, name: &str) -> Vec<RemovedKeySummary> {
     let deleted = state.removed_keys_of(name);
-    let described =
-        deleted.filter_map(|(id, deleted)| describe_removed_key(state, name, id, deleted));
-    let mut found: Vec<RemovedKeySummary> = described.collect();
+    let mut found: Vec<RemovedKeySummary> = deleted
+        .filter_map(|(id, deleted)| describe_removed_key(state, name, id, deleted))
+        .collect();
     found.sort_by_key(|deleted| Reverse(deleted.deleted_at));
     found
 }

@@ -154,8 +154,15 @@ impl<R: Replica> RaftKeyStore<R> {
         } = key;
 
         let last_use_of = |number: u32| {
-            let found = last_uses.binary_search_by_key(&number, |(used, _)| *used);
-            Some(last_use(last_uses.get(found.ok()?)?.1))
+            Some(last_use(
+                last_uses
+                    .get(
+                        last_uses
+                            .binary_search_by_key(&number, |(used, _)| *used)
+                            .ok()?,
+                    )?
+                    .1,
+            ))
         };
 
         let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
@@ -253,8 +260,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
             let sealed = self.raft.with_state(|state| {
                 require_level(state, KEY_VERSIONS_LEVEL)?;
-                let sealed = seal_version(&self.seals, state, name, number, &new_value);
-                sealed.map_err(failed)
+                seal_version(&self.seals, state, name, number, &new_value).map_err(failed)
             });
             let op = Op::AddVersion {
                 name: name.to_owned(),

@@ -139,23 +139,31 @@ impl ClusterAdmin {
         }
 
         let rotated = raft.local().with_state(|state| {
-            let names = state.multi_value_key_names().into_iter();
-            names.map(str::to_owned).collect::<Vec<_>>()
+            state
+                .multi_value_key_names()
+                .into_iter()
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
         });
         if !into_cluster && !rotated.is_empty() {
             return Err(MigrationError::Rotated(rotated));
         }
 
         let essential = raft.local().with_state(|state| {
-            Vec::from_iter(state.essential_keys().map(|(name, _)| name.to_owned()))
+            state
+                .essential_keys()
+                .map(|(name, _)| name.to_owned())
+                .collect::<Vec<_>>()
         });
         if !essential.is_empty() {
             return Err(MigrationError::Essential(essential));
         }
 
         if !into_cluster && let Some(external) = self.external() {
-            let nodes = external.unconfirmed_members().await;
-            let nodes = nodes.unwrap_or_else(|| vec![raft.local().settings().name.clone()]);
+            let nodes = external
+                .unconfirmed_members()
+                .await
+                .unwrap_or_else(|| vec![raft.local().settings().name.clone()]);
             if !nodes.is_empty() {
                 return Err(MigrationError::NotShared(nodes));
             }
@@ -303,9 +311,10 @@ impl From<CutOverError> for MigrationError {
 
 /// Returns where the keys will be stored once the migration has finished.
 fn target(migration: Migration) -> KeyLocation {
-    match migration.into_cluster {
-        true => KeyLocation::InCluster,
-        false => KeyLocation::Elsewhere,
+    if migration.into_cluster {
+        KeyLocation::InCluster
+    } else {
+        KeyLocation::Elsewhere
     }
 }
 
@@ -314,11 +323,12 @@ async fn until_ended_or_timeout(
     raft: &RaftHandle,
     migration: Migration,
 ) -> Result<(), MigrationError> {
-    let ended = tokio::time::timeout(MIGRATION_STEP_TIMEOUT, until_ended(raft, migration));
-    ended.await.unwrap_or_else(|_elapsed| {
-        let claims = raft.local().with_state(|state| state.counts().claims);
-        Err(MigrationError::Waiting(claims))
-    })
+    tokio::time::timeout(MIGRATION_STEP_TIMEOUT, until_ended(raft, migration))
+        .await
+        .unwrap_or_else(|_elapsed| {
+            let claims = raft.local().with_state(|state| state.counts().claims);
+            Err(MigrationError::Waiting(claims))
+        })
 }
 
 fn migration_in_progress(raft: &RaftHandle) -> Option<Migration> {

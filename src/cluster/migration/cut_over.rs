@@ -87,9 +87,10 @@ pub(super) fn join_truncated(names: &[String]) -> String {
         .get(..KEY_NAMES_REPORTED_MAX)
         .unwrap_or(names)
         .join(", ");
-    match names.len() > KEY_NAMES_REPORTED_MAX {
-        true => format!("{shown} ..."),
-        false => shown,
+    if names.len() > KEY_NAMES_REPORTED_MAX {
+        format!("{shown} ...")
+    } else {
+        shown
     }
 }
 
@@ -192,12 +193,13 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
 async fn end(replica: &impl Replica, migration: Migration) -> Result<(), CutOverError> {
     let id = migration.id;
     let cut_over = true;
-    let op = match replica.with_state(State::can_keep_keys_after_migration) {
-        true => Op::CutOver {
+    let op = if replica.with_state(State::can_keep_keys_after_migration) {
+        Op::CutOver {
             id,
             at: Timestamp::now(),
-        },
-        false => Op::EndMigration { id, cut_over },
+        }
+    } else {
+        Op::EndMigration { id, cut_over }
     };
 
     let ended = async { replica.propose(request_id()?, op).await };
@@ -244,8 +246,10 @@ async fn compare<R: Replica>(
     // A node may have been writing to a different external keystore during the comparison. Check
     // the nodes again, and compare the keys that changed in the cluster in the meantime.
     check_nodes(store).await?;
-    let barrier = replica.read_barrier().await;
-    barrier.map_err(|error| CutOverError::NotCompared(error.to_string()))?;
+    replica
+        .read_barrier()
+        .await
+        .map_err(|error| CutOverError::NotCompared(error.to_string()))?;
 
     let after = replica.with_state(State::clone);
     let changed = task::spawn_blocking(move || changed_keys(&before, &after)).await;

@@ -75,9 +75,10 @@ impl<R: Replica> KeyStoreSelector<R> {
 
         let external = MigrationSide::External(&*self.external);
         let records = MigrationSide::Records(&self.records);
-        let (from, to) = match migration.into_cluster {
-            true => (external, records),
-            false => (records, external),
+        let (from, to) = if migration.into_cluster {
+            (external, records)
+        } else {
+            (records, external)
         };
 
         let is_complete = matches!(

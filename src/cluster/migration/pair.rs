@@ -186,8 +186,9 @@ impl<R: Replica> MigrationPair<'_, R> {
             Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
             Ok(_) | Err(StoreError::NotAuthentic { .. }) => {
                 // An earlier attempt may have left the value in the target.
-                let undone = self.remove_copy(claim, name, Some(value)).await;
-                undone.map_err(cluster_unavailable)?;
+                self.remove_copy(claim, name, Some(value))
+                    .await
+                    .map_err(cluster_unavailable)?;
                 return Ok(KeyCreationOutcome::Other);
             }
             Err(error) => return Err(error),
@@ -201,13 +202,15 @@ impl<R: Replica> MigrationPair<'_, R> {
             Ok(KeyCreationOutcome::Value) => Ok(KeyCreationOutcome::Value),
             // This only happens if a writer outside this cluster changes the source.
             Ok(KeyCreationOutcome::Other) => {
-                let undone = self.remove_copy(claim, name, Some(value)).await;
-                undone.map_err(cluster_unavailable)?;
+                self.remove_copy(claim, name, Some(value))
+                    .await
+                    .map_err(cluster_unavailable)?;
                 Ok(KeyCreationOutcome::Other)
             }
             Err(error) if is_refusal(&error) => {
-                let undone = self.remove_copy(claim, name, Some(value)).await;
-                undone.map_err(cluster_unavailable)?;
+                self.remove_copy(claim, name, Some(value))
+                    .await
+                    .map_err(cluster_unavailable)?;
                 Err(error)
             }
             Err(error) => Err(error),
@@ -245,8 +248,9 @@ impl<R: Replica> MigrationPair<'_, R> {
             Err(error) => return Err(error),
         };
 
-        let undone = self.remove_copy(claim, name, value.as_ref()).await;
-        undone.map_err(cluster_unavailable)?;
+        self.remove_copy(claim, name, value.as_ref())
+            .await
+            .map_err(cluster_unavailable)?;
 
         match self.from.delete(claim, name).await {
             // The target's copy is already gone. Report a temporary error so that the lock stays
@@ -274,9 +278,10 @@ impl<R: Replica> MigrationPair<'_, R> {
             (Err(error), _) => return Err(error),
         };
 
-        match is_copy {
-            true => ignore_not_found(self.to.delete(claim, name).await),
-            false => Ok(()),
+        if is_copy {
+            ignore_not_found(self.to.delete(claim, name).await)
+        } else {
+            Ok(())
         }
     }
 

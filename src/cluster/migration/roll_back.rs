@@ -222,8 +222,10 @@ impl<'a, R: Replica> RollBack<'a, R> {
         }
 
         let keystore = self.pair().map_err(not_verified)?.from.store();
-        let status = timeout(STORE_CALL_TIMEOUT, keystore.status()).await;
-        status.map_err(not_verified)?.map_err(not_verified)?;
+        timeout(STORE_CALL_TIMEOUT, keystore.status())
+            .await
+            .map_err(not_verified)?
+            .map_err(not_verified)?;
         self.secure_unverified_keys().await?;
 
         // The keystore may have been restored during a long comparison.
@@ -251,11 +253,12 @@ impl<'a, R: Replica> RollBack<'a, R> {
     /// a whole.
     async fn write_back_unverified(&mut self, mode: WriteBack) -> Result<Obstacles, RollBackError> {
         let (store, waiter) = (self.store, self.progress.copying.waiter());
-        let results = stream::iter(self.unverified.clone()).map(|name| async move {
-            let result = write_back(store, waiter, &name, mode).await;
-            (name, result)
-        });
-        let mut results = results.buffered(KEY_COPY_CONCURRENCY);
+        let mut results = stream::iter(self.unverified.clone())
+            .map(|name| async move {
+                let result = write_back(store, waiter, &name, mode).await;
+                (name, result)
+            })
+            .buffered(KEY_COPY_CONCURRENCY);
 
         let mut obstacles = Obstacles::default();
         while let Some((name, result)) = results.next().await {
@@ -295,8 +298,13 @@ impl<'a, R: Replica> RollBack<'a, R> {
             cut_over: false,
         };
         let id = request_id().map_err(propose_error)?;
-        let ended = self.store.claims().replica().propose(id, op).await;
-        ended.map(drop).map_err(propose_error)
+        self.store
+            .claims()
+            .replica()
+            .propose(id, op)
+            .await
+            .map(drop)
+            .map_err(propose_error)
     }
 
     /// Returns whether the roll-back is forced. The operator may repeat the request with `--force`
@@ -318,8 +326,9 @@ impl<'a, R: Replica> RollBack<'a, R> {
     }
 
     fn pair(&self) -> Result<MigrationPair<'a, R>, StoreError> {
-        let pair = self.store.migration_pair()?;
-        pair.ok_or_else(|| cluster_unavailable("the migration has ended"))
+        self.store
+            .migration_pair()?
+            .ok_or_else(|| cluster_unavailable("the migration has ended"))
     }
 }
 

@@ -74,12 +74,12 @@ impl RootKeyAvailability {
         found: &Result<Vec<RootKeyId>, String>,
     ) {
         let before = (*self.problem.load_full()).clone();
-        let used = state
+        let mut missing = state
             .roots()
             .iter()
             .rev()
-            .map(|root| RootKeyId(root.key_id));
-        let mut missing = used.filter(|id| !found.as_ref().is_ok_and(|found| found.contains(id)));
+            .map(|root| RootKeyId(root.key_id))
+            .filter(|id| !found.as_ref().is_ok_and(|found| found.contains(id)));
 
         let Some(key_id) = missing.next() else {
             if before.is_some_and(|before| before.told.is_some()) {

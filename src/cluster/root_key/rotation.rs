@@ -220,8 +220,11 @@ fn is_used(members: &[MemberRootKeys], key_id: RootKeyId) -> bool {
 }
 
 fn names(members: &[MemberRootKeys], is_it: impl Fn(&MemberRootKeys) -> bool) -> Vec<String> {
-    let found = members.iter().filter(|member| is_it(member));
-    found.map(|member| member.name.clone()).collect()
+    members
+        .iter()
+        .filter(|member| is_it(member))
+        .map(|member| member.name.clone())
+        .collect()
 }
 
 /// Checks that all members have `key_id` as their first configured root key.
@@ -236,8 +239,10 @@ fn check_members(
     }
 
     let nodes = names(members, |member| {
-        let loaded = member.loaded.as_ref();
-        loaded.is_none_or(|keys| !keys.contains(&key_id))
+        member
+            .loaded
+            .as_ref()
+            .is_none_or(|keys| !keys.contains(&key_id))
     });
     // Don't advise adding a former root key to the other members. The mistake is on the member that
     // lists it first.
@@ -506,8 +511,9 @@ mod tests {
     /// request is accepted.
     fn refusal(members: &[MemberRootKeys], active: RootKeyId) -> Option<String> {
         let loaded = members[0].loaded.as_ref().expect("it responds");
-        let checked = check_members(members, loaded[0], Some(active));
-        checked.err().map(|error| error.to_string())
+        check_members(members, loaded[0], Some(active))
+            .err()
+            .map(|error| error.to_string())
     }
 
     #[test]

@@ -178,8 +178,9 @@ impl KeyShareCollector {
     /// Drops the shares for root keys that this node already has.
     pub fn drop_spent_shares(&self) {
         let mut keys = self.keys();
-        let open = keys.iter_mut().filter(|key| key.whole.is_some());
-        open.for_each(|key| key.shares.clear());
+        keys.iter_mut()
+            .filter(|key| key.whole.is_some())
+            .for_each(|key| key.shares.clear());
     }
 
     /// Returns the IDs of the root keys that still need shares.
@@ -194,8 +195,10 @@ impl KeyShareCollector {
     /// Returns the error that a sealed node reports while it waits for key shares.
     pub fn sealed(&self) -> NodeSealed {
         let keys = self.keys();
-        let awaited = keys.iter().filter(|key| key.is_awaited);
-        let entered = awaited.map(SplitKey::unseal_progress);
+        let entered = keys
+            .iter()
+            .filter(|key| key.is_awaited)
+            .map(SplitKey::unseal_progress);
         NodeSealed {
             missing: entered
                 .filter(|entered| !entered.is_reconstructed())

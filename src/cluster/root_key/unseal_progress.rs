@@ -45,12 +45,15 @@ fn sealed_message(missing: &[UnsealProgress], waits_for: Option<&str>) -> String
         return format!("server is starting{}", reason.unwrap_or_default());
     }
 
-    let missing = missing.iter().map(|key| {
-        let id = key.root_key;
-        let shares = key.shares;
-        let required = key.required;
-        format!("root key {id} has {shares} of {required} key shares")
-    });
-    let missing = missing.collect::<Vec<_>>().join(", ");
+    let missing = missing
+        .iter()
+        .map(|key| {
+            let id = key.root_key;
+            let shares = key.shares;
+            let required = key.required;
+            format!("root key {id} has {shares} of {required} key shares")
+        })
+        .collect::<Vec<_>>()
+        .join(", ");
     format!("server is sealed: {missing}; enter key shares with 'kes cluster unseal'")
 }

@@ -29,12 +29,13 @@ pub struct MissingRootKeys(pub(super) Vec<RootKeyId>);
 impl std::fmt::Display for MissingRootKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let ids: Vec<_> = self.0.iter().map(ToString::to_string).collect();
-        match ids.is_empty() {
-            true => f.write_str(
+        if ids.is_empty() {
+            f.write_str(
                 "; put the line from 'root-key split' into `cluster.root_key`, and reload the node \
                  first",
-            ),
-            false => write!(f, "; it needs shares of root key {}", ids.join(" or ")),
+            )
+        } else {
+            write!(f, "; it needs shares of root key {}", ids.join(" or "))
         }
     }
 }

@@ -140,8 +140,10 @@ impl<R: Replica> SecretStore<R> {
                 Deleted::Key(_) | Deleted::AddedVersion(..) => return Err(self.absence(state)),
             };
 
-            let found = state.key(name).zip(state.stage(name, number));
-            let (secret, stage) = found.ok_or_else(|| self.absence(state))?;
+            let (secret, stage) = state
+                .key(name)
+                .zip(state.stage(name, number))
+                .ok_or_else(|| self.absence(state))?;
             let problem = match stage {
                 VersionStage::Removed { .. } => return Ok((secret.request_id, Some(number))),
                 VersionStage::Erased => "the version is already erased",
@@ -163,8 +165,11 @@ fn page<'a>(
     let mut records = records
         .take_while(|(name, ..)| name.starts_with(prefix))
         .fuse();
-    let examined = records.by_ref().take(PAGE_RECORDS);
-    let secrets = examined.filter_map(|(.., listed)| listed).collect();
+    let secrets = records
+        .by_ref()
+        .take(PAGE_RECORDS)
+        .filter_map(|(.., listed)| listed)
+        .collect();
 
     SecretList {
         secrets,

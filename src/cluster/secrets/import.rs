@@ -100,8 +100,10 @@ impl<R: Replica> SecretStore<R> {
             records.push((number, record));
         }
 
-        let first = versions.first().copied();
-        let first = first.ok_or_else(|| SecretError::Limit("a secret needs a version".into()))?;
+        let first = versions
+            .first()
+            .copied()
+            .ok_or_else(|| SecretError::Limit("a secret needs a version".into()))?;
         let record = secret_record(id, seal(FIRST_VERSION, first)?, first.0);
         let op = Op::MergeKeys {
             name: name.to_owned(),
@@ -111,11 +113,12 @@ impl<R: Replica> SecretStore<R> {
             }],
         };
 
-        match op.size_hint() <= IMPORT_BYTES_MAX {
-            true => Ok(op),
-            false => Err(SecretError::Limit(
+        if op.size_hint() <= IMPORT_BYTES_MAX {
+            Ok(op)
+        } else {
+            Err(SecretError::Limit(
                 "all versions together exceed the 1 MB of one import".to_owned(),
-            )),
+            ))
         }
     }
 

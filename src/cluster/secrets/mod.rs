@@ -142,14 +142,17 @@ impl<R: Replica> SecretStore<R> {
             return Err(awaits_merge().into());
         }
 
-        let duplicate = self.0.raft.duplicate_cluster_error();
-        duplicate.map_or(Ok(()), |error| Err(error.into()))
+        self.0
+            .raft
+            .duplicate_cluster_error()
+            .map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Returns the error for something that the current `state` lacks.
     fn absence(&self, state: &State) -> SecretError {
-        let doubt = self.check_complete(state).err();
-        doubt.unwrap_or(SecretError::Absent)
+        self.check_complete(state)
+            .err()
+            .unwrap_or(SecretError::Absent)
     }
 }
 
@@ -182,8 +185,11 @@ pub(crate) fn secret_limit_diagnosis(state: &State, mounts: &[String]) -> Option
             path.strip_prefix(mount)
                 .is_some_and(|rest| rest.starts_with('/'))
         };
-        let configured = mounts.iter().map(String::as_str).find(has_path);
-        let mount = configured.or_else(|| path.split('/').next())?;
+        let mount = mounts
+            .iter()
+            .map(String::as_str)
+            .find(has_path)
+            .or_else(|| path.split('/').next())?;
         *sizes.entry(mount).or_default() += bytes;
     }
 
@@ -205,8 +211,7 @@ pub(crate) fn secret_limit_warning(state: &State) -> Option<String> {
         ));
     }
 
-    let names = usage.with_many_versions.iter();
-    let counted = names.filter_map(|name| {
+    let counted = usage.with_many_versions.iter().filter_map(|name| {
         state
             .latest_version(name)
             .zip(StoredName::decode(name).secret_path())

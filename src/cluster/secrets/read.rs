@@ -160,8 +160,9 @@ pub(super) fn stage_of(
     name: &str,
     number: u32,
 ) -> Result<VersionStage, SecretError> {
-    let stage = state.stage(name, number);
-    stage.ok_or_else(|| unmerged_version(number))
+    state
+        .stage(name, number)
+        .ok_or_else(|| unmerged_version(number))
 }
 
 /// Returns the retryable error for a gap in the versions of a secret. Only a merge leaves gaps.

@@ -44,11 +44,15 @@ pub async fn list_snapshots(
                 |state: &SnapshotState| object.name.ends_with(&snapshot_marker("", *state));
             object.bytes == 0 && MARKED_STATES.iter().any(is_marker)
         });
-    let markers = BTreeSet::from_iter(markers.into_iter().map(|marker| marker.name));
+    let markers = markers
+        .into_iter()
+        .map(|marker| marker.name)
+        .collect::<BTreeSet<_>>();
 
     let with_state = objects.into_iter().map(|object| {
-        let mut states = MARKED_STATES.into_iter();
-        let state = states.find(|state| markers.contains(&snapshot_marker(&object.name, *state)));
+        let state = MARKED_STATES
+            .into_iter()
+            .find(|state| markers.contains(&snapshot_marker(&object.name, *state)));
         (object, state.unwrap_or(SnapshotState::NotReadBack))
     });
     Ok(with_state.collect())
@@ -95,8 +99,10 @@ impl Read for BlockingReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.part.position() == self.part.get_ref().len() as u64 {
             let part = self.runtime.block_on(self.reader.next_part());
-            let part = part.inspect_err(|error| self.failure = Some(error.clone()));
-            self.part = Cursor::new(part.map_err(io::Error::other)?);
+            self.part = Cursor::new(
+                part.inspect_err(|error| self.failure = Some(error.clone()))
+                    .map_err(io::Error::other)?,
+            );
         }
 
         self.part.read(buffer)

@@ -90,8 +90,10 @@ fn access_fingerprint(state: &State) -> u64 {
 /// key with the same name.
 fn fingerprints(state: &State) -> impl Iterator<Item = u64> {
     state.keys_from("").map(|(name, record)| {
-        let newest = state.versions_of(name).next_back();
-        let newest = newest.map(|(number, version)| (number, version.request_id));
+        let newest = state
+            .versions_of(name)
+            .next_back()
+            .map(|(number, version)| (number, version.request_id));
 
         let mut hasher = DefaultHasher::new();
         (name, record.request_id, newest).hash(&mut hasher);
@@ -211,9 +213,10 @@ impl BackupCoverage {
         }
 
         for key in fingerprints(state) {
-            match scheduled.contains(key) {
-                true => count.verified += 1,
-                false => count.only_downloaded += u64::from(downloaded.contains(key)),
+            if scheduled.contains(key) {
+                count.verified += 1;
+            } else {
+                count.only_downloaded += u64::from(downloaded.contains(key));
             }
         }
         count

@@ -172,8 +172,8 @@ pub(crate) fn read_selection(
     let header = SnapshotHeader::read(&mut input)?;
     let sealer = sealer_of(&header, seals)?;
     let mut image = sealer.open_snapshot(&header, input)?;
-    let state = image::read_sharing(&mut image, &similar.for_snapshot(), selection);
-    let state = state.map_err(image_error)?;
+    let state =
+        image::read_sharing(&mut image, &similar.for_snapshot(), selection).map_err(image_error)?;
 
     let root = state.current_root();
     let is_consistent = state.cluster_id() == Some(header.cluster_id)
@@ -240,8 +240,10 @@ fn first_operations(snapshot: &State, restore_id: RestoreId) -> impl Iterator<It
 
 /// Returns the operations that restore the keys, grouped by key name.
 fn key_operations(snapshot: &State, restore_id: RestoreId) -> impl Iterator<Item = Vec<Op>> + Send {
-    let names = snapshot.key_names().into_iter();
-    names.map(move |name| restore_keys(restore_id, name, snapshot.named_keys(name)))
+    snapshot
+        .key_names()
+        .into_iter()
+        .map(move |name| restore_keys(restore_id, name, snapshot.named_keys(name)))
 }
 
 /// Returns the operations that set the cluster clock, and end the restore if its result has the

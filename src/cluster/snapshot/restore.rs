@@ -304,11 +304,12 @@ impl RestoreCoordinator {
             }
 
             let counts = state.counts();
-            match state.restore_in_progress().is_some() || counts == RecordCounts::default() {
-                true => Ok(None),
-                false => UnusedClientsKey::find(state, &self.seals)
+            if state.restore_in_progress().is_some() || counts == RecordCounts::default() {
+                Ok(None)
+            } else {
+                UnusedClientsKey::find(state, &self.seals)
                     .map(Some)
-                    .ok_or(RestoreError::NotEmpty(counts)),
+                    .ok_or(RestoreError::NotEmpty(counts))
             }
         })
     }
@@ -319,9 +320,11 @@ impl RestoreCoordinator {
         let members = self.raft.root_keys().root_keys_of_members().await;
         for key_id in backup.roots().iter().map(|root| RootKeyId(root.key_id)) {
             let lacks = |loaded: &Vec<RootKeyId>| !loaded.is_empty() && !loaded.contains(&key_id);
-            let lacking = members.iter();
-            let lacking = lacking.filter(|member| member.loaded.as_ref().is_some_and(lacks));
-            let nodes: Vec<_> = lacking.map(|member| member.name.clone()).collect();
+            let nodes: Vec<_> = members
+                .iter()
+                .filter(|member| member.loaded.as_ref().is_some_and(lacks))
+                .map(|member| member.name.clone())
+                .collect();
             if !nodes.is_empty() {
                 return Err(RestoreError::RootKeyMissing { key_id, nodes });
             }
@@ -334,9 +337,10 @@ impl RestoreCoordinator {
     fn check_level(&self, backup: &State) -> Result<(), RestoreError> {
         let level = self.raft.local().with_state(State::level);
         let required = backup.level_of_keys();
-        match level < required {
-            true => Err(RestoreError::LevelTooLow { level, required }),
-            false => Ok(()),
+        if level < required {
+            Err(RestoreError::LevelTooLow { level, required })
+        } else {
+            Ok(())
         }
     }
 

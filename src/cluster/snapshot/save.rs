@@ -169,8 +169,11 @@ impl SnapshotSaver {
 
         // Read the time since this node last heard from a quorum before copying the state. The copy
         // is then at least that recent.
-        let contact = self.raft.local().contact_age();
-        let contact = contact.and_then(|age| SystemTime::now().checked_sub(age));
+        let contact = self
+            .raft
+            .local()
+            .contact_age()
+            .and_then(|age| SystemTime::now().checked_sub(age));
         let state = self.raft.local().state();
 
         // Fall back to the time of the newest change: a node that has a change also has all earlier

@@ -464,8 +464,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             let files = self
                 .operations
                 .list(cluster, limit, move || snapshots.list())
-                .await;
-            let files = files.inspect_err(|error| self.record_failure(error)).ok();
+                .await
+                .inspect_err(|error| self.record_failure(error))
+                .ok();
             self.listing = files.map(|files| (now, files));
         }
 
@@ -574,8 +575,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         newest: Option<SnapshotFile>,
     ) {
         let newest = newest.map(|file| {
-            let written = self.last_written.filter(|(time, _)| *time == file.time);
-            let as_of = written.map(|(_, as_of)| as_of);
+            let as_of = self
+                .last_written
+                .filter(|(time, _)| *time == file.time)
+                .map(|(_, as_of)| as_of);
             Arc::new(NewestFile::new(file, self.coverage.scheduled(), as_of))
         });
 
@@ -676,8 +679,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let now = self.node.now();
         // A member that is writing may have announced its time minutes ago.
         let idle = others.iter().filter(|(_, status)| !status.is_writing);
-        let offsets = idle.map(|(_, status)| status.checked_at.saturating_sub(now));
-        let mut offsets = Vec::from_iter(offsets.chain([0]));
+        let mut offsets = idle
+            .map(|(_, status)| status.checked_at.saturating_sub(now))
+            .chain([0])
+            .collect::<Vec<_>>();
         if offsets.len().is_multiple_of(2) {
             // The current correction breaks a tie.
             offsets.push(self.clock_correction);
@@ -722,8 +727,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
     /// Returns whether no other candidate has waited longer for its turn.
     fn is_first(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
-        let mut candidates = others.iter().filter(|(_, status)| status.is_candidate);
-        candidates.all(|(id, status)| (self.status.latest, self.node.id()) < (status.latest, *id))
+        others
+            .iter()
+            .filter(|(_, status)| status.is_candidate)
+            .all(|(id, status)| (self.status.latest, self.node.id()) < (status.latest, *id))
     }
 
     /// Returns whether this node is the candidate with the newest regular file, and the limits
@@ -772,8 +779,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
     /// Returns the number of early files in the last listing.
     fn early_files(&self) -> usize {
-        let files = self.listing.iter().flat_map(|(_, files)| files);
-        files
+        self.listing
+            .iter()
+            .flat_map(|(_, files)| files)
             .filter(|file| FileKind::of(file) == FileKind::Early)
             .count()
     }
@@ -792,8 +800,11 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         limit: Duration,
         work: impl FnOnce() -> Result<T, SnapshotFileError> + Send + 'static,
     ) -> Option<T> {
-        let result = self.operations.run(limit, work).await;
-        result.inspect_err(|error| self.record_failure(error)).ok()
+        self.operations
+            .run(limit, work)
+            .await
+            .inspect_err(|error| self.record_failure(error))
+            .ok()
     }
 
     fn record_failure(&mut self, error: &SnapshotFileError) {

@@ -45,12 +45,13 @@ impl Keys {
             },
         };
 
-        match is_allowed {
-            true => Ok(()),
-            false => Err(KeyError::refused(format!(
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(KeyError::refused(format!(
                 "the name '{name}' is reserved for a record of 'kes identity aws --replace', which \
                  cannot be changed"
-            ))),
+            )))
         }
     }
 

@@ -73,8 +73,7 @@ impl KeyCacheActor {
         }
 
         let is_offline = self.cache.gateway().status() == StoreStatus::Offline;
-        let interval = Timer::Offline.interval(&self.expiry);
-        let interval = interval.filter(|_| is_offline);
+        let interval = Timer::Offline.interval(&self.expiry).filter(|_| is_offline);
         let until = interval.and_then(|interval| Instant::now().checked_add(interval));
         self.cache.set_offline_until(until);
 
@@ -114,8 +113,10 @@ impl KeyCacheActor {
 
         let gateway = self.cache.gateway().clone();
         let asked = async move {
-            let asked = gateway.check_serves_requests(gateway.current());
-            asked.await.is_err()
+            gateway
+                .check_serves_requests(gateway.current())
+                .await
+                .is_err()
         };
         let asked = asked.into_actor(self);
         context.spawn(asked.map(move |is_offline, actor: &mut Self, context| {
@@ -157,10 +158,12 @@ impl KeyCacheActor {
         let cache = self.cache.clone();
         let runtime = self.cache.gateway().runtime();
         let work = task::spawn_blocking_on(runtime, move || cache.drop_unused());
-        let work = work.into_actor(self);
-        context.spawn(work.map(|_done, actor: &mut Self, _context| {
-            actor.is_sweeping_unused = false;
-        }));
+        context.spawn(
+            work.into_actor(self)
+                .map(|_done, actor: &mut Self, _context| {
+                    actor.is_sweeping_unused = false;
+                }),
+        );
     }
 
     /// Frees the cached keys of a replaced keystore. The cache has already stopped serving them.

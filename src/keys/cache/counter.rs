@@ -33,8 +33,10 @@ impl Counter {
     }
 
     pub(super) fn total(&self) -> u64 {
-        let counts = self.0.iter().map(|shard| shard.0.load(Ordering::Relaxed));
-        counts.fold(0, u64::wrapping_add)
+        self.0
+            .iter()
+            .map(|shard| shard.0.load(Ordering::Relaxed))
+            .fold(0, u64::wrapping_add)
     }
 }
 

@@ -114,9 +114,10 @@ impl CachedKey {
         };
 
         let known = mark.load(Ordering::Relaxed);
-        let noted = match known >> OPERATION_BITS == hour {
-            true => known | u32::from(operation),
-            false => hour << OPERATION_BITS | u32::from(operation),
+        let noted = if known >> OPERATION_BITS == hour {
+            known | u32::from(operation)
+        } else {
+            hour << OPERATION_BITS | u32::from(operation)
         };
 
         if noted != known {

@@ -111,9 +111,10 @@ impl CacheState {
     /// Marks in-flight loads of the key `name` as outdated, so that their results are not cached.
     /// Ignores case if the keystore is case-insensitive.
     fn detach(&self, flights: &mut InFlightLoads, name: &str) {
-        match self.gateway.ignores_case() {
-            true => flights.detach_ignoring_case(name),
-            false => flights.detach(name),
+        if self.gateway.ignores_case() {
+            flights.detach_ignoring_case(name);
+        } else {
+            flights.detach(name);
         }
     }
 }
@@ -272,9 +273,10 @@ impl KeyCache {
             _ => true,
         };
 
-        match is_outdated {
-            true => self.invalidate(name),
-            false => self.shared.detach(&mut self.lock_loads(), name),
+        if is_outdated {
+            self.invalidate(name);
+        } else {
+            self.shared.detach(&mut self.lock_loads(), name);
         }
     }
 

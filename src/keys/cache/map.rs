@@ -158,8 +158,7 @@ impl KeyMap {
     /// keystore generation count. Scans the whole map.
     pub(super) fn contains_ignoring_case(&self, name: &str, generation: u64) -> bool {
         let entries = self.entries.pin();
-        let mut entries = entries.iter();
-        entries.any(|(known, entry)| {
+        entries.iter().any(|(known, entry)| {
             entry.generation() == generation && known.eq_ignore_ascii_case(name)
         })
     }

@@ -107,20 +107,22 @@ impl GatewayActor {
             (StoreStatus::Online, Err(error)) if is_node_starting(&error) => {}
             (StoreStatus::Online, Err(error)) => {
                 self.is_cluster_outage = is_cluster_outage(&error);
-                match self.is_cluster_outage {
-                    true => tracing::warn!(%error, "this node is not in sync with the cluster"),
-                    false => tracing::warn!(%error, "keystore is offline"),
+                if self.is_cluster_outage {
+                    tracing::warn!(%error, "this node is not in sync with the cluster");
+                } else {
+                    tracing::warn!(%error, "keystore is offline");
                 }
                 self.gateway.publish_status(StoreStatus::Offline);
             }
             (StoreStatus::Offline, Ok(_latency)) => {
                 let failed_requests = self.gateway.end_failures();
-                match self.is_cluster_outage {
-                    true => tracing::info!(
+                if self.is_cluster_outage {
+                    tracing::info!(
                         failed_requests,
                         "this node is in sync with the cluster again"
-                    ),
-                    false => tracing::info!(failed_requests, "keystore is online again"),
+                    );
+                } else {
+                    tracing::info!(failed_requests, "keystore is online again");
                 }
                 self.gateway.publish_status(StoreStatus::Online);
             }

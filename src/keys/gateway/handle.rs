@@ -310,9 +310,10 @@ impl KeystoreHandle {
     /// Queries the given keystore's status. If the keystore has been rejecting calls, also reads a
     /// key as a test.
     pub(super) async fn probe(&self, current: Arc<CurrentStore>) -> Result<Duration, StoreError> {
-        match current.health.is_refusing() {
-            true => self.check_serves_requests(current).await,
-            false => self.query_status(current).await,
+        if current.health.is_refusing() {
+            self.check_serves_requests(current).await
+        } else {
+            self.query_status(current).await
         }
     }
 

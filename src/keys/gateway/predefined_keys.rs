@@ -55,9 +55,10 @@ impl KeyCreationSettings {
     /// Returns the creator to record for a new key. The key used to derive AWS KMS client secrets
     /// gets a fixed creator name, so that all servers recognize it.
     fn creator_of(&self, name: KeyName<'_>, ignores_case: bool) -> &str {
-        match self.is_clients_key(name, ignores_case) {
-            true => CLIENTS_KEY_CREATOR,
-            false => &self.admin,
+        if self.is_clients_key(name, ignores_case) {
+            CLIENTS_KEY_CREATOR
+        } else {
+            &self.admin
         }
     }
 
@@ -77,8 +78,9 @@ pub async fn clients_key_warning(
     creator: &KeyCreationSettings,
 ) -> Option<String> {
     let name = KeyName::parse(&creator.clients_key).filter(|_| creator.has_aws_clients)?;
-    let created_by = tokio::time::timeout(STORE_CALL_TIMEOUT, hmac_creator(store, name));
-    let created_by = created_by.await.ok()??;
+    let created_by = tokio::time::timeout(STORE_CALL_TIMEOUT, hmac_creator(store, name))
+        .await
+        .ok()??;
     if created_by == creator.admin || is_created_by_server(&created_by) {
         return None;
     }
@@ -115,8 +117,12 @@ async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String>
         return known.ok().map(|known| known.created_by);
     }
 
-    let stored = store.get_all(name, FIRST_VERSION).await;
-    let key = stored.ok()?.decode().ok()?;
+    let key = store
+        .get_all(name, FIRST_VERSION)
+        .await
+        .ok()?
+        .decode()
+        .ok()?;
     Some(key.hmac_created_by().to_owned())
 }
 
@@ -191,8 +197,10 @@ pub async fn ensure_keys(
 
 /// Parses the names of the predefined keys, which have already been validated.
 pub fn parse_key_names(names: &[String]) -> Vec<KeyName<'_>> {
-    let names = names.iter().filter_map(|name| KeyName::parse(name));
-    names.collect()
+    names
+        .iter()
+        .filter_map(|name| KeyName::parse(name))
+        .collect()
 }
 
 /// Returns a warning if a removed key has the name of a predefined key that was just created.
@@ -257,8 +265,11 @@ mod tests {
     use super::*;
 
     fn names<'a>(names: &[&'a str]) -> Vec<KeyName<'a>> {
-        let parsed = names.iter().map(|name| KeyName::parse(name));
-        parsed.collect::<Option<_>>().expect("valid names")
+        names
+            .iter()
+            .map(|name| KeyName::parse(name))
+            .collect::<Option<_>>()
+            .expect("valid names")
     }
 
     fn creator(admin: &str) -> KeyCreationSettings {
@@ -325,8 +336,10 @@ mod tests {
     async fn creation_stops_at_the_first_failure_and_names_the_key() {
         let store = FaultStore::new();
         store.set_failing(true);
-        let failed = ensure_keys(&*store, &names(&["a", "b"]), &creator("admin")).await;
-        let text = failed.expect_err("refused").to_string();
+        let text = ensure_keys(&*store, &names(&["a", "b"]), &creator("admin"))
+            .await
+            .expect_err("refused")
+            .to_string();
         assert_eq!(
             text,
             "failed to create key 'a': fault: keystore unreachable: injected"

@@ -28,10 +28,13 @@ async fn valid_secrets(server: &TestFrontEnd) -> Result<Vec<Vec<u8>>, ClientResp
     tokio::time::pause();
     tokio::time::advance(KNOWLEDGE_AGE_MAX).await;
     tokio::time::resume();
-    let secrets = server.keys.aws_secrets(name("key")).await;
-    let secrets = secrets.map_err(|error| client_response(&error))?;
-    let ages = [SecretAge::Current, SecretAge::Old].into_iter();
-    Ok(ages
+    let secrets = server
+        .keys
+        .aws_secrets(name("key"))
+        .await
+        .map_err(|error| client_response(&error))?;
+    Ok([SecretAge::Current, SecretAge::Old]
+        .into_iter()
         .filter_map(|age| secrets.message_for(&"app".into(), age))
         .collect())
 }

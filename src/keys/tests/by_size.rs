@@ -10,8 +10,9 @@ use crate::offload_if_large;
 async fn only_large_data_goes_to_another_thread() {
     let here = thread::current().id();
     let thread = async |bytes| {
-        let id = offload_if_large(bytes, || thread::current().id()).await;
-        id.expect("done")
+        offload_if_large(bytes, || thread::current().id())
+            .await
+            .expect("done")
     };
     assert_eq!(thread(0).await, here);
     assert_eq!(thread(INLINE_BODY_BYTES_MAX).await, here);

@@ -55,8 +55,9 @@ async fn bench() -> (TempCertificateDirectory, FakeServer, TestFrontEnd) {
         endpoints: vec![server.url()],
         login: KesAuthMethod::ApiKey(ApiKey::generate().expect("a key")),
         ca: Some(pki.path("ca.pem")),
-    });
-    let store = store.await.unwrap_or_else(|error| panic!("{error}"));
+    })
+    .await
+    .unwrap_or_else(|error| panic!("{error}"));
     (pki, server, TestFrontEnd::with_store(Arc::new(store), 10))
 }
 

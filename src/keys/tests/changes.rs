@@ -102,8 +102,10 @@ async fn a_deleted_key_is_unusable_immediately() {
 #[tokio::test]
 async fn a_legacy_key_is_described_with_its_available_metadata() {
     let (store, bench) = TestFrontEnd::new();
-    let old = store.create(name("old"), encoded_test_key("me")).await;
-    old.expect("created");
+    store
+        .create(name("old"), encoded_test_key("me"))
+        .await
+        .expect("created");
     let known = bench.describe("old").await.expect("described");
     assert_eq!(known.algorithm, "AES256");
     assert_eq!(known.created_at, "0001-01-01T00:00:00Z");
@@ -119,8 +121,10 @@ async fn a_change_completes_after_the_client_disconnects() {
     {
         let peer = peer("root");
         let mut request = bench.receive::<Create>(&peer, "key");
-        let checked = bench.guard.check(&mut request, Access::Authorized);
-        checked.expect("allowed");
+        bench
+            .guard
+            .check(&mut request, Access::Authorized)
+            .expect("allowed");
         let permission = Permission::of(&request).expect("permitted");
         tokio::select! {
             created = bench.keys.change(permission, Create) => panic!("{created:?}"),

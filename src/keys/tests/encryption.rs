@@ -11,8 +11,10 @@ const NOT_AUTHENTIC: &str = "decryption failed: ciphertext is not authentic";
 #[tokio::test]
 async fn decryption_requires_the_same_context() {
     let (_store, bench) = TestFrontEnd::with_key().await;
-    let sealed = bench.encrypt("key", b"text", b"context").await;
-    let sealed = sealed.expect("encrypted");
+    let sealed = bench
+        .encrypt("key", b"text", b"context")
+        .await
+        .expect("encrypted");
     let opened = bench.decrypt("key", &sealed, b"context").await;
     assert_eq!(opened.as_deref(), Ok(&b"text"[..]));
     let other = bench.decrypt("key", &sealed, b"other").await;
@@ -59,8 +61,10 @@ async fn hmacs_use_the_stored_hmac_key_and_fail_for_legacy_keys() {
     let (store, bench) = TestFrontEnd::with_key().await;
     let key = stored(&store, "key").await.hmac.expect("an HMAC key");
     assert_eq!(bench.hmac("key", b"message").await, Ok(key.sum(b"message")));
-    let old = store.create(name("old"), encoded_test_key("me")).await;
-    old.expect("created");
+    store
+        .create(name("old"), encoded_test_key("me"))
+        .await
+        .expect("created");
     let refusal = refused(409, "key does not support HMAC");
     assert_eq!(bench.hmac("old", b"message").await, Err(refusal));
     let requests = [

@@ -14,8 +14,10 @@ const NOT_ALLOWED: &str = "not authorized: insufficient permissions";
 async fn policies_match_the_path_of_operation_and_name() {
     let (_store, bench) = TestFrontEnd::new();
     bench.create("key-1").await.expect("created");
-    let allowed = bench.encrypt_as("app", "key-1", b"", b"").await;
-    allowed.expect("encrypted");
+    bench
+        .encrypt_as("app", "key-1", b"", b"")
+        .await
+        .expect("encrypted");
     let denied = refused(403, NOT_ALLOWED);
     let other_key = bench.encrypt_as("app", "other", b"", b"").await;
     assert_eq!(other_key, Err(denied.clone()));
@@ -42,8 +44,7 @@ async fn policies_match_the_path_of_operation_and_name() {
 }
 
 fn permitted<R: KeyRequest>(request: &keswick_access::Request<'_>) -> Result<(), ClientResponse> {
-    let permission = Permission::<R>::of(request);
-    permission
+    Permission::<R>::of(request)
         .map(drop)
         .map_err(|error| client_response(&error))
 }
@@ -55,11 +56,15 @@ async fn a_permission_is_for_the_operation_that_was_allowed_and_no_other() {
     let mut request = bench.receive::<Encrypt>(&peer, "key");
     let not_allowed = Err(refused(403, NOT_ALLOWED));
     assert_eq!(permitted::<Encrypt>(&request), not_allowed, "not decided");
-    let checked = bench.guard.check(&mut request, Access::Identified);
-    checked.expect("identified");
+    bench
+        .guard
+        .check(&mut request, Access::Identified)
+        .expect("identified");
     assert_eq!(permitted::<Encrypt>(&request), not_allowed, "not by policy");
-    let checked = bench.guard.check(&mut request, Access::Authorized);
-    checked.expect("allowed");
+    bench
+        .guard
+        .check(&mut request, Access::Authorized)
+        .expect("allowed");
     assert_eq!(permitted::<Encrypt>(&request), Ok(()));
     for other in [
         permitted::<Create>(&request),

@@ -28,8 +28,12 @@ async fn a_rotated_key_decrypts_everything_and_its_hmacs_stay() {
             let told = bench.recorder.event().await;
             assert_eq!(told, format!("{event}, /v1/key/rotate/key, root"));
         }
-        let sealed = bench.encrypt("key", b"text", b"context").await;
-        ciphertexts.push(sealed.expect("encrypted"));
+        ciphertexts.push(
+            bench
+                .encrypt("key", b"text", b"context")
+                .await
+                .expect("encrypted"),
+        );
         let (_, sealed) = bench.generate("key", b"context").await.expect("a key");
         assert_eq!(version_of(&sealed), version);
         assert_eq!(bench.hmac("key", b"root").await, Ok(sum));
@@ -38,8 +42,10 @@ async fn a_rotated_key_decrypts_everything_and_its_hmacs_stay() {
         assert_eq!(version_of(ciphertext), version);
         let opened = bench.decrypt("key", ciphertext, b"context").await;
         assert_eq!(opened.as_deref(), Ok(&b"text"[..]));
-        let rewrapped = bench.rewrap("key", ciphertext, b"context").await;
-        let rewrapped = rewrapped.expect("rewrapped");
+        let rewrapped = bench
+            .rewrap("key", ciphertext, b"context")
+            .await
+            .expect("rewrapped");
         assert_eq!(version_of(&rewrapped), 3);
         let opened = bench.decrypt("key", &rewrapped, b"context").await;
         assert_eq!(opened.as_deref(), Ok(&b"text"[..]));

@@ -41,9 +41,12 @@ pub(super) fn ignores_case(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
 /// Returns `None` if the test is inconclusive: the name has no letters, the entry was just removed,
 /// or the file has several hard links, which could be the two spellings.
 fn is_found_in_other_case(look: impl Fn(&str) -> Result<Stat, Errno>, name: &str) -> Option<bool> {
-    let opposite = |char: char| match char.is_ascii_uppercase() {
-        true => char.to_ascii_lowercase(),
-        false => char.to_ascii_uppercase(),
+    let opposite = |char: char| {
+        if char.is_ascii_uppercase() {
+            char.to_ascii_lowercase()
+        } else {
+            char.to_ascii_uppercase()
+        }
     };
     let other: String = name.chars().map(opposite).collect();
     if other == name {

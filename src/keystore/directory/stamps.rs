@@ -82,8 +82,11 @@ impl Directory {
                 return false;
             }
 
-            let files = state.files.iter();
-            files.map(|(name, stamp)| (name.clone(), *stamp)).collect()
+            state
+                .files
+                .iter()
+                .map(|(name, stamp)| (name.clone(), *stamp))
+                .collect()
         };
 
         let is_there =

@@ -269,8 +269,8 @@ fn an_operation_fails_if_the_directory_is_replaced_during_it() {
 /// Makes all later syncs of the directory fail, by replacing its descriptor with an `O_PATH` one.
 fn break_syncs(directory: &mut Directory) {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let opened = rustix::fs::open(&directory.path, flags, Mode::empty());
-    directory.opened = File::from(opened.expect("a directory"));
+    directory.opened =
+        File::from(rustix::fs::open(&directory.path, flags, Mode::empty()).expect("a directory"));
 }
 
 /// Adds a second hard link to the file `key`, which marks the file as not yet durable.

@@ -36,8 +36,7 @@ async fn opened(store: &EncryptedFsStore, key: &str, file: &str) -> Vec<u8> {
 async fn keeps_the_contract() {
     let (root, master_key_path) = root();
     let open = |path: &Path| {
-        let store = EncryptedFsStore::open(path, &master_key_path, "AES256");
-        Arc::new(store.expect("a store"))
+        Arc::new(EncryptedFsStore::open(path, &master_key_path, "AES256").expect("a store"))
     };
     let count = AtomicUsize::new(0);
     contract::check(contract::LARGE, || {
@@ -114,8 +113,10 @@ fn errors_name_the_invalid_setting() {
     let (root, master_key_path) = root();
     let path = root.path().join("keys");
     let refused = |master_key_path: &Path, cipher: &str| {
-        let store = EncryptedFsStore::open(&path, master_key_path, cipher);
-        store.err().expect("refused").to_string()
+        EncryptedFsStore::open(&path, master_key_path, cipher)
+            .err()
+            .expect("refused")
+            .to_string()
     };
     let missing = root.path().join("none");
     assert_eq!(
@@ -179,12 +180,10 @@ async fn a_master_key_that_decrypts_no_key_is_rejected() {
     let (root, master_key_path) = root();
     let path = root.path().join("keys");
     let open = |master_key_path: &Path, cipher: &str| {
-        let opened = EncryptedFsStore::open(&path, master_key_path, cipher);
-        opened.map_err(|error| error.to_string())
+        EncryptedFsStore::open(&path, master_key_path, cipher).map_err(|error| error.to_string())
     };
     let refused = |master_key_path: &Path, cipher: &str| {
-        let refused = open(master_key_path, cipher).err();
-        refused.expect("refused")
+        open(master_key_path, cipher).err().expect("refused")
     };
     let stored = || {
         let key = KeyVersion::generate(Cipher::Aes256, Timestamp::now(), "me").expect("a key");

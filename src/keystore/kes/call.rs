@@ -64,9 +64,10 @@ impl KesStore {
             .await?;
 
         let data_key = parse_response(&answer, response::parse_data_key)?;
-        match data_key.plaintext.expose().is_empty() || data_key.ciphertext.is_empty() {
-            true => Err(incomplete_response_error()),
-            false => Ok(data_key),
+        if data_key.plaintext.expose().is_empty() || data_key.ciphertext.is_empty() {
+            Err(incomplete_response_error())
+        } else {
+            Ok(data_key)
         }
     }
 
@@ -88,9 +89,10 @@ impl KesStore {
             .await?;
 
         let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
-        match ciphertext.is_empty() {
-            true => Err(incomplete_response_error()),
-            false => Ok(ciphertext),
+        if ciphertext.is_empty() {
+            Err(incomplete_response_error())
+        } else {
+            Ok(ciphertext)
         }
     }
 
@@ -133,9 +135,10 @@ impl KesStore {
             .await?;
 
         let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
-        match ciphertext.is_empty() {
-            true => Err(incomplete_response_error()),
-            false => Ok(ciphertext),
+        if ciphertext.is_empty() {
+            Err(incomplete_response_error())
+        } else {
+            Ok(ciphertext)
         }
     }
 
@@ -197,10 +200,12 @@ impl KesStore {
             .await?;
 
         let hmac = parse_response(&answer, response::parse_hmac)?;
-        let version = answer.headers.get(HMAC_VERSION_HEADER);
-        let version = version.map_or(Some(FIRST_VERSION), |value| {
-            value.to_str().ok()?.parse().ok()
-        });
+        let version = answer
+            .headers
+            .get(HMAC_VERSION_HEADER)
+            .map_or(Some(FIRST_VERSION), |value| {
+                value.to_str().ok()?.parse().ok()
+            });
         version
             .zip(hmac.try_into().ok())
             .ok_or_else(incomplete_response_error)
@@ -213,8 +218,9 @@ impl KesStore {
         if let Some(query) = self.transit {
             request.path = format!("{}?{query}", request.path);
         }
-        let request = request.header(HeaderName::from_static(key::DOTTED_NAMES_HEADER), "true");
-        let request = request.map_err(|error| error.into_store(STORE))?;
+        let request = request
+            .header(HeaderName::from_static(key::DOTTED_NAMES_HEADER), "true")
+            .map_err(|error| error.into_store(STORE))?;
 
         let mut denial = DenialEvidence::default();
         let mut record = |index, response: &RemoteResponse| {
@@ -224,8 +230,8 @@ impl KesStore {
             .shared
             .client
             .send_observed(&request, &mut record)
-            .await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+            .await
+            .map_err(|error| error.into_store(STORE))?;
 
         match denial.proven_message(&request, &answer) {
             Some(message) if self.is_sidecar() => Err(StoreError::RejectedByCentral {
@@ -283,9 +289,10 @@ pub(super) fn json(
     name: &str,
     body: Vec<u8>,
 ) -> Result<Request, StoreError> {
-    let request = Request::new(method, path(operation, name)).body(Zeroizing::new(body));
-    let request = request.header(CONTENT_TYPE, "application/json");
-    request.map_err(|error| error.into_store(STORE))
+    Request::new(method, path(operation, name))
+        .body(Zeroizing::new(body))
+        .header(CONTENT_TYPE, "application/json")
+        .map_err(|error| error.into_store(STORE))
 }
 
 pub(super) fn parse_response<T>(

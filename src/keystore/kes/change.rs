@@ -39,8 +39,9 @@ impl KesStore {
                     .map(|_| changed);
             }
             Change::Create(ref value, KeyOrigin::Imported) => {
-                let version = KeyVersion::decode(value.expose());
-                let key = version.map_err(|error| failed(error.to_string()))?.key;
+                let key = KeyVersion::decode(value.expose())
+                    .map_err(|error| failed(error.to_string()))?
+                    .key;
                 let body = request::import(&**key.bytes(), key.cipher().as_str());
                 let request = json(Method::POST, "import", name, body)?;
                 return self
@@ -100,8 +101,7 @@ impl KesStore {
         // Don't retry after a lost response: the retry would find nothing to purge or restore. A
         // purge can be slow, because it waits until the key material is erased from every disk in
         // the central cluster.
-        let request = json(Method::PUT, operation, name, body)?;
-        let request = request
+        let request = json(Method::PUT, operation, name, body)?
             .retry_policy(RetryPolicy::IfNoEffect)
             .with_long_timeout();
         let answer = self.send_if_supported(request, "change a key").await?;

@@ -103,11 +103,12 @@ pub(super) fn unready_phase(answer: &RemoteResponse) -> Option<String> {
 }
 
 fn with_cluster_id(request: Request, id: Option<&str>) -> Result<Request, StoreError> {
-    let request = request.header(
-        HeaderName::from_static(CLUSTER_ID_HEADER),
-        id.unwrap_or_default(),
-    );
-    request.map_err(|error| error.into_store(STORE))
+    request
+        .header(
+            HeaderName::from_static(CLUSTER_ID_HEADER),
+            id.unwrap_or_default(),
+        )
+        .map_err(|error| error.into_store(STORE))
 }
 
 pub(super) fn cluster_id_in(answer: &RemoteResponse) -> Option<String> {

@@ -71,8 +71,8 @@ impl KesStore {
             KesAuthMethod::Certificate { .. } => "tls.cert",
         };
 
-        let client = client(config, &identity, ClientSettings::new(STORE, addresses));
-        let client = client.map_err(|error| setting_error("tls", error.to_string()))?;
+        let client = client(config, &identity, ClientSettings::new(STORE, addresses))
+            .map_err(|error| setting_error("tls", error.to_string()))?;
 
         Ok(Self {
             transit: None,
@@ -97,8 +97,11 @@ impl KesStore {
         let began = Instant::now();
         let probe = async || {
             let request = self.readiness_request()?;
-            let answer = self.shared.client.probe_addresses(&request, is_ready).await;
-            answer.map_err(|error| error.into_store(STORE))
+            self.shared
+                .client
+                .probe_addresses(&request, is_ready)
+                .await
+                .map_err(|error| error.into_store(STORE))
         };
 
         let mut answer = probe().await?;
@@ -107,9 +110,10 @@ impl KesStore {
         }
         self.record_cluster_id(&answer);
 
-        match is_ready(&answer) {
-            true => Ok(began.elapsed()),
-            false => Err(error_mapping::not_ready(&answer, &self.shared.identity)),
+        if is_ready(&answer) {
+            Ok(began.elapsed())
+        } else {
+            Err(error_mapping::not_ready(&answer, &self.shared.identity))
         }
     }
 
@@ -226,8 +230,9 @@ fn client(
 /// Returns the identity of the certificate in the PEM file `path`.
 fn identity_of(path: &Path) -> Result<Identity, RestOpenError> {
     let unusable = |problem: String| setting_error("tls.cert", problem);
-    let text = std::fs::read(path).map(Zeroizing::new);
-    let text = text.map_err(|error| unusable(os_error::describe("open", path, &error)))?;
+    let text = std::fs::read(path)
+        .map(Zeroizing::new)
+        .map_err(|error| unusable(os_error::describe("open", path, &error)))?;
     let chain = pem::certificates(&text)
         .map_err(|error| unusable(format!("'{}': {error}", path.display())))?;
 

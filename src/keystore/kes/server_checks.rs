@@ -150,22 +150,22 @@ impl KesStore {
     /// Returns the address of each checked server, with a message unless its latest check passed.
     pub fn server_states(&self) -> BTreeMap<String, Option<String>> {
         let latest = &self.results().latest;
-        let servers = self
+        let states = self
             .shared
             .client
             .addresses()
             .iter()
             .map(origin)
-            .enumerate();
-        let states = servers.map(|(index, server)| {
-            let problem = match latest.get(&index) {
-                Some(check) => self
-                    .other_cluster(&server, check)
-                    .or_else(|| check.problem.clone()),
-                None => Some(format!("{server} has not responded yet")),
-            };
-            (server, problem)
-        });
+            .enumerate()
+            .map(|(index, server)| {
+                let problem = match latest.get(&index) {
+                    Some(check) => self
+                        .other_cluster(&server, check)
+                        .or_else(|| check.problem.clone()),
+                    None => Some(format!("{server} has not responded yet")),
+                };
+                (server, problem)
+            });
         states.filter(|_| self.checks_each_server()).collect()
     }
 

@@ -71,8 +71,9 @@ async fn create(store: &KesStore, key: &str) -> Result<ChangeOutcome, StoreError
 }
 
 async fn open(pki: &TempCertificateDirectory, servers: &[&FakeServer]) -> KesStore {
-    let store = KesStore::open(config(pki, servers)).await;
-    store.unwrap_or_else(|error| panic!("{error}"))
+    KesStore::open(config(pki, servers))
+        .await
+        .unwrap_or_else(|error| panic!("{error}"))
 }
 
 #[tokio::test]
@@ -320,8 +321,11 @@ async fn startup_fails_if_the_server_is_not_ready_or_denies_access() {
     for (status, message, expected) in refusals {
         let refusal = FakeResponse::json(status, &json!({ "message": message }));
         server.inject(&Fault::Answer(refusal), 1);
-        let error = KesStore::open(config(&pki, &[&server])).await.err();
-        let error = error.expect("refused").to_string();
+        let error = KesStore::open(config(&pki, &[&server]))
+            .await
+            .err()
+            .expect("refused")
+            .to_string();
         assert!(
             error.starts_with(expected) && error.contains(message),
             "{error}"
@@ -334,8 +338,10 @@ async fn startup_retries_a_server_that_does_not_respond() {
     let pki = TempCertificateDirectory::generate();
     let server = fake(&pki);
     server.inject(&Fault::Reset, 2);
-    let opened = KesStore::open(config(&pki, &[&server])).await;
-    opened.map(drop).expect("open");
+    KesStore::open(config(&pki, &[&server]))
+        .await
+        .map(drop)
+        .expect("open");
 }
 
 #[tokio::test]
@@ -347,9 +353,13 @@ async fn a_key_of_the_central_server_wraps_secrets() {
     assert_eq!(key.wrap(b"plain").await.expect("wrapped"), b"cipher");
     let unwrapped = key.unwrap(b"cipher").await.expect("unwrapped");
     assert_eq!(unwrapped.expose(), b"plain");
-    let absent = KesWrappingKey::new(&config, "absent").unwrap_or_else(|error| panic!("{error}"));
-    let refused = absent.unwrap(b"cipher").await.map(|_| ());
-    let refused = refused.expect_err("absent").to_string();
+    let refused = KesWrappingKey::new(&config, "absent")
+        .unwrap_or_else(|error| panic!("{error}"))
+        .unwrap(b"cipher")
+        .await
+        .map(|_| ())
+        .expect_err("absent")
+        .to_string();
     assert!(
         refused.contains("key 'absent': key does not exist"),
         "{refused}"
@@ -380,12 +390,10 @@ fn node(
     (cluster, phase, status): (&'static str, &'static str, u16),
 ) -> FakeServer {
     FakeServer::start_tls(pki.server(false), move |request| {
-        match request.path == "/v1/status" && !cluster.is_empty() {
-            true => FakeResponse::json(200, &json!({ "phase": phase }))
-                .header(CLUSTER_ID_HEADER, cluster),
-            false => {
-                FakeResponse::json(status, &json!({ "message": NOT_ALLOWED, "plaintext": "" }))
-            }
+        if request.path == "/v1/status" && !cluster.is_empty() {
+            FakeResponse::json(200, &json!({ "phase": phase })).header(CLUSTER_ID_HEADER, cluster)
+        } else {
+            FakeResponse::json(status, &json!({ "message": NOT_ALLOWED, "plaintext": "" }))
         }
     })
 }

@@ -86,15 +86,18 @@ impl KesWrappingKey {
 impl WrappingKey for KesWrappingKey {
     fn wrap<'a>(&'a self, secret: &'a [u8]) -> StoreFuture<'a, Vec<u8>> {
         Box::pin(async move {
-            let wrapped = self.server.encrypt(&self.key, secret, &[]).await;
-            wrapped.map_err(|error| self.error(error))
+            self.server
+                .encrypt(&self.key, secret, &[])
+                .await
+                .map_err(|error| self.error(error))
         })
     }
 
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
-            let secret = self.decrypt(wrapped).await;
-            secret.map_err(|error| self.error(error))
+            self.decrypt(wrapped)
+                .await
+                .map_err(|error| self.error(error))
         })
     }
 

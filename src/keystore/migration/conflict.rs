@@ -49,10 +49,13 @@ impl ReconcileStep {
                 Err(Conflict::Damaged.error())
             }
             KeyComparison::OnlyInOld(value) => Ok(Self::Copy(value)),
-            KeyComparison::OnlyInNew(value) => match is_own_copy(&value) {
-                true => Ok(Self::Remove(value)),
-                false => Err(Conflict::Extra.error()),
-            },
+            KeyComparison::OnlyInNew(value) => {
+                if is_own_copy(&value) {
+                    Ok(Self::Remove(value))
+                } else {
+                    Err(Conflict::Extra.error())
+                }
+            }
             KeyComparison::Differs => Err(Conflict::Differs.error()),
             KeyComparison::OldUndecryptable(error) => Err(error),
         }

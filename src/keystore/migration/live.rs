@@ -184,9 +184,10 @@ impl LiveMigration {
 
     /// Returns the authoritative keystore: the old one before the cut-over, the new one after it.
     fn authoritative(&self) -> &dyn KeyStore {
-        match self.is_cut_over() {
-            true => &*self.to,
-            false => &*self.from,
+        if self.is_cut_over() {
+            &*self.to
+        } else {
+            &*self.from
         }
     }
 
@@ -198,9 +199,10 @@ impl LiveMigration {
     ) -> Result<T, StoreError> {
         let was_cut_over = self.is_cut_over();
         let answer = read(self.authoritative()).await;
-        match was_cut_over == self.is_cut_over() {
-            true => answer,
-            false => read(self.authoritative()).await,
+        if was_cut_over == self.is_cut_over() {
+            answer
+        } else {
+            read(self.authoritative()).await
         }
     }
 
@@ -214,9 +216,10 @@ impl LiveMigration {
     }
 
     fn ensure_running(&self) -> Result<(), StoreError> {
-        match self.is_stopped.load(Ordering::Acquire) {
-            true => Err(cluster_unavailable("server is shutting down")),
-            false => Ok(()),
+        if self.is_stopped.load(Ordering::Acquire) {
+            Err(cluster_unavailable("server is shutting down"))
+        } else {
+            Ok(())
         }
     }
 
@@ -275,9 +278,10 @@ impl LiveMigration {
             Err(error) => return Err(error),
         }
 
-        match is_written_value(self.to.get_newest(name).await, value)? {
-            true => Ok(()),
-            false => Err(Conflict::Differs.error()),
+        if is_written_value(self.to.get_newest(name).await, value)? {
+            Ok(())
+        } else {
+            Err(Conflict::Differs.error())
         }
     }
 

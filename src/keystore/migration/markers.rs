@@ -165,8 +165,9 @@ async fn read_once(
 }
 
 async fn within_timeout<T>(call: StoreFuture<'_, T>) -> Result<T, StoreError> {
-    let result = timeout(STORE_CALL_TIMEOUT, call).await;
-    result.unwrap_or_else(|_elapsed| Err(cluster_unavailable("keystore timed out")))
+    timeout(STORE_CALL_TIMEOUT, call)
+        .await
+        .unwrap_or_else(|_elapsed| Err(cluster_unavailable("keystore timed out")))
 }
 
 /// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may never
@@ -334,15 +335,16 @@ pub(super) async fn ensure_in_use_with(
         if let Some(note) = text.as_ref().map(MigrationMarker::parse) {
             let used = describe_store(store);
             let other = note.other;
-            match note.is_perhaps {
-                true => tracing::warn!(
+            if note.is_perhaps {
+                tracing::warn!(
                     "{used} is used from now on instead of {other}. Both had the same keys when \
                      the migration ended; keys created, deleted or restored in {other} since then \
                      are not known here"
-                ),
-                false => tracing::warn!(
+                );
+            } else {
+                tracing::warn!(
                     "{used} is used from now on; keys that only {other} has are missing"
-                ),
+                );
             }
 
             if let Err(problem) = erase(store, name).await {

@@ -48,9 +48,10 @@ impl CopyProgress {
     /// it belongs to the same migration.
     pub fn begin(&self, id: RequestId) {
         let mut state = self.state();
-        let problem = match state.id == Some(id) {
-            true => std::mem::take(&mut state.problem),
-            false => String::new(),
+        let problem = if state.id == Some(id) {
+            std::mem::take(&mut state.problem)
+        } else {
+            String::new()
         };
         *state = CopyState {
             id: Some(id),

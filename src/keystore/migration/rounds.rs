@@ -63,9 +63,10 @@ impl Conflicts {
     /// Returns the current copy progress, or an error if any conflicts were recorded.
     fn check(progress: &CopyProgress) -> Result<CopyState, StoreError> {
         let state = progress.state().clone();
-        match state.conflicts.is_empty() {
-            true => Ok(state),
-            false => Err(cluster_unavailable(Self(state.conflicts))),
+        if state.conflicts.is_empty() {
+            Ok(state)
+        } else {
+            Err(cluster_unavailable(Self(state.conflicts)))
         }
     }
 }

@@ -58,9 +58,10 @@ impl RecentlyDeletedNames {
                 .retain(|_, deleted_at| is_recent(*deleted_at));
         }
 
-        match deletions.named.len() < DELETED_NAMES_MAX {
-            true => drop(deletions.named.insert(name.to_owned(), Instant::now())),
-            false => deletions.unnamed = Some(Instant::now()),
+        if deletions.named.len() < DELETED_NAMES_MAX {
+            deletions.named.insert(name.to_owned(), Instant::now());
+        } else {
+            deletions.unnamed = Some(Instant::now());
         }
     }
 
@@ -73,10 +74,12 @@ impl RecentlyDeletedNames {
     pub fn find(&self, name: &str) -> WasDeleted {
         let deletions = self.deletions();
         let is_named = deletions.named.get(name).copied().is_some_and(is_recent);
-        match is_named {
-            true => WasDeleted::Yes,
-            false if deletions.unnamed.is_some_and(is_recent) => WasDeleted::Perhaps,
-            false => WasDeleted::No,
+        if is_named {
+            WasDeleted::Yes
+        } else if deletions.unnamed.is_some_and(is_recent) {
+            WasDeleted::Perhaps
+        } else {
+            WasDeleted::No
         }
     }
 }

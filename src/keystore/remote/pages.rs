@@ -85,8 +85,9 @@ mod tests {
         let names = all_pages("test", usize::MAX, |mark: Option<u32>| async move {
             let page = mark.unwrap_or(0);
             Ok((vec![format!("key-{page}")], (page < 3).then_some(page + 1)))
-        });
-        let names = names.await.expect("a listing");
+        })
+        .await
+        .expect("a listing");
         assert_eq!(names, ["key-0", "key-1", "key-2", "key-3"]);
     }
 

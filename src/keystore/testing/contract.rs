@@ -125,12 +125,17 @@ pub async fn check_durable<S: KeyStore>(open: impl Fn() -> Arc<S>) {
 }
 
 async fn get_returns_the_stored_value(store: &impl KeyStore, values: AcceptedValues) {
-    let every_byte: Vec<u8> = match values.text_only {
-        true => (0..=127).collect(),
-        false => (0..=255).collect(),
+    let every_byte: Vec<u8> = if values.text_only {
+        (0..=127).collect()
+    } else {
+        (0..=255).collect()
     };
-    let large = every_byte.iter().copied().cycle();
-    let large: Vec<u8> = large.take(values.large).collect();
+    let large: Vec<u8> = every_byte
+        .iter()
+        .copied()
+        .cycle()
+        .take(values.large)
+        .collect();
     let longest = "k".repeat(80);
     let cases: [(&str, &[u8]); 6] = [
         ("text", b"CiQKIAABAgMEBQY="),
@@ -225,9 +230,10 @@ async fn listings_are_sorted_and_complete(
         "my-key", "b", "_a", "my", "B", "my_key", "a", "zz", "my-key2",
     ] {
         let created = store.create(name(key), value(b"v")).await;
-        match names.allow(key) {
-            true => created.expect(key),
-            false => assert!(matches!(created, Err(StoreError::InvalidName { .. }))),
+        if names.allow(key) {
+            created.expect(key);
+        } else {
+            assert!(matches!(created, Err(StoreError::InvalidName { .. })));
         }
     }
     sleep(lag).await;
@@ -235,8 +241,10 @@ async fn listings_are_sorted_and_complete(
         "B", "_a", "a", "b", "my", "my-key", "my-key2", "my_key", "zz",
     ];
     let allowed = |part: &[&str]| -> Vec<String> {
-        let part = part.iter().filter(|name| names.allow(name));
-        part.map(|name| (*name).to_owned()).collect()
+        part.iter()
+            .filter(|name| names.allow(name))
+            .map(|name| (*name).to_owned())
+            .collect()
     };
     let everything = allowed(&all);
     let count = everything.len();

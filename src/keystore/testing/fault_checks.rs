@@ -156,8 +156,9 @@ async fn check_retried_creates<S: KeyStore>(server: &FakeServer, open: &impl Asy
     {
         let key = format!("mine-{index}");
         server.inject(&fault, times);
-        let created = create(&store, &key, "mine").await;
-        created.unwrap_or_else(|error| panic!("{fault:?} {times}: {error}"));
+        create(&store, &key, "mine")
+            .await
+            .unwrap_or_else(|error| panic!("{fault:?} {times}: {error}"));
         server.clear_faults();
         assert_eq!(get(&store, &key).await.expect("a value"), "mine");
         let again = create(&store, &key, "mine").await;

@@ -162,8 +162,12 @@ impl FaultStore {
     pub async fn until_called(&self, count: usize) {
         let mut started = self.started.subscribe();
         let reached = started.wait_for(|started| *started >= count);
-        let reached = tokio::time::timeout(Duration::from_secs(20), reached).await;
-        drop(reached.expect("called in time").expect("a live sender"));
+        drop(
+            tokio::time::timeout(Duration::from_secs(20), reached)
+                .await
+                .expect("called in time")
+                .expect("a live sender"),
+        );
     }
 
     /// Returns the number of calls of all operations.
@@ -179,18 +183,18 @@ impl FaultStore {
         self.calls[operation as usize].fetch_add(1, Ordering::SeqCst);
         self.started.send_modify(|started| *started += 1);
         until(&self.held, |held| !held).await;
-        let answer = match self.failing.load(Ordering::SeqCst) {
-            true => Err(StoreError::Unreachable {
+        let answer = if self.failing.load(Ordering::SeqCst) {
+            Err(StoreError::Unreachable {
                 store: "fault",
                 source: "injected".into(),
-            }),
-            false if self.refusing.load(Ordering::SeqCst) && operation != Operation::Status => {
-                Err(StoreError::Failed {
-                    store: "fault",
-                    source: "permission denied".into(),
-                })
-            }
-            false => inner.await,
+            })
+        } else if self.refusing.load(Ordering::SeqCst) && operation != Operation::Status {
+            Err(StoreError::Failed {
+                store: "fault",
+                source: "permission denied".into(),
+            })
+        } else {
+            inner.await
         };
         until(&self.held_answers, |held| *held != Some(operation)).await;
         answer
@@ -199,8 +203,7 @@ impl FaultStore {
 
 async fn until<T>(gate: &watch::Sender<T>, is_open: impl FnMut(&T) -> bool) {
     let mut gate = gate.subscribe();
-    let opened = gate.wait_for(is_open).await;
-    drop(opened.expect("the sender is alive"));
+    drop(gate.wait_for(is_open).await.expect("the sender is alive"));
 }
 
 impl KeyStore for FaultStore {

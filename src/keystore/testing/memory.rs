@@ -98,8 +98,7 @@ impl MemoryStore {
     fn add_version(&self, name: KeyName<'_>, value: SecretBytes) -> Result<u32, StoreError> {
         let name = self.spelling(name);
         let mut entries = self.entries();
-        let key = entries.get_mut(&name);
-        let key = key.ok_or(StoreError::NotFound)?;
+        let key = entries.get_mut(&name).ok_or(StoreError::NotFound)?;
         let latest = key.later.last().map_or(FIRST_VERSION, |last| last.number);
         let number = latest.saturating_add(1);
         if number > KEY_VERSIONS_MAX {
@@ -133,9 +132,10 @@ impl KeyStore for MemoryStore {
     fn describe(&self) -> StoreDescription {
         StoreDescription {
             folder: String::new(),
-            kind: match self.is_cluster {
-                true => StoreDescription::CLUSTER,
-                false => KIND,
+            kind: if self.is_cluster {
+                StoreDescription::CLUSTER
+            } else {
+                KIND
             },
             location: String::new(),
         }

@@ -42,9 +42,10 @@ impl MemoryBucket {
     ) -> BucketFuture<'static, T> {
         let mut content = self.content();
         let fails = content.failing.iter().any(|text| request.starts_with(text));
-        Box::pin(std::future::ready(match fails {
-            true => Err(RemoteError::Malformed(format!("failed to {request}"))),
-            false => Ok(execute(&mut content)),
+        Box::pin(std::future::ready(if fails {
+            Err(RemoteError::Malformed(format!("failed to {request}")))
+        } else {
+            Ok(execute(&mut content))
         }))
     }
 }
@@ -56,14 +57,16 @@ impl Bucket for MemoryBucket {
 
     fn list<'a>(&'a self, prefix: &'a str) -> BucketFuture<'a, Vec<ListedObject>> {
         self.respond("list".to_owned(), |content| {
-            let objects = content.objects.iter();
-            let listed =
-                objects.filter(|(name, _)| name.starts_with(prefix) && !content.lists_nothing);
-            Vec::from_iter(listed.map(|(name, bytes)| ListedObject {
-                name: name.clone(),
-                bytes: bytes.len() as u64,
-                modified: 0,
-            }))
+            content
+                .objects
+                .iter()
+                .filter(|(name, _)| name.starts_with(prefix) && !content.lists_nothing)
+                .map(|(name, bytes)| ListedObject {
+                    name: name.clone(),
+                    bytes: bytes.len() as u64,
+                    modified: 0,
+                })
+                .collect::<Vec<_>>()
         })
     }
 

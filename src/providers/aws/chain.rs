@@ -135,8 +135,10 @@ async fn look_up(region: Region) -> Result<Credentials, RemoteError> {
             .build(),
     );
 
-    let found = chain.provide_credentials().await;
-    found.map_err(|error| lookup_error(&error, http.latest.load().as_deref()))
+    chain
+        .provide_credentials()
+        .await
+        .map_err(|error| lookup_error(&error, http.latest.load().as_deref()))
 }
 
 /// Returns the value of an environment variable, or `None` if it is missing or empty.
@@ -163,10 +165,10 @@ fn lookup_error(
     error: &CredentialsError,
     latest: Option<&Result<u16, RemoteError>>,
 ) -> RemoteError {
-    let causes = std::iter::successors(error.source(), |&cause| cause.source());
-    let mut reason = causes.fold(error.to_string(), |reason, cause| {
-        format!("{reason}: {cause}")
-    });
+    let mut reason = std::iter::successors(error.source(), |&cause| cause.source())
+        .fold(error.to_string(), |reason, cause| {
+            format!("{reason}: {cause}")
+        });
     let is_tls_mismatch = matches!(latest, Some(Err(cause)) if cause.is_tls_mismatch());
     if is_tls_mismatch {
         reason.push_str(" (AWS_CA_BUNDLE is not used to look up credentials; set SSL_CERT_FILE)");

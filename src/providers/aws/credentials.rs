@@ -35,11 +35,12 @@ impl Credentials {
             &self.0.secret_key,
             &self.0.session_token,
         ];
-        match parts.iter().any(|part| part.expose().contains('\n')) {
-            true => Err(RemoteError::Unusable(
+        if parts.iter().any(|part| part.expose().contains('\n')) {
+            Err(RemoteError::Unusable(
                 "the credentials contain a line break".to_owned(),
-            )),
-            false => Ok(self),
+            ))
+        } else {
+            Ok(self)
         }
     }
 
@@ -86,10 +87,9 @@ impl AwsAuthenticator {
             .await;
         *lookup = None;
 
-        let found = found.map_err(|_| {
+        Ok(to_session_token(&found.map_err(|_| {
             RemoteError::Unusable("failed to start the lookup of AWS credentials".to_owned())
-        })?;
-        Ok(to_session_token(&found?))
+        })??))
     }
 }
 

@@ -91,8 +91,9 @@ impl Moto {
 
     async fn call_service(&self, service: &str, operation: &str, body: &Value) -> Value {
         let target = http::HeaderName::from_static("x-amz-target");
-        let request = Request::new(Method::POST, "/").json(body).expect("JSON");
-        let request = request
+        let request = Request::new(Method::POST, "/")
+            .json(body)
+            .expect("JSON")
             .header(http::header::CONTENT_TYPE, JSON)
             .expect("a header")
             .header(target, operation)

@@ -115,8 +115,10 @@ impl AwsStore {
         operation: Operation,
         request: Request,
     ) -> Result<RemoteResponse, StoreError> {
-        let answer = self.api.call(operation, request).await;
-        answer.map_err(|error| error.into_store(STORE))
+        self.api
+            .call(operation, request)
+            .await
+            .map_err(|error| error.into_store(STORE))
     }
 
     async fn read_secret(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
@@ -204,11 +206,12 @@ impl AwsStore {
         outcome: StoreError,
         looks: bool,
     ) -> Result<CreateOutcome, StoreError> {
-        match looks {
-            false => Err(outcome),
-            true => resolve_uncertain_create(value.expose(), outcome, self.value(name))
+        if looks {
+            resolve_uncertain_create(value.expose(), outcome, self.value(name))
                 .await
-                .map(|()| CreateOutcome::Done),
+                .map(|()| CreateOutcome::Done)
+        } else {
+            Err(outcome)
         }
     }
 }
@@ -295,9 +298,10 @@ impl RemoteStore for AwsStore {
             (_, Some(AwsErrorCode::NotFound)) if answer.may_have_been_done => Ok(()),
             (_, Some(AwsErrorCode::NotFound)) => Err(StoreError::NotFound),
             (_, Some(AwsErrorCode::InvalidRequest)) if wire::is_being_deleted(&answer) => {
-                match answer.may_have_been_done {
-                    true => Ok(()),
-                    false => Err(being_deleted_error(name, &answer)),
+                if answer.may_have_been_done {
+                    Ok(())
+                } else {
+                    Err(being_deleted_error(name, &answer))
                 }
             }
             _ => Err(error_from_response(&answer, "delete a key")),

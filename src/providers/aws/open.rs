@@ -54,15 +54,19 @@ impl AwsStore {
     /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the
     /// setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
-        let reached = rest::check_reachable(STORE, &self.api.client).await;
-        reached.map_err(|error| {
-            invalid_setting("endpoint", &error).transient_if(error.may_end_by_itself())
-        })?;
+        rest::check_reachable(STORE, &self.api.client)
+            .await
+            .map_err(|error| {
+                invalid_setting("endpoint", &error).transient_if(error.may_end_by_itself())
+            })?;
 
-        let credentials = self.api.session.first_token(self.startup_timeout).await;
-        credentials.map_err(|error| {
-            invalid_setting("credentials", &error).transient_if(error.may_end_by_itself())
-        })?;
+        self.api
+            .session
+            .first_token(self.startup_timeout)
+            .await
+            .map_err(|error| {
+                invalid_setting("credentials", &error).transient_if(error.may_end_by_itself())
+            })?;
 
         self.check_credentials().await
     }
@@ -83,11 +87,14 @@ impl AwsStore {
         };
         let request = request(&body).map_err(|error| invalid_setting("endpoint", error))?;
 
-        let answer = self.api.call(Operation::ListSecrets, request).await;
-        let answer = answer.map_err(|error| match &error {
-            RemoteError::Unusable(_) => invalid_setting("credentials", error),
-            _ => invalid_setting("endpoint", &error).transient_if(error.may_end_by_itself()),
-        })?;
+        let answer = self
+            .api
+            .call(Operation::ListSecrets, request)
+            .await
+            .map_err(|error| match &error {
+                RemoteError::Unusable(_) => invalid_setting("credentials", error),
+                _ => invalid_setting("endpoint", &error).transient_if(error.may_end_by_itself()),
+            })?;
 
         let problem = || error_from_response(&answer, "check the credentials");
         match (answer.status, code(&answer)) {
@@ -115,8 +122,8 @@ impl Api {
             },
             status_of,
             ..ClientSettings::new(STORE, vec![url.clone()])
-        });
-        let client = client.map_err(|error| invalid_setting("endpoint", error))?;
+        })
+        .map_err(|error| invalid_setting("endpoint", error))?;
 
         let log_in = AwsAuthenticator::new(settings.credentials.as_ref(), &settings.region);
         Ok(Self {
@@ -154,9 +161,10 @@ pub(super) fn public_endpoint(service: &str, region: &str) -> String {
 /// Parses the endpoint URL. The scheme defaults to HTTPS.
 pub(super) fn url(endpoint: &str) -> Result<Url, RestOpenError> {
     let endpoint = endpoint.trim();
-    let text = match endpoint.contains("://") {
-        true => endpoint.to_owned(),
-        false => format!("https://{endpoint}"),
+    let text = if endpoint.contains("://") {
+        endpoint.to_owned()
+    } else {
+        format!("https://{endpoint}")
     };
 
     let url = Url::parse(&text).ok().filter(|url| {

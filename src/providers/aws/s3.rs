@@ -173,8 +173,9 @@ impl S3Bucket {
     ) -> Result<RemoteResponse, RemoteError> {
         let digest = base64::encode(&Md5::digest(content.as_slice()));
         let response = self.send(Method::PUT, path, |request| {
-            let request = request.header(CONTENT_MD5, &digest)?;
-            let request = request.header(CONTENT_LENGTH, &content.len().to_string())?;
+            let request = request
+                .header(CONTENT_MD5, &digest)?
+                .header(CONTENT_LENGTH, &content.len().to_string())?;
             Ok(request.body(content).with_long_timeout())
         });
         successful(response.await?, "write an object")
@@ -208,8 +209,8 @@ impl Bucket for S3Bucket {
 
             for _ in 0..PAGES_MAX {
                 let response = self.send(Method::GET, path, Ok).await?;
-                let page = xml::object_page(&successful(response, "list the objects")?.body);
-                let page = page.ok_or_else(|| malformed("is not a listing of objects"))?;
+                let page = xml::object_page(&successful(response, "list the objects")?.body)
+                    .ok_or_else(|| malformed("is not a listing of objects"))?;
 
                 objects.extend(page.objects.into_iter().filter_map(|object| {
                     let name = object.name.strip_prefix(&self.folder)?.to_owned();
@@ -229,11 +230,12 @@ impl Bucket for S3Bucket {
     fn get<'a>(&'a self, name: &'a str, offset: u64) -> BucketFuture<'a, Option<ObjectPart>> {
         Box::pin(async move {
             let range = format!("bytes={offset}-{}", offset + PART_BYTES as u64 - 1);
-            let response = self.send(Method::GET, self.path(name), |request| {
-                let request = request.header(RANGE, &range)?;
-                Ok(request.response_bytes_max(PART_BYTES).with_long_timeout())
-            });
-            let mut response = response.await?;
+            let mut response = self
+                .send(Method::GET, self.path(name), |request| {
+                    let request = request.header(RANGE, &range)?;
+                    Ok(request.response_bytes_max(PART_BYTES).with_long_timeout())
+                })
+                .await?;
 
             let code = xml::field(&response.body, "Error", "Code");
             let object_bytes = match response.status {
@@ -294,17 +296,21 @@ impl Bucket for S3Bucket {
             let number = upload.parts.len() + 1;
             let path = format!("{}&partNumber={number}", self.upload_path(upload));
             let response = self.send_content(path, content).await?;
-            let tag = header(&response, &ETAG).map(str::to_owned);
-            tag.ok_or_else(|| malformed("has no entity tag"))
+            header(&response, &ETAG)
+                .map(str::to_owned)
+                .ok_or_else(|| malformed("has no entity tag"))
         })
     }
 
     fn complete_upload<'a>(&'a self, upload: &'a Upload) -> BucketFuture<'a, ()> {
         Box::pin(async move {
-            let parts = String::from_iter((1..).zip(&upload.parts).map(|(number, tag)| {
-                let tag = tag.replace('&', "&amp;").replace('<', "&lt;");
-                format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>")
-            }));
+            let parts = (1..)
+                .zip(&upload.parts)
+                .map(|(number, tag)| {
+                    let tag = tag.replace('&', "&amp;").replace('<', "&lt;");
+                    format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>")
+                })
+                .collect::<String>();
             let body = format!(
                 "<CompleteMultipartUpload xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
                  {parts}</CompleteMultipartUpload>"
@@ -335,8 +341,10 @@ pub(super) fn signed(
 ) -> Result<Request, RemoteError> {
     // AWS rejects an unsigned `Content-MD5`. The length is left out, because a proxy may change the
     // framing.
-    let headers = request.text_headers();
-    let headers = Vec::from_iter(headers.filter(|(name, _)| *name != CONTENT_LENGTH));
+    let headers = request
+        .text_headers()
+        .filter(|(name, _)| *name != CONTENT_LENGTH)
+        .collect::<Vec<_>>();
 
     let body = request.body_bytes();
     for (name, value) in sign(
@@ -369,9 +377,10 @@ pub(super) fn header<'a>(response: &'a RemoteResponse, name: &HeaderName) -> Opt
 /// Returns `response` unless it reports an error. S3 may send an error with status 200 if it has
 /// begun to respond.
 fn successful(response: RemoteResponse, what: &str) -> Result<RemoteResponse, RemoteError> {
-    match (200..300).contains(&response.status) && explain(&response).is_none() {
-        true => Ok(response),
-        false => Err(response.refused(what, explain)),
+    if (200..300).contains(&response.status) && explain(&response).is_none() {
+        Ok(response)
+    } else {
+        Err(response.refused(what, explain))
     }
 }
 

@@ -56,11 +56,12 @@ impl HttpConnector for Connector {
         let connector = self.clone();
         HttpConnectorFuture::new(async move {
             let answer = connector.exchange(request).await;
-            let status = answer.as_ref().map(|response| response.status().as_u16());
-            connector
-                .client
-                .latest
-                .store(Some(Arc::new(status.map_err(Clone::clone))));
+            connector.client.latest.store(Some(Arc::new(
+                answer
+                    .as_ref()
+                    .map(|response| response.status().as_u16())
+                    .map_err(Clone::clone),
+            )));
 
             answer.map_err(|error| match error {
                 RemoteError::TimedOut { .. } => ConnectorError::timeout(error.into()),
@@ -88,8 +89,8 @@ impl Connector {
             attempt_timeout: timeout,
             request_timeout: timeout,
             ..ClientSettings::new("aws", vec![origin(&url)?])
-        });
-        let client = client.map_err(unusable)?;
+        })
+        .map_err(unusable)?;
 
         let answer = client
             .probe_addresses(&convert_sdk_request(request)?, |_| true)
@@ -115,9 +116,10 @@ fn convert_sdk_request(request: http::Request<SdkBody>) -> Result<Request, Remot
     }
 
     let body = body.bytes().unwrap_or_default();
-    Ok(match body.is_empty() {
-        true => converted,
-        false => converted.body(Zeroizing::new(body.to_vec())),
+    Ok(if body.is_empty() {
+        converted
+    } else {
+        converted.body(Zeroizing::new(body.to_vec()))
     })
 }
 
@@ -183,10 +185,15 @@ mod tests {
     async fn the_sdk_gets_the_credentials_of_an_instance() {
         let server = FakeServer::start(instance);
         let config = ProviderConfig::default().with_http_client(CredentialsHttp::default());
-        let client = imds::Client::builder().configure(&config);
-        let client = client.endpoint(server.url()).expect("an endpoint").build();
-        let provider = ImdsCredentialsProvider::builder().configure(&config);
-        let provider = provider.imds_client(client).build();
+        let client = imds::Client::builder()
+            .configure(&config)
+            .endpoint(server.url())
+            .expect("an endpoint")
+            .build();
+        let provider = ImdsCredentialsProvider::builder()
+            .configure(&config)
+            .imds_client(client)
+            .build();
         let found = provider.provide_credentials().await.expect("credentials");
         assert_eq!(found.access_key_id(), "AKID");
         assert_eq!(found.session_token(), Some("session"));

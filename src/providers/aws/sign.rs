@@ -51,13 +51,16 @@ pub(super) fn sign(
     let headers = headers.iter().copied();
     let request = SignableRequest::new(method.as_str(), url, headers, digest)
         .map_err(|error| unusable(&error))?;
-    let signed = sign_http(request, &params.into()).map_err(|error| unusable(&error))?;
-    let (instructions, _signature) = signed.into_parts();
+    let (instructions, _signature) = sign_http(request, &params.into())
+        .map_err(|error| unusable(&error))?
+        .into_parts();
 
-    let headers = instructions.headers().map(|(name, value)| {
-        let name = HeaderName::from_bytes(name.as_bytes());
-        name.map(|name| (name, value.to_owned()))
-    });
-    let headers: Result<Vec<_>, _> = headers.collect();
+    let headers: Result<Vec<_>, _> = instructions
+        .headers()
+        .map(|(name, value)| {
+            let name = HeaderName::from_bytes(name.as_bytes());
+            name.map(|name| (name, value.to_owned()))
+        })
+        .collect();
     headers.map_err(|error| unusable(&error))
 }

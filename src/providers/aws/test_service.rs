@@ -87,8 +87,9 @@ impl FakeAws {
     /// Opens a keystore on this fake service, with the delay before rereading a missing key
     /// disabled.
     pub(super) async fn open(&self) -> AwsStore {
-        let store = AwsStore::open(self.settings()).await;
-        let mut store = store.unwrap_or_else(|error| panic!("{error}"));
+        let mut store = AwsStore::open(self.settings())
+            .await
+            .unwrap_or_else(|error| panic!("{error}"));
         store.reread_delay = Duration::ZERO;
         store
     }
@@ -253,10 +254,10 @@ impl State {
         let listed: Vec<&String> = known.into_iter().filter(is_listed).collect();
         let names: Vec<&String> = listed.iter().copied().skip(start).take(count).collect();
         let description = "x".repeat(self.listed_bytes);
-        let entries = names
+        let entries: Vec<Value> = names
             .iter()
-            .map(|name| json!({ "Name": name, "Description": description }));
-        let entries: Vec<Value> = entries.collect();
+            .map(|name| json!({ "Name": name, "Description": description }))
+            .collect();
         let mut page = json!({ "SecretList": entries });
         if start + names.len() < listed.len() {
             page["NextToken"] = json!((start + names.len()).to_string());
@@ -299,12 +300,13 @@ fn check_signature(request: &FakeRequest) -> Result<(), FakeResponse> {
         .fold(format!("AWS4{SECRET}").into_bytes(), |key, part| {
             mac(&key, part)
         });
-    match hex::encode(mac(&key, &to_sign)) == signature
+    if hex::encode(mac(&key, &to_sign)) == signature
         && scope == parts.join("/")
         && request.signs_aws_headers()
     {
-        true => Ok(()),
-        false => Err(refused("InvalidSignatureException")),
+        Ok(())
+    } else {
+        Err(refused("InvalidSignatureException"))
     }
 }
 

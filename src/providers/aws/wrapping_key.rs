@@ -85,8 +85,11 @@ impl AwsWrappingKey {
         let request =
             RequiredRootKeys::ask(request(body)?).map_err(|error| error.into_store(STORE))?;
 
-        let answer = self.api.call(operation, request).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .api
+            .call(operation, request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         self.required.record(&answer);
 
         match answer.status {
@@ -106,8 +109,8 @@ impl WrappingKey for AwsWrappingKey {
             let what = format!("encrypt with the KMS key '{}'", self.key);
             let reply: EncryptResponse = self.call_kms(Operation::Encrypt, &body, &what).await?;
 
-            let wrapped = base64::decode(reply.ciphertext_blob.as_bytes());
-            wrapped.map_err(|_| failed("the response of KMS contains no ciphertext"))
+            base64::decode(reply.ciphertext_blob.as_bytes())
+                .map_err(|_| failed("the response of KMS contains no ciphertext"))
         })
     }
 
@@ -121,8 +124,8 @@ impl WrappingKey for AwsWrappingKey {
             let what = format!("decrypt with the KMS key '{}'", self.key);
             let reply: DecryptResponse = self.call_kms(Operation::Decrypt, &body, &what).await?;
 
-            let secret = base64::decode(reply.plaintext.0.expose().as_bytes());
-            let secret = secret.map_err(|_| failed("the response of KMS contains no plaintext"))?;
+            let secret = base64::decode(reply.plaintext.0.expose().as_bytes())
+                .map_err(|_| failed("the response of KMS contains no plaintext"))?;
             Ok(SecretBytes::new(secret))
         })
     }

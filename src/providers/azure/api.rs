@@ -72,8 +72,10 @@ impl Api {
         let mut path = path;
 
         for _ in 0..REMOTE_PAGES_MAX {
-            let answer = self.call(Request::new(Method::GET, path.clone())).await;
-            let answer = answer.map_err(|error| error.into_store(STORE))?;
+            let answer = self
+                .call(Request::new(Method::GET, path.clone()))
+                .await
+                .map_err(|error| error.into_store(STORE))?;
             match answer.status {
                 200 => {}
                 404 if is_secret_not_found(&answer) && listing.items.is_empty() => return Ok(None),
@@ -84,8 +86,11 @@ impl Api {
             listing.items.extend(page.value);
             listing.at = date(&answer);
 
-            let next = page.next.filter(|next| !next.is_empty());
-            let Some(next) = next.filter(|_| !listing.has_keys(enough)) else {
+            let Some(next) = page
+                .next
+                .filter(|next| !next.is_empty())
+                .filter(|_| !listing.has_keys(enough))
+            else {
                 return Ok(Some(listing));
             };
             let next = self.path_of_link(&next)?;

@@ -41,8 +41,8 @@ impl Challenge {
 
         let resource = parameter(&["resource", "scope"])?;
         let resource = resource.trim_end_matches("/.default").trim_end_matches('/');
-        let authority = parameter(&["authorization", "authorization_uri"]);
-        let authority = authority.and_then(|text| Url::parse(text).ok());
+        let authority = parameter(&["authorization", "authorization_uri"])
+            .and_then(|text| Url::parse(text).ok());
 
         vault_matches_resource(vault, resource).then(|| Self {
             authority,

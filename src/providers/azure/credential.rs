@@ -130,10 +130,12 @@ impl Credential {
 
         let source = match environment.identity_service.clone() {
             Some((url, header)) => ManagedTokenSource::Service { url, header },
-            None => {
-                let host = environment.metadata_host.clone();
-                ManagedTokenSource::Metadata(host.unwrap_or_else(|| METADATA_HOST.to_owned()))
-            }
+            None => ManagedTokenSource::Metadata(
+                environment
+                    .metadata_host
+                    .clone()
+                    .unwrap_or_else(|| METADATA_HOST.to_owned()),
+            ),
         };
         Ok(Self::Managed { client_id, source })
     }
@@ -225,9 +227,10 @@ impl Form {
 
 /// Reads the federated token. Called at every login, because Kubernetes replaces the file.
 async fn read_federated_token(file: &Path) -> Result<Zeroizing<String>, RemoteError> {
-    let bytes = tokio::fs::read(file).await.map(Zeroizing::new);
-    let bytes =
-        bytes.map_err(|error| RemoteError::Unusable(os_error::describe("open", file, &error)))?;
+    let bytes = tokio::fs::read(file)
+        .await
+        .map(Zeroizing::new)
+        .map_err(|error| RemoteError::Unusable(os_error::describe("open", file, &error)))?;
     match std::str::from_utf8(&keswick_base::text::decoding::utf8(&bytes)) {
         Ok(text) => Ok(Zeroizing::new(text.trim().to_owned())),
         Err(_) => Err(RemoteError::Unusable(format!(

@@ -39,8 +39,11 @@ impl Api {
         let Some(listing) = self.listing(versions_path(name), usize::MAX).await? else {
             return Ok(());
         };
-        let versions = listing.items.into_iter();
-        let Some(latest) = versions.max_by_key(|item| item.attributes.created) else {
+        let Some(latest) = listing
+            .items
+            .into_iter()
+            .max_by_key(|item| item.attributes.created)
+        else {
             return Ok(());
         };
 

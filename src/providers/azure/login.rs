@@ -81,8 +81,8 @@ impl AzureAuthenticator {
             uses_proxy: matches!(self.credential, Credential::Application { .. }),
             ..ClientSettings::new(STORE, vec![address])
         };
-        let tokens = HttpClient::new(settings);
-        let tokens = tokens.map_err(|error| RemoteError::Unusable(error.to_string()))?;
+        let tokens =
+            HttpClient::new(settings).map_err(|error| RemoteError::Unusable(error.to_string()))?;
 
         Ok(TokenEndpoint {
             resource: challenge.resource,
@@ -99,14 +99,16 @@ impl AzureAuthenticator {
         }
 
         let headers = answer.headers.get_all(WWW_AUTHENTICATE);
-        let mut headers = headers.iter().filter_map(|header| header.to_str().ok());
-        let found = headers.find_map(|header| Challenge::parse(header, &self.vault));
-        found.ok_or_else(|| {
-            RemoteError::Malformed(format!(
-                "the server does not name a login authority as a Key Vault would (HTTP {})",
-                answer.status
-            ))
-        })
+        headers
+            .iter()
+            .filter_map(|header| header.to_str().ok())
+            .find_map(|header| Challenge::parse(header, &self.vault))
+            .ok_or_else(|| {
+                RemoteError::Malformed(format!(
+                    "the server does not name a login authority as a Key Vault would (HTTP {})",
+                    answer.status
+                ))
+            })
     }
 
     fn authority(&self, challenge: &Challenge) -> Result<Url, RemoteError> {
@@ -159,8 +161,10 @@ fn status_of_metadata(answer: &RemoteResponse) -> u16 {
 }
 
 fn parse(text: &str, what: &str) -> Result<Url, RemoteError> {
-    let url = Url::parse(text).ok().filter(Url::has_host);
-    url.ok_or_else(|| RemoteError::Unusable(format!("{what} is not a URL: '{text}'")))
+    Url::parse(text)
+        .ok()
+        .filter(Url::has_host)
+        .ok_or_else(|| RemoteError::Unusable(format!("{what} is not a URL: '{text}'")))
 }
 
 impl Authenticator for AzureAuthenticator {

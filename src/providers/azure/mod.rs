@@ -132,8 +132,11 @@ impl AzureStore {
         version: Option<&str>,
     ) -> Result<Option<SecretBytes>, StoreError> {
         let path = path(["secrets", name, version.unwrap_or_default()]);
-        let answer = self.api.call(Request::new(Method::GET, path)).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .api
+            .call(Request::new(Method::GET, path))
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         match answer.status {
             200 => {}
             404 if is_secret_not_found(&answer) => return Ok(None),
@@ -162,11 +165,12 @@ impl AzureStore {
 
 /// Rejects key names that Key Vault doesn't allow.
 fn ensure_name(name: KeyName<'_>) -> Result<(), StoreError> {
-    match name.as_str().contains('_') {
-        true => Err(StoreError::InvalidName {
+    if name.as_str().contains('_') {
+        Err(StoreError::InvalidName {
             store: INVALID_NAME_PREFIX,
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }
 
@@ -191,27 +195,35 @@ impl RemoteStore for AzureStore {
 
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         ensure_name(name)?;
-        match is_marker(name) {
-            true => self.read_marker(name).await,
-            false => self.first_value(name).await,
+        if is_marker(name) {
+            self.read_marker(name).await
+        } else {
+            self.first_value(name).await
         }
     }
 
     async fn names(&self, enough: usize) -> Result<Vec<String>, StoreError> {
-        let listing = self.api.listing(path(["secrets"]), enough).await?;
-        let listing = listing.ok_or_else(|| failed("secret listing not found"))?;
-        let names = listing.items.iter().map(|item| match name_in(&item.id) {
-            Some(name) => Ok(name.to_owned()),
-            None => Err(failed("unexpected item in the secret listing")),
-        });
-        names.collect()
+        let listing = self
+            .api
+            .listing(path(["secrets"]), enough)
+            .await?
+            .ok_or_else(|| failed("secret listing not found"))?;
+        listing
+            .items
+            .iter()
+            .map(|item| match name_in(&item.id) {
+                Some(name) => Ok(name.to_owned()),
+                None => Err(failed("unexpected item in the secret listing")),
+            })
+            .collect()
     }
 
     async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
         ensure_name(name)?;
-        match is_marker(name) {
-            true => self.create_marker(name, value).await,
-            false => self.create_first(name, value).await,
+        if is_marker(name) {
+            self.create_marker(name, value).await
+        } else {
+            self.create_first(name, value).await
         }
     }
 
@@ -221,9 +233,10 @@ impl RemoteStore for AzureStore {
 
     async fn remove_with_outcome(&self, name: KeyName<'_>) -> Result<ChangeOutcome, StoreError> {
         ensure_name(name)?;
-        match is_marker(name) {
-            true => self.remove_marker(name).await.map(Into::into),
-            false => self.delete_and_purge(name).await,
+        if is_marker(name) {
+            self.remove_marker(name).await.map(Into::into)
+        } else {
+            self.delete_and_purge(name).await
         }
     }
 

@@ -43,9 +43,10 @@ impl AzureStore {
 
         // Wait for a managed identity token only if the vault is reachable.
         let startup_timeout =
-            match is_managed && rest::check_reachable(STORE, &api.client).await.is_ok() {
-                true => circumstances.startup_timeout,
-                false => Duration::ZERO,
+            if is_managed && rest::check_reachable(STORE, &api.client).await.is_ok() {
+                circumstances.startup_timeout
+            } else {
+                Duration::ZERO
             };
         if let Err(error) = api.session.first_token(startup_timeout).await
             && !error.is_transient()
@@ -73,8 +74,8 @@ pub(super) fn credential(
     login: AzureAuthMethod,
     circumstances: &AzureInternalSettings,
 ) -> Result<Credential, RestOpenError> {
-    let resolved = Credential::resolve(login, &circumstances.environment);
-    resolved.map_err(|(setting, problem)| invalid_setting(setting, problem))
+    Credential::resolve(login, &circumstances.environment)
+        .map_err(|(setting, problem)| invalid_setting(setting, problem))
 }
 
 impl Api {
@@ -95,8 +96,8 @@ impl Api {
             tls: circumstances.tls.clone(),
             ..ClientSettings::new(STORE, vec![vault.clone()])
         };
-        let client = HttpClient::new(settings);
-        let client = client.map_err(|error| invalid_setting("endpoint", error.to_string()))?;
+        let client = HttpClient::new(settings)
+            .map_err(|error| invalid_setting("endpoint", error.to_string()))?;
         let client = Arc::new(client);
 
         let log_in = AzureAuthenticator::new(

@@ -108,8 +108,10 @@ impl Api {
     /// Sends one request to purge the deleted secret `name`.
     pub(super) async fn purge(&self, name: &str) -> Result<PurgeOutcome, StoreError> {
         let path = path(["deletedsecrets", name]);
-        let answer = self.call(Request::new(Method::DELETE, path)).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .call(Request::new(Method::DELETE, path))
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         match answer.status {
             200 | 204 => Ok(PurgeOutcome::Done),
             404 if is_key_vault_error(&answer) => Ok(PurgeOutcome::Absent),

@@ -53,8 +53,9 @@ impl FakeVault {
     }
 
     pub(super) async fn open(&self) -> AzureStore {
-        let opened = AzureStore::open_with_settings(self.config(), self.internal_settings()).await;
-        opened.unwrap_or_else(|error| panic!("{error}"))
+        AzureStore::open_with_settings(self.config(), self.internal_settings())
+            .await
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Adds a version to the secret `name`, with the given creation time.

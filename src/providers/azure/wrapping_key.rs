@@ -86,8 +86,11 @@ impl AzureWrappingKey {
     }
 
     async fn call(&self, request: Request, what: &str) -> Result<RemoteResponse, StoreError> {
-        let answer = self.api.call(request).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .api
+            .call(request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         match answer.status {
             200 => Ok(answer),
             _ => Err(error_from_response(
@@ -106,11 +109,12 @@ impl AzureWrappingKey {
         let version = found.key.kid.rsplit('/').next().unwrap_or_default();
         let is_version =
             version != self.key && version.bytes().all(|byte| byte.is_ascii_hexdigit());
-        match is_version && !version.is_empty() {
-            true => Ok(version.to_owned()),
-            false => Err(failed(
+        if is_version && !version.is_empty() {
+            Ok(version.to_owned())
+        } else {
+            Err(failed(
                 "the response of the vault names no version of the key",
-            )),
+            ))
         }
     }
 
@@ -124,16 +128,18 @@ impl AzureWrappingKey {
             alg: ALGORITHM,
             value,
         };
-        let request = Request::new(Method::POST, path(["keys", &self.key, version, action]));
-        let request = request.retry_policy(RetryPolicy::Always).json(&body);
-        let request = request.map_err(|error| error.into_store(STORE))?;
+        let request = Request::new(Method::POST, path(["keys", &self.key, version, action]))
+            .retry_policy(RetryPolicy::Always)
+            .json(&body)
+            .map_err(|error| error.into_store(STORE))?;
 
         let answer = self.call(request, &format!("{action} with")).await?;
         let outcome: KeyOperationResponse =
             answer.json().map_err(|error| error.into_store(STORE))?;
 
-        let value = URL_SAFE_NO_PAD.decode(outcome.value.0.expose());
-        let value = value.map_err(|_| failed("the response of the vault contains no value"))?;
+        let value = URL_SAFE_NO_PAD
+            .decode(outcome.value.0.expose())
+            .map_err(|_| failed("the response of the vault contains no value"))?;
         Ok(SecretBytes::new(value))
     }
 }
@@ -162,8 +168,12 @@ impl WrappingKey for AzureWrappingKey {
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
             let unknown = || failed("Key Vault has not wrapped this");
-            let place = wrapped.iter().position(|byte| *byte == SEPARATOR);
-            let (version, wrapped) = wrapped.split_at(place.ok_or_else(unknown)?);
+            let (version, wrapped) = wrapped.split_at(
+                wrapped
+                    .iter()
+                    .position(|byte| *byte == SEPARATOR)
+                    .ok_or_else(unknown)?,
+            );
             let version = std::str::from_utf8(version).map_err(|_| unknown())?;
 
             self.run_key_operation(version, "unwrapkey", &wrapped[1..])
@@ -185,8 +195,8 @@ mod tests {
     use crate::azure::test_service::{FakeVault, KEY_VERSION};
 
     fn key(vault: &FakeVault, name: &str) -> AzureWrappingKey {
-        let key = AzureWrappingKey::with_settings(vault.config(), name, &vault.internal_settings());
-        key.unwrap_or_else(|error| panic!("{error}"))
+        AzureWrappingKey::with_settings(vault.config(), name, &vault.internal_settings())
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
     #[tokio::test]
@@ -196,8 +206,12 @@ mod tests {
         assert!(wrapped.starts_with(format!("{KEY_VERSION}/").as_bytes()));
         let unwrapped = key(&vault, "a").unwrap(&wrapped).await.expect("unwrapped");
         assert_eq!(unwrapped.expose(), b"secret");
-        let refused = key(&vault, "b").unwrap(&wrapped).await.map(|_| ());
-        let refused = refused.expect_err("another key").to_string();
+        let refused = key(&vault, "b")
+            .unwrap(&wrapped)
+            .await
+            .map(|_| ())
+            .expect_err("another key")
+            .to_string();
         assert!(refused.contains("unwrapkey with the key 'b'"), "{refused}");
         assert!(key(&vault, "a").unwrap(b"else").await.is_err());
     }
@@ -207,11 +221,10 @@ mod tests {
         let vault = FakeVault::start();
         for name in ["", "a_b", "a/b"] {
             let refused =
-                AzureWrappingKey::with_settings(vault.config(), name, &vault.internal_settings());
-            let refused = refused
-                .err()
-                .expect("refused")
-                .message_for_section("unseal.x.azure");
+                AzureWrappingKey::with_settings(vault.config(), name, &vault.internal_settings())
+                    .err()
+                    .expect("refused")
+                    .message_for_section("unseal.x.azure");
             assert!(refused.starts_with("unseal.x.azure.key: "), "{refused}");
         }
     }

@@ -102,11 +102,12 @@ impl AzureStore {
     /// Writes a secret version and returns its ID.
     async fn write(&self, name: KeyName<'_>, text: &str) -> Result<String, WriteFailure> {
         let mut earlier = false;
-        let written = self.write_with_retries(name, text, &mut earlier).await;
-        written.map_err(|unwritten| WriteFailure {
-            may_have_been_done: unwritten.may_have_been_done || earlier,
-            ..unwritten
-        })
+        self.write_with_retries(name, text, &mut earlier)
+            .await
+            .map_err(|unwritten| WriteFailure {
+                may_have_been_done: unwritten.may_have_been_done || earlier,
+                ..unwritten
+            })
     }
 
     /// Writes a version, retrying while a deleted secret occupies the name. Sets `earlier` if a
@@ -119,8 +120,8 @@ impl AzureStore {
     ) -> Result<String, WriteFailure> {
         let deadline = Instant::now() + self.deletion_timeout;
         loop {
-            let request = Request::new(Method::PUT, path(["secrets", name.as_str()]));
-            let request = request.json(&NewSecret { value: text })?;
+            let request = Request::new(Method::PUT, path(["secrets", name.as_str()]))
+                .json(&NewSecret { value: text })?;
             let answer = self.api.call(request).await?;
             *earlier |= answer.may_have_been_done;
 

@@ -70,9 +70,12 @@ impl EntrustAuthenticator {
 /// Returns the remaining lifetime of a token. Zero if `expires_at` is missing, invalid or before
 /// `now`.
 fn lifetime(expires_at: Option<&str>, now: Timestamp) -> Duration {
-    let expires_at = expires_at.and_then(Timestamp::parse_rfc3339);
-    let seconds = expires_at.and_then(|at| u64::try_from(at.seconds - now.seconds).ok());
-    Duration::from_secs(seconds.unwrap_or_default())
+    Duration::from_secs(
+        expires_at
+            .and_then(Timestamp::parse_rfc3339)
+            .and_then(|at| u64::try_from(at.seconds - now.seconds).ok())
+            .unwrap_or_default(),
+    )
 }
 
 impl Authenticator for EntrustAuthenticator {
@@ -86,10 +89,14 @@ impl Authenticator for EntrustAuthenticator {
                 password: self.password.expose(),
             })?;
 
-            let addresses = self.client.addresses().iter().map(reqwest::Url::as_str);
-            let parts = addresses.chain([&self.vault_id, &self.username, self.password.expose()]);
+            let parts = self
+                .client
+                .addresses()
+                .iter()
+                .map(reqwest::Url::as_str)
+                .chain([&self.vault_id, &self.username, self.password.expose()]);
             let record = CredentialRecord::of_login(
-                &Vec::from_iter(parts.map(str::as_bytes)),
+                &parts.map(str::as_bytes).collect::<Vec<_>>(),
                 REJECTED_PASSWORD_PAUSE,
             );
             if let Some(message) = record.earlier_rejection() {
@@ -106,8 +113,8 @@ impl Authenticator for EntrustAuthenticator {
 
     fn renew<'a>(&'a self, token: &'a SecretString) -> LogInFuture<'a> {
         Box::pin(async {
-            let request = Request::new(Method::POST, operation_path(&["Renew"]));
-            let request = request.secret_header(TOKEN, token.expose())?;
+            let request = Request::new(Method::POST, operation_path(&["Renew"]))
+                .secret_header(TOKEN, token.expose())?;
             self.request_token("renew the token", request).await
         })
     }

@@ -101,8 +101,9 @@ impl EntrustStore {
         operation: &str,
         body: &impl Serialize,
     ) -> Result<RemoteResponse, StoreError> {
-        let answer = self.call(operation, body).await;
-        answer.map_err(|error| error.into_store(STORE))
+        self.call(operation, body)
+            .await
+            .map_err(|error| error.into_store(STORE))
     }
 
     /// Checks that the box exists and that this user may access it.
@@ -177,8 +178,9 @@ impl EntrustStore {
         if is_silent(&answer) && mark.is_none() {
             // KeyControl sends a bodyless 404 for an empty box, but a proxy may send one too. Check
             // that the box exists, then request the listing again.
-            let checked = self.check_box().await;
-            checked.map_err(|error| error.into_store(STORE))?;
+            self.check_box()
+                .await
+                .map_err(|error| error.into_store(STORE))?;
             answer = self.call_or_store_error("ListSecretIds", &body).await?;
             if is_silent(&answer) {
                 return Ok((Vec::new(), None));
@@ -244,10 +246,12 @@ impl RemoteStore for EntrustStore {
         };
         let answer = self.call("CreateSecret", &secret).await;
 
-        let confirmed = answer.as_ref().ok().filter(|answer| answer.status == 200);
-        let confirmed =
-            confirmed.and_then(|answer| answer.json::<wire::CreateSecretResponse>().ok());
-        let mut expiry = confirmed.and_then(|created| created.expires_at.time());
+        let mut expiry = answer
+            .as_ref()
+            .ok()
+            .filter(|answer| answer.status == 200)
+            .and_then(|answer| answer.json::<wire::CreateSecretResponse>().ok())
+            .and_then(|created| created.expires_at.time());
 
         let exists = |answer: &RemoteResponse| is_error_response(answer, 409, EXISTS);
         let created = CreateOutcome::from_response(answer, 200, exists, extract_error_message);
@@ -308,8 +312,9 @@ impl RemoteStore for EntrustStore {
 
     async fn health(&self) -> Result<Duration, StoreError> {
         let began = Instant::now();
-        let checked = self.check_box().await;
-        checked.map_err(|error| error.into_store(STORE))?;
+        self.check_box()
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         Ok(began.elapsed())
     }
 

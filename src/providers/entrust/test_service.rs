@@ -35,8 +35,9 @@ impl FakeKeyControl {
     }
 
     pub(super) async fn open(&self) -> EntrustStore {
-        let opened = EntrustStore::open(self.config()).await;
-        opened.unwrap_or_else(|error| panic!("{error}"))
+        EntrustStore::open(self.config())
+            .await
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Stores a secret in the format of MinIO KES.

@@ -22,8 +22,8 @@ async fn stored_values_match_minio_kes() {
     let store = control.open().await;
     let put = |key: &str, value: &str| control.put(key, value.as_bytes());
     let stored = |key: &str| {
-        let bytes = base64::decode(control.state().secrets[key].as_bytes());
-        String::from_utf8(bytes.expect("base64")).expect("a text")
+        String::from_utf8(base64::decode(control.state().secrets[key].as_bytes()).expect("base64"))
+            .expect("a text")
     };
     compatibility_tests::check(&store, put, stored).await;
     assert_eq!(store.describe().kind, "Entrust KeyControl");
@@ -114,8 +114,11 @@ async fn a_key_that_would_expire_is_not_created() {
 async fn startup_errors_name_the_wrong_setting() {
     let control = FakeKeyControl::start();
     let open = async |config: EntrustConfig| {
-        let opened = EntrustStore::open(config).await;
-        opened.err().expect("refused").to_string()
+        EntrustStore::open(config)
+            .await
+            .err()
+            .expect("refused")
+            .to_string()
     };
     let section = "keystore.entrust.keycontrol";
     let text = open(EntrustConfig {

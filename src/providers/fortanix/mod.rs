@@ -67,12 +67,15 @@ impl FortanixStore {
         let name = ByName {
             name: name.as_str(),
         };
-        let request = Request::new(Method::POST, "/crypto/v1/keys/export").json(&name);
-        let request = request.map_err(|error| error.into_store(STORE))?;
+        let request = Request::new(Method::POST, "/crypto/v1/keys/export")
+            .json(&name)
+            .map_err(|error| error.into_store(STORE))?;
 
         // An export only reads, so the POST is safe to retry.
-        let answer = self.call(request.read_only()).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .call(request.read_only())
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         match answer.status {
             200 => answer.json().map_err(|error| error.into_store(STORE)),
             _ if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
@@ -96,8 +99,10 @@ impl FortanixStore {
         }
 
         let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
-        let answer = self.call(request).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .call(request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         if answer.status != 200 {
             return Err(answer
                 .refused("list keys", extract_error_message)
@@ -151,8 +156,9 @@ impl RemoteStore for FortanixStore {
         let text = Zeroizing::new(base64::encode(value.expose()));
         let object = NewObject::new(name.as_str(), &self.group_id, &text);
         // The request is safe to retry, because SDKMS refuses a duplicate create.
-        let request = Request::new(Method::PUT, "/crypto/v1/keys").json(&object);
-        let request = request.map_err(|error| error.into_store(STORE))?;
+        let request = Request::new(Method::PUT, "/crypto/v1/keys")
+            .json(&object)
+            .map_err(|error| error.into_store(STORE))?;
         let answer = self.call(request).await;
 
         let exists = |answer: &RemoteResponse| is_error_response(answer, 409, EXISTS);
@@ -165,20 +171,23 @@ impl RemoteStore for FortanixStore {
 
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let exported = self.export(name).await?;
-        match exported.enabled {
-            true => rest::decode_base64_value(STORE, &exported.value),
-            false => Err(StoreError::Failed {
+        if exported.enabled {
+            rest::decode_base64_value(STORE, &exported.value)
+        } else {
+            Err(StoreError::Failed {
                 store: STORE,
                 source: format!("the object of the key '{name}' is disabled").into(),
-            }),
+            })
         }
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let object = self.export(name).await?;
         let path = Request::path_of(["crypto", "v1", "keys", &object.kid]);
-        let answer = self.call(Request::new(Method::DELETE, path)).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .call(Request::new(Method::DELETE, path))
+            .await
+            .map_err(|error| error.into_store(STORE))?;
 
         match answer.status {
             204 => Ok(()),

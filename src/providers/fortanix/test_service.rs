@@ -34,8 +34,9 @@ impl FakeSdkms {
     }
 
     pub(super) async fn open(&self) -> FortanixStore {
-        let opened = FortanixStore::open(self.config()).await;
-        opened.unwrap_or_else(|error| panic!("{error}"))
+        FortanixStore::open(self.config())
+            .await
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Stores an object in the format of MinIO KES.

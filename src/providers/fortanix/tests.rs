@@ -21,8 +21,10 @@ async fn stored_values_match_minio_kes() {
     let put = |key: &str, value: &str| sdkms.put(key, value.as_bytes());
     let stored = |key: &str| {
         let object = sdkms.state().objects[key].clone();
-        let bytes = base64::decode(object["value"].as_str().expect("a text").as_bytes());
-        String::from_utf8(bytes.expect("base64")).expect("a text")
+        String::from_utf8(
+            base64::decode(object["value"].as_str().expect("a text").as_bytes()).expect("base64"),
+        )
+        .expect("a text")
     };
     compatibility_tests::check(&store, put, stored).await;
 }
@@ -34,8 +36,9 @@ async fn created_objects_match_minio_kes() {
         group_id: "group".to_owned(),
         ..sdkms.config()
     };
-    let store = FortanixStore::open(config).await;
-    let store = store.unwrap_or_else(|error| panic!("{error}"));
+    let store = FortanixStore::open(config)
+        .await
+        .unwrap_or_else(|error| panic!("{error}"));
     fault_checks::create(&store, "key", "CiQKIA==")
         .await
         .expect("created");
@@ -138,8 +141,11 @@ async fn a_page_without_names_does_not_end_a_listing() {
 async fn startup_errors_name_the_wrong_setting() {
     let sdkms = FakeSdkms::start();
     let open = async |config: FortanixConfig| {
-        let opened = FortanixStore::open(config).await;
-        opened.err().expect("refused").to_string()
+        FortanixStore::open(config)
+            .await
+            .err()
+            .expect("refused")
+            .to_string()
     };
     let text = open(FortanixConfig {
         api_key: SecretString::new("falsch".to_owned()),

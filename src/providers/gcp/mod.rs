@@ -129,8 +129,10 @@ const LIST_FIELD_MASK: &str = "secrets.name,nextPageToken";
 
 impl GcpStore {
     async fn call(&self, request: Request) -> Result<RemoteResponse, StoreError> {
-        let answer = self.api.call(request).await;
-        answer.map_err(|error| error.into_store(STORE))
+        self.api
+            .call(request)
+            .await
+            .map_err(|error| error.into_store(STORE))
     }
 
     fn secrets(&self) -> String {
@@ -149,8 +151,10 @@ impl GcpStore {
             return false;
         };
 
-        let age = answer.json::<SecretCreationTime>().ok();
-        let age = age.and_then(|secret| secret.age_at(&answer));
+        let age = answer
+            .json::<SecretCreationTime>()
+            .ok()
+            .and_then(|secret| secret.age_at(&answer));
         answer.status == 200 && age.is_some_and(|age| age >= ABANDONED_AFTER)
     }
 
@@ -229,9 +233,10 @@ impl GcpStore {
         let path = format!("{}:addVersion", self.secret(name));
         // The request is safe to retry: a duplicate adds a second version, and only the first is
         // read.
-        let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
-        let request = request.json(&NewPayload::of(value.expose()));
-        let request = request.map_err(|error| error.into_store(STORE))?;
+        let request = Request::new(Method::POST, path)
+            .retry_policy(RetryPolicy::Always)
+            .json(&NewPayload::of(value.expose()))
+            .map_err(|error| error.into_store(STORE))?;
 
         let answer = match self.api.call(request).await {
             Ok(answer) => answer,
@@ -307,10 +312,13 @@ impl RemoteStore for GcpStore {
 
     async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
         let path = format!("{}?secretId={name}", self.secrets());
-        let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
-        let request = request.json(&wire::new_secret(&self.locations));
         let answer = self
-            .call(request.map_err(|error| error.into_store(STORE))?)
+            .call(
+                Request::new(Method::POST, path)
+                    .retry_policy(RetryPolicy::Always)
+                    .json(&wire::new_secret(&self.locations))
+                    .map_err(|error| error.into_store(STORE))?,
+            )
             .await?;
 
         match (answer.status, status(&answer)) {
@@ -376,8 +384,8 @@ impl RemoteStore for GcpStore {
             let mark =
                 percent_encoding::utf8_percent_encode(mark, percent_encoding::NON_ALPHANUMERIC);
             let page = format!("pageSize={PAGE_MAX}&pageToken={mark}&fields={LIST_FIELD_MASK}");
-            let request = Request::new(Method::GET, format!("{}?{page}", self.secrets()));
-            let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+            let request = Request::new(Method::GET, format!("{}?{page}", self.secrets()))
+                .response_bytes_max(REMOTE_LISTING_BYTES_MAX);
 
             let answer = self.call(request).await?;
             if answer.status != 200 {

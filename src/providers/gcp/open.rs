@@ -49,15 +49,19 @@ impl GcpStore {
     /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the
     /// setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
-        let reached = rest::check_reachable(STORE, &self.api.client).await;
-        reached.map_err(|error| {
-            setting_error("endpoint", &error).transient_if(error.may_end_by_itself())
-        })?;
+        rest::check_reachable(STORE, &self.api.client)
+            .await
+            .map_err(|error| {
+                setting_error("endpoint", &error).transient_if(error.may_end_by_itself())
+            })?;
 
-        let token = self.api.session.first_token(self.startup_timeout).await;
-        token.map_err(|error| {
-            setting_error("credentials", &error).transient_if(error.may_end_by_itself())
-        })?;
+        self.api
+            .session
+            .first_token(self.startup_timeout)
+            .await
+            .map_err(|error| {
+                setting_error("credentials", &error).transient_if(error.may_end_by_itself())
+            })?;
 
         self.check_credentials().await
     }
@@ -73,10 +77,13 @@ impl GcpStore {
     /// only logged, because not every deployment needs it.
     async fn check_credentials(&self) -> Result<(), RestOpenError> {
         let path = format!("{}?pageSize=1", self.secrets());
-        let answer = self.api.call(Request::new(Method::GET, path)).await;
-        let answer = answer.map_err(|error| {
-            setting_error("endpoint", &error).transient_if(error.may_end_by_itself())
-        })?;
+        let answer = self
+            .api
+            .call(Request::new(Method::GET, path))
+            .await
+            .map_err(|error| {
+                setting_error("endpoint", &error).transient_if(error.may_end_by_itself())
+            })?;
 
         let problem = || refused(&answer, "check the credentials");
         match (answer.status, status(&answer)) {
@@ -109,14 +116,15 @@ impl Api {
         settings: &GcpSettings,
     ) -> Result<(Self, Duration), RestOpenError> {
         let url = url(public, &settings.endpoint)?;
-        let client = HttpClient::new(ClientSettings::new(STORE, vec![url]));
-        let client = client.map_err(|error| setting_error("endpoint", error))?;
+        let client = HttpClient::new(ClientSettings::new(STORE, vec![url]))
+            .map_err(|error| setting_error("endpoint", error))?;
 
         let log_in =
             GcpAuthenticator::new(settings).map_err(|error| setting_error("credentials", error))?;
-        let startup_timeout = match log_in.uses_metadata_server() {
-            true => settings.ambient.startup_timeout,
-            false => Duration::ZERO,
+        let startup_timeout = if log_in.uses_metadata_server() {
+            settings.ambient.startup_timeout
+        } else {
+            Duration::ZERO
         };
 
         let api = Self {

@@ -42,7 +42,8 @@ impl FakeGcp {
     }
 
     pub(super) async fn open(&self) -> GcpStore {
-        let store = GcpStore::open(self.settings()).await;
-        store.unwrap_or_else(|error| panic!("{error}"))
+        GcpStore::open(self.settings())
+            .await
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 }

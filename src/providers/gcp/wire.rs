@@ -12,10 +12,14 @@ use serde_json::{Value, json};
 /// Returns the request body that creates a secret in `locations`, or with automatic replication if
 /// there are none.
 pub(super) fn new_secret(locations: &[String]) -> Value {
-    let replicas = Vec::from_iter(locations.iter().map(|name| json!({ "location": name })));
-    match replicas.is_empty() {
-        true => json!({ "replication": { "automatic": {} } }),
-        false => json!({ "replication": { "userManaged": { "replicas": replicas } } }),
+    let replicas = locations
+        .iter()
+        .map(|name| json!({ "location": name }))
+        .collect::<Vec<_>>();
+    if replicas.is_empty() {
+        json!({ "replication": { "automatic": {} } })
+    } else {
+        json!({ "replication": { "userManaged": { "replicas": replicas } } })
     }
 }
 

@@ -87,13 +87,16 @@ impl GcpWrappingKey {
         body: &impl Serialize,
     ) -> Result<T, StoreError> {
         let path = format!("/v1/{}:{action}", self.key);
-        let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
-        let request = request
+        let request = Request::new(Method::POST, path)
+            .retry_policy(RetryPolicy::Always)
             .json(body)
             .map_err(|error| error.into_store(STORE))?;
 
-        let answer = self.api.call(request).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .api
+            .call(request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         let what = || format!("{action} with the key '{}'", self.key);
         match answer.status {
             200 => answer.json().map_err(|error| error.into_store(STORE)),
@@ -109,8 +112,8 @@ impl WrappingKey for GcpWrappingKey {
         Box::pin(async move {
             let body = EncryptRequest { plaintext: secret };
             let reply: EncryptResponse = self.call_kms("encrypt", &body).await?;
-            let wrapped = base64::decode(reply.ciphertext.as_bytes());
-            wrapped.map_err(|_| failed("the response of Cloud KMS contains no ciphertext"))
+            base64::decode(reply.ciphertext.as_bytes())
+                .map_err(|_| failed("the response of Cloud KMS contains no ciphertext"))
         })
     }
 
@@ -121,9 +124,8 @@ impl WrappingKey for GcpWrappingKey {
             };
             let reply: DecryptResponse = self.call_kms("decrypt", &body).await?;
 
-            let secret = base64::decode(reply.plaintext.0.expose().as_bytes());
-            let secret =
-                secret.map_err(|_| failed("the response of Cloud KMS contains no plaintext"))?;
+            let secret = base64::decode(reply.plaintext.0.expose().as_bytes())
+                .map_err(|_| failed("the response of Cloud KMS contains no plaintext"))?;
             Ok(SecretBytes::new(secret))
         })
     }
@@ -148,22 +150,24 @@ mod tests {
         let gcp = FakeGcp::start();
         let settings = gcp.settings();
         let key = |name: &str| {
-            let key = GcpWrappingKey::new(&settings, name);
-            key.unwrap_or_else(|error| panic!("{error}"))
+            GcpWrappingKey::new(&settings, name).unwrap_or_else(|error| panic!("{error}"))
         };
         let wrapped = key(KEY).wrap(b"secret").await.expect("wrapped");
         let unwrapped = key(KEY).unwrap(&wrapped).await.expect("unwrapped");
         assert_eq!(unwrapped.expose(), b"secret");
         let other = KEY.replace("cryptoKeys/k", "cryptoKeys/other");
-        let refused = key(&other).unwrap(&wrapped).await.map(|_| ());
-        let refused = refused.expect_err("another key").to_string();
+        let refused = key(&other)
+            .unwrap(&wrapped)
+            .await
+            .map(|_| ())
+            .expect_err("another key")
+            .to_string();
         assert!(
             refused.contains("INVALID_ARGUMENT: Decryption failed"),
             "{refused}"
         );
         for name in ["", "k", "projects/p/locations/l/keyRings/../cryptoKeys/k"] {
-            let refused = GcpWrappingKey::new(&settings, name);
-            let refused = refused
+            let refused = GcpWrappingKey::new(&settings, name)
                 .err()
                 .expect("refused")
                 .message_for_section("unseal.x.gcp");

@@ -84,8 +84,9 @@ impl KeySecureStore {
     /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the
     /// setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
-        let token = self.session.token().await;
-        token
+        self.session
+            .token()
+            .await
             .map(drop)
             .map_err(|error| RestOpenError::login_failed(SECTION, "credentials", &error))
     }
@@ -115,8 +116,10 @@ impl KeySecureStore {
     async fn page(&self, skip: usize, filter: &str) -> Result<Secrets, StoreError> {
         let path = format!("/api/v1/vault/secrets?limit={PAGE}&skip={skip}{filter}");
         let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
-        let answer = self.call(request).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .call(request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         if answer.status != 200 {
             return Err(answer
                 .refused("list keys", extract_error_message)
@@ -124,11 +127,12 @@ impl KeySecureStore {
         }
 
         let page: Secrets = answer.json().map_err(|error| error.into_store(STORE))?;
-        match page.skip == skip {
-            true => Ok(page),
-            false => Err(failed(
+        if page.skip == skip {
+            Ok(page)
+        } else {
+            Err(failed(
                 "a page of the listing starts at an unexpected offset",
-            )),
+            ))
         }
     }
 
@@ -190,9 +194,9 @@ impl RemoteStore for KeySecureStore {
 
     async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
         let text = rest::text_of(STORE, &value)?;
-        let request = Request::new(Method::POST, "/api/v1/vault/secrets");
-        let request = request.json(&NewSecret::new(name.as_str(), text));
-        let request = request.map_err(|error| error.into_store(STORE))?;
+        let request = Request::new(Method::POST, "/api/v1/vault/secrets")
+            .json(&NewSecret::new(name.as_str(), text))
+            .map_err(|error| error.into_store(STORE))?;
 
         // The request is safe to retry, because the service refuses a duplicate create.
         let answer = self.call(request.retry_policy(RetryPolicy::Always)).await;
@@ -207,13 +211,16 @@ impl RemoteStore for KeySecureStore {
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let path = format!("{}?type=name", secret_path(name, &["export"]));
         let request = Request::new(Method::POST, path).read_only();
-        let answer = self.call(request).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .call(request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
 
         match answer.status {
             200 => {
-                let secret = answer.json::<Secret>();
-                let secret = secret.map_err(|error| error.into_store(STORE))?;
+                let secret = answer
+                    .json::<Secret>()
+                    .map_err(|error| error.into_store(STORE))?;
                 Ok(secret.material.into_bytes())
             }
             404 if is_service_error(&answer) => Err(StoreError::NotFound),
@@ -250,8 +257,10 @@ impl RemoteStore for KeySecureStore {
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let path = format!("{}?type=name", secret_path(name, &[]));
-        let answer = self.call(Request::new(Method::DELETE, path)).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .call(Request::new(Method::DELETE, path))
+            .await
+            .map_err(|error| error.into_store(STORE))?;
 
         match answer.status {
             204 => Ok(()),

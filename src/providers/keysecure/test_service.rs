@@ -33,8 +33,9 @@ impl FakeManager {
     }
 
     pub(super) async fn open(&self) -> KeySecureStore {
-        let opened = KeySecureStore::open(self.config()).await;
-        opened.unwrap_or_else(|error| panic!("{error}"))
+        KeySecureStore::open(self.config())
+            .await
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Stores a secret in the format of MinIO KES.

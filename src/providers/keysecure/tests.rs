@@ -34,8 +34,9 @@ async fn secrets_and_logins_match_minio_kes() {
         domain: "team".to_owned(),
         ..manager.config()
     };
-    let store = KeySecureStore::open(config).await;
-    let store = store.unwrap_or_else(|error| panic!("{error}"));
+    let store = KeySecureStore::open(config)
+        .await
+        .unwrap_or_else(|error| panic!("{error}"));
     fault_checks::create(&store, "key", "CiQKIA==")
         .await
         .expect("created");
@@ -147,8 +148,11 @@ async fn a_listing_misses_no_name_during_concurrent_deletions() {
 async fn startup_errors_name_the_wrong_setting() {
     let manager = FakeManager::start();
     let open = async |config: KeySecureConfig| {
-        let opened = KeySecureStore::open(config).await;
-        opened.err().expect("refused").to_string()
+        KeySecureStore::open(config)
+            .await
+            .err()
+            .expect("refused")
+            .to_string()
     };
     let text = open(KeySecureConfig {
         token: SecretString::new("falsch".to_owned()),

@@ -119,9 +119,10 @@ impl ActiveNode<'_> {
 
         let here = self.health(configured).await?;
         let there = self.health(&address).await?;
-        match here.cluster_id == there.cluster_id {
-            true => Ok(address),
-            false => Err(unusable("leads to a different Vault from this server")),
+        if here.cluster_id == there.cluster_id {
+            Ok(address)
+        } else {
+            Err(unusable("leads to a different Vault from this server"))
         }
     }
 

@@ -59,8 +59,7 @@ impl Engine {
             .map_err(|error| setting_error("namespace", error.to_string()))?;
 
         // Don't use `api.call`, which logs in again after a 403. That wouldn't help here.
-        let answer = api.client.send(&request).await;
-        let mut answer = answer.map_err(|error| {
+        let mut answer = api.client.send(&request).await.map_err(|error| {
             setting_error("endpoint", error.to_string()).transient_if(error.may_end_by_itself())
         })?;
         api.progress.record_index(&answer.headers);
@@ -94,8 +93,10 @@ impl Engine {
     /// Fails if the engine is missing or was replaced since it was opened, because a new engine
     /// would report the original keys as not found.
     pub(super) async fn check(&self, api: &Api) -> Result<(), StoreError> {
-        let answer = api.call(self.mount_request()).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = api
+            .call(self.mount_request())
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         if answer.status >= 500 || answer.status == 429 {
             return Err(refused(&answer, "look up the secrets engine"));
         }

@@ -111,8 +111,9 @@ impl KvSource {
         let response = self.get("data", path, &query, &what).await?;
 
         // Drop the parser's message, because it may quote the value.
-        let parsed = serde_json::from_slice::<Wrapper<Wrapper<&RawValue>>>(&response.body);
-        let json = parsed.ok().map(|outer| outer.data.data.get());
+        let json = serde_json::from_slice::<Wrapper<Wrapper<&RawValue>>>(&response.body)
+            .ok()
+            .map(|outer| outer.data.data.get());
         json.filter(|json| json.starts_with('{'))
             .map(|json| SecretString::new(json.to_owned()))
             .ok_or_else(|| RemoteError::Malformed(format!("version {number} has no JSON object")))

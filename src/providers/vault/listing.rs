@@ -103,8 +103,12 @@ mod tests {
     fn limited_page(query: &str) -> Vec<String> {
         let after = query.split_once("&after=").map_or("", |(_, after)| after);
         let after = percent_encoding::percent_decode_str(after).decode_utf8_lossy();
-        let rest = ENTRIES.into_iter().filter(|entry| **entry > *after);
-        rest.take(2).map(str::to_owned).collect()
+        ENTRIES
+            .into_iter()
+            .filter(|entry| **entry > *after)
+            .take(2)
+            .map(str::to_owned)
+            .collect()
     }
 
     #[tokio::test]
@@ -132,8 +136,11 @@ mod tests {
     async fn a_listing_fails_if_a_later_page_fails_or_the_pages_do_not_end() {
         let failing = all_entries(usize::MAX, identity, |query| {
             let is_first = query == FIRST_PAGE;
-            let page = is_first.then(|| limited_page(&query));
-            ready(page.ok_or(RemoteError::Overloaded))
+            ready(
+                is_first
+                    .then(|| limited_page(&query))
+                    .ok_or(RemoteError::Overloaded),
+            )
         });
         assert!(matches!(failing.await, Err(RemoteError::Overloaded)));
 

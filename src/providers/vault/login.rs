@@ -135,10 +135,14 @@ impl VaultAuthenticator {
             return None;
         };
 
-        let addresses = self.client.addresses().iter().map(reqwest::Url::as_str);
-        let parts = addresses.chain([&self.namespace, &self.path, id.expose(), secret.expose()]);
+        let parts = self
+            .client
+            .addresses()
+            .iter()
+            .map(reqwest::Url::as_str)
+            .chain([&self.namespace, &self.path, id.expose(), secret.expose()]);
         Some(CredentialRecord::of_login(
-            &Vec::from_iter(parts.map(str::as_bytes)),
+            &parts.map(str::as_bytes).collect::<Vec<_>>(),
             VAULT_LOCK_OUT_PAUSE,
         ))
     }
@@ -231,8 +235,10 @@ impl Authenticator for VaultAuthenticator {
             }
 
             let request = self.request().await?;
-            let issued = self.request_token("log in", &request).await;
-            let issued = issued.map_err(|error| self.with_lockout_hint(error));
+            let issued = self
+                .request_token("log in", &request)
+                .await
+                .map_err(|error| self.with_lockout_hint(error));
 
             if let (Some(record), Err(error @ RemoteError::Refused { status: 400, .. })) =
                 (record, &issued)
@@ -257,8 +263,8 @@ impl Authenticator for VaultAuthenticator {
 
     fn renew<'a>(&'a self, token: &'a SecretString) -> LogInFuture<'a> {
         Box::pin(async {
-            let request = Request::new(Method::PUT, "/v1/auth/token/renew-self");
-            let request = request.json(&RenewBody { increment: 0 })?;
+            let request = Request::new(Method::PUT, "/v1/auth/token/renew-self")
+                .json(&RenewBody { increment: 0 })?;
             let request = in_namespace(request, &self.store_namespace)?;
             let request = with_token(request, token.expose())?;
             self.request_token("renew the token", &request).await
@@ -315,8 +321,10 @@ async fn service_account_token(
     };
 
     let unusable = |reason: String| RemoteError::Unusable(reason);
-    let bytes = tokio::fs::read(path).await.map(Zeroizing::new);
-    let bytes = bytes.map_err(|error| unusable(os_error::describe("open", path, &error)))?;
+    let bytes = tokio::fs::read(path)
+        .await
+        .map(Zeroizing::new)
+        .map_err(|error| unusable(os_error::describe("open", path, &error)))?;
     match std::str::from_utf8(&keswick_base::text::decoding::utf8(&bytes)) {
         Ok(text) => Ok(Zeroizing::new(text.trim().to_owned())),
         Err(_) => Err(unusable(format!("{}: not UTF-8 text", path.display()))),

@@ -125,10 +125,13 @@ impl VaultStore {
 
     /// Returns the entries on the page of the listing that `query` selects.
     async fn page(&self, query: &str) -> Result<Vec<String>, StoreError> {
-        let request = Request::new(Method::GET, self.layout.folder() + query);
-        let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
-        let answer = self.api.call_newest(request).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let request = Request::new(Method::GET, self.layout.folder() + query)
+            .response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let answer = self
+            .api
+            .call_newest(request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
 
         if !matches!(answer.status, 200 | 404) {
             return Err(refused(&answer, "list keys"));
@@ -235,14 +238,13 @@ impl RemoteStore for VaultStore {
         };
 
         let began = Instant::now();
-        let request = api::health_request();
-        let request = request.map_err(|error| error.into_store(STORE))?;
+        let request = api::health_request().map_err(|error| error.into_store(STORE))?;
         let answer = self
             .api
             .client
             .probe_addresses(&request, |answer| check_health_response(answer).is_ok())
-            .await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+            .await
+            .map_err(|error| error.into_store(STORE))?;
 
         check_health_response(&answer).map_err(|problem| match problem {
             Some(problem) => unreachable(problem.to_owned()),

@@ -47,8 +47,7 @@ impl VaultStore {
         let transit = match &config.transit {
             None => None,
             Some(transit) => {
-                let transit = TransitKeyPaths::new(transit);
-                Some(transit.ok_or_else(|| parent_segment_error("transit"))?)
+                Some(TransitKeyPaths::new(transit).ok_or_else(|| parent_segment_error("transit"))?)
             }
         };
 
@@ -76,8 +75,11 @@ impl VaultStore {
     /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the
     /// setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
-        let token = self.api.session.token().await;
-        let token = token
+        let token = self
+            .api
+            .session
+            .token()
+            .await
             .map_err(|error| RestOpenError::login_failed(SECTION, self.auth_method, &error))?;
         self.engine.open(&self.api, &token).await
     }
@@ -102,8 +104,8 @@ impl Api {
             Arc::clone(&progress),
             config.login,
             &config.namespace,
-        );
-        let log_in = log_in.ok_or_else(|| parent_segment_error(method))?;
+        )
+        .ok_or_else(|| parent_segment_error(method))?;
 
         Ok(Self {
             session: Session::new(STORE, log_in),

@@ -117,8 +117,12 @@ impl Layout {
     /// Builds a path in Vault policy syntax: unescaped and without `/v1`. If `name` is `None`, the
     /// path ends in a slash.
     fn policy_path(&self, kind: Option<&str>, name: Option<KeyName<'_>>) -> String {
-        let parts = self.engine.iter().map(String::as_str).chain(kind);
-        let parts = parts.chain(self.prefix.iter().map(String::as_str));
+        let parts = self
+            .engine
+            .iter()
+            .map(String::as_str)
+            .chain(kind)
+            .chain(self.prefix.iter().map(String::as_str));
         let name = name.map_or("", |name| name.as_str());
         parts.chain([name]).collect::<Vec<_>>().join("/")
     }
@@ -126,8 +130,14 @@ impl Layout {
     fn path(&self, kind: Option<&str>, name: Option<KeyName<'_>>) -> String {
         let engine = self.engine.iter().map(String::as_str);
         let prefix = self.prefix.iter().map(String::as_str);
-        let path = ["v1"].into_iter().chain(engine).chain(kind).chain(prefix);
-        Request::path_of(path.chain(name.map(KeyName::as_str)))
+        Request::path_of(
+            ["v1"]
+                .into_iter()
+                .chain(engine)
+                .chain(kind)
+                .chain(prefix)
+                .chain(name.map(KeyName::as_str)),
+        )
     }
 }
 
@@ -135,14 +145,22 @@ impl Layout {
 pub(super) fn engine_path(fixed: &[&str], mount: &str, action: &[&str]) -> Option<String> {
     let mount = segments(mount)?;
     let mount = mount.iter().map(String::as_str);
-    let path = ["v1"].into_iter().chain(fixed.iter().copied()).chain(mount);
-    Some(Request::path_of(path.chain(action.iter().copied())))
+    Some(Request::path_of(
+        ["v1"]
+            .into_iter()
+            .chain(fixed.iter().copied())
+            .chain(mount)
+            .chain(action.iter().copied()),
+    ))
 }
 
 /// Splits `path` into segments, skipping empty ones and `.`. Returns `None` if a segment is `..`.
 fn segments(path: &str) -> Option<Vec<String>> {
-    let parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
-    let parts: Vec<String> = parts.map(str::to_owned).collect();
+    let parts: Vec<String> = path
+        .split('/')
+        .filter(|part| !matches!(*part, "" | "."))
+        .map(str::to_owned)
+        .collect();
     (!parts.iter().any(|part| part == "..")).then_some(parts)
 }
 
@@ -155,8 +173,11 @@ mod tests {
         let name = KeyName::parse("my-key").expect("a name");
         let v1 = Layout::new(KvVersion::V1, "/kv//", "").expect("a layout");
         let paths = |layout: &Layout| {
-            let needed = layout.required_capabilities(name).into_iter();
-            needed.map(|(path, _)| path).collect::<Vec<_>>()
+            layout
+                .required_capabilities(name)
+                .into_iter()
+                .map(|(path, _)| path)
+                .collect::<Vec<_>>()
         };
         assert_eq!(paths(&v1), ["kv/my-key", "kv/"]);
         let v2 = Layout::new(KvVersion::V2, "team kv", "a/b").expect("a layout");

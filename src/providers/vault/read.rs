@@ -82,12 +82,13 @@ impl VaultStore {
     /// Checks that responses still come from the expected Vault cluster. A different cluster would
     /// ignore the request's freshness requirement.
     fn check_cluster(&self, cluster: Option<String>) -> Result<(), StoreError> {
-        match cluster.is_none() || self.api.progress.cluster() == cluster {
-            true => Ok(()),
-            false => Err(StoreError::Unavailable {
+        if cluster.is_none() || self.api.progress.cluster() == cluster {
+            Ok(())
+        } else {
+            Err(StoreError::Unavailable {
                 store: STORE,
                 source: "the endpoint now leads to a different Vault".into(),
-            }),
+            })
         }
     }
 
@@ -155,8 +156,11 @@ impl VaultStore {
         name: KeyName<'_>,
     ) -> Result<Option<VersionedEntry>, StoreError> {
         let request = Request::new(Method::GET, self.layout.item(name));
-        let answer = self.api.call_newest(request).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .api
+            .call_newest(request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
 
         let reply = match answer.status {
             200 | 404 => answer.json::<Reply<VersionedEntry>>(),
@@ -176,8 +180,11 @@ impl VaultStore {
         path: String,
         name: KeyName<'_>,
     ) -> Result<VersionLookup, StoreError> {
-        let answer = self.api.call_newest(Request::new(Method::GET, path)).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .api
+            .call_newest(Request::new(Method::GET, path))
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         self.parse_read_response(&answer, name)
     }
 

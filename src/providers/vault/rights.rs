@@ -44,11 +44,14 @@ impl VaultStore {
         };
         let request = Request::new(Method::POST, "/v1/sys/capabilities-self")
             .retry_policy(RetryPolicy::Always)
-            .json(&question);
-        let request = request.map_err(|error| error.into_store(STORE))?;
+            .json(&question)
+            .map_err(|error| error.into_store(STORE))?;
 
-        let answer = self.api.call(request).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .api
+            .call(request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
         if answer.status != 200 {
             return Err(refused(&answer, "look up the token's capabilities"));
         }
@@ -58,23 +61,25 @@ impl VaultStore {
         let CapabilitiesResponse(granted) =
             reply.data.unwrap_or(CapabilitiesResponse(BTreeMap::new()));
 
-        let told = needed.iter().filter_map(|(path, needed)| {
-            let granted = granted.get(path).map(Vec::as_slice).unwrap_or_default();
-            let missing = missing(needed, granted);
-            let missing = missing.join(", ");
-            (!missing.is_empty())
-                .then(|| format!("the token's policies lack '{missing}' on '{path}'"))
-        });
-        Ok(told.collect())
+        Ok(needed
+            .iter()
+            .filter_map(|(path, needed)| {
+                let granted = granted.get(path).map(Vec::as_slice).unwrap_or_default();
+                let missing = missing(needed, granted).join(", ");
+                (!missing.is_empty())
+                    .then(|| format!("the token's policies lack '{missing}' on '{path}'"))
+            })
+            .collect())
     }
 }
 
 /// Returns the capabilities in `needed` that are not `granted`.
 pub(super) fn missing<'a>(needed: &[&'a str], granted: &[String]) -> Vec<&'a str> {
     let has = |right: &str| granted.iter().any(|granted| granted == right);
-    match has("root") {
-        true => Vec::new(),
-        false => needed.iter().copied().filter(|right| !has(right)).collect(),
+    if has("root") {
+        Vec::new()
+    } else {
+        needed.iter().copied().filter(|right| !has(right)).collect()
     }
 }
 

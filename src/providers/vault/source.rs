@@ -54,9 +54,8 @@ impl SourceEngine {
     ) -> Result<Self, String> {
         let address = Url::parse(address)
             .ok()
-            .filter(|url| matches!(url.scheme(), "http" | "https"));
-        let address =
-            address.ok_or("the address must be a URL such as https://vault.example.org:8200")?;
+            .filter(|url| matches!(url.scheme(), "http" | "https"))
+            .ok_or("the address must be a URL such as https://vault.example.org:8200")?;
 
         let settings = ClientSettings {
             tls,
@@ -102,11 +101,13 @@ impl SourceEngine {
 
         // The outer error stands for a rate limit.
         let attempt = || async {
-            let sent = self.send_to_active_node(&request).await;
-            let checked = sent.and_then(|response| match response.status {
-                200..300 => Ok(response),
-                _ => Err(refusal(&response, &what)),
-            });
+            let checked = self
+                .send_to_active_node(&request)
+                .await
+                .and_then(|response| match response.status {
+                    200..300 => Ok(response),
+                    _ => Err(refusal(&response, &what)),
+                });
 
             match checked {
                 Err(error @ RemoteError::Refused { status: 429, .. }) => {
@@ -117,12 +118,14 @@ impl SourceEngine {
             }
         };
 
-        let result = self.quota.run(attempt).await;
-        result.map_err(|_| RemoteError::Refused {
-            what,
-            status: 429,
-            message: "the rate limit does not end".to_owned(),
-        })?
+        self.quota
+            .run(attempt)
+            .await
+            .map_err(|_| RemoteError::Refused {
+                what,
+                status: 429,
+                message: "the rate limit does not end".to_owned(),
+            })?
     }
 
     /// Returns all entries of the folder at the URL path `folder`. A missing folder has none.
@@ -172,6 +175,8 @@ impl SourceEngine {
 }
 
 pub(super) fn data<T: DeserializeOwned>(response: &RemoteResponse) -> Result<T, RemoteError> {
-    let data = response.json::<Reply<T>>()?.data;
-    data.ok_or_else(|| RemoteError::Malformed("the response has no data".to_owned()))
+    response
+        .json::<Reply<T>>()?
+        .data
+        .ok_or_else(|| RemoteError::Malformed("the response has no data".to_owned()))
 }

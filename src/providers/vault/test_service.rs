@@ -138,8 +138,9 @@ impl FakeVault {
     }
 
     pub(super) async fn open(&self, version: &str) -> VaultStore {
-        let store = VaultStore::open(self.config(version)).await;
-        store.unwrap_or_else(|error| panic!("{error}"))
+        VaultStore::open(self.config(version))
+            .await
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 }
 
@@ -204,13 +205,11 @@ impl State {
 
     fn respond(&mut self, request: &FakeRequest) -> FakeResponse {
         let answer = self.route_request(request);
-        match self.tells_index && answer.status < 300 && !request.path.starts_with("/v1/sys/health")
-        {
-            true => {
-                let index = base64::encode(br#"{"cluster":"c","value":"7"}"#);
-                answer.header("X-Vault-Index", &index)
-            }
-            false => answer,
+        if self.tells_index && answer.status < 300 && !request.path.starts_with("/v1/sys/health") {
+            let index = base64::encode(br#"{"cluster":"c","value":"7"}"#);
+            answer.header("X-Vault-Index", &index)
+        } else {
+            answer
         }
     }
 
@@ -415,20 +414,20 @@ impl State {
 
     fn list(&self, folder: &str) -> FakeResponse {
         let prefix = format!("{}/", folder.trim_end_matches('/'));
-        let below = self
+        let mut keys: Vec<String> = self
             .entries
             .keys()
-            .filter_map(|path| path.strip_prefix(&prefix));
-        let mut keys: Vec<String> = below
+            .filter_map(|path| path.strip_prefix(&prefix))
             .map(|path| match path.split_once('/') {
                 Some((folder, _)) => format!("{folder}/"),
                 None => path.to_owned(),
             })
             .collect();
         keys.dedup();
-        match keys.is_empty() {
-            true => not_found_response(),
-            false => data(&json!({ "keys": keys })),
+        if keys.is_empty() {
+            not_found_response()
+        } else {
+            data(&json!({ "keys": keys }))
         }
     }
 }

@@ -87,9 +87,10 @@ impl TransitKeyPaths {
 
         let reply: Reply<DecryptResponse> =
             answer.json().map_err(|error| error.into_store(STORE))?;
-        let plaintext = reply.data.map(|data| data.plaintext.0);
-        let plaintext = plaintext.and_then(|text| base64::decode(text.expose().as_bytes()).ok());
-        plaintext
+        reply
+            .data
+            .map(|data| data.plaintext.0)
+            .and_then(|text| base64::decode(text.expose().as_bytes()).ok())
             .map(SecretBytes::new)
             .ok_or_else(|| failed("the response of the transit engine contains no plaintext"))
     }

@@ -62,10 +62,12 @@ impl TransitKeyInfo {
     /// Returns the operations with which a copy of the key is tested. A signing key is compared by
     /// its public keys instead.
     fn test_operations(&self) -> &'static [&'static str] {
-        match self.min_encryption_version > self.min_decryption_version {
-            _ if self.supports_signing => &[],
-            true => &["encrypt", "decrypt"],
-            false => &["encrypt"],
+        if self.supports_signing {
+            &[]
+        } else if self.min_encryption_version > self.min_decryption_version {
+            &["encrypt", "decrypt"]
+        } else {
+            &["encrypt"]
         }
     }
 
@@ -122,7 +124,7 @@ impl TransitSource {
         }
 
         let request = Request::new(Method::POST, "/v1/sys/capabilities-self")
-            .json(&json!({"paths": Vec::from_iter(needed.keys())}))?;
+            .json(&json!({"paths": needed.keys().collect::<Vec<_>>()}))?;
         let granted: BTreeMap<String, Vec<String>> = match self
             .0
             .send(request, "look up the token's capabilities")
@@ -250,12 +252,13 @@ impl TransitSource {
             .0;
 
         let encoded = text.expose().strip_prefix(&format!("vault:v{version}:"));
-        let ciphertext = encoded.and_then(|encoded| base64::decode(encoded.as_bytes()).ok());
-        ciphertext.ok_or_else(|| {
-            RemoteError::Malformed(format!(
-                "the response has no ciphertext of version {version}"
-            ))
-        })
+        encoded
+            .and_then(|encoded| base64::decode(encoded.as_bytes()).ok())
+            .ok_or_else(|| {
+                RemoteError::Malformed(format!(
+                    "the response has no ciphertext of version {version}"
+                ))
+            })
     }
 
     /// Checks that a version of a key decrypts `ciphertext`, which has no prefix.

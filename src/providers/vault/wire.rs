@@ -207,15 +207,15 @@ pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
 pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
     let reply: Reply<IgnoredAny> = answer.json().ok()?;
     let errors = reply.errors.unwrap_or_default();
-    let said = errors
+    let said: Vec<&str> = errors
         .iter()
         .chain(reply.warnings.iter().flatten())
         // Strip the prefix that Vault puts before a single error.
         .map(|text| {
             text.trim_start_matches("1 error occurred:\n\t* ")
                 .trim_end()
-        });
-    let said: Vec<&str> = said.collect();
+        })
+        .collect();
     Some(said.join("; "))
 }
 

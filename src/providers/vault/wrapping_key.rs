@@ -26,8 +26,10 @@ impl VaultWrappingKey {
     ///
     /// [`RestOpenError`] if a setting is invalid. The error names the setting.
     pub fn new(config: VaultConfig) -> Result<Self, RestOpenError> {
-        let transit = config.transit.as_ref();
-        let transit = transit.ok_or_else(|| setting_error("transit", "not specified"))?;
+        let transit = config
+            .transit
+            .as_ref()
+            .ok_or_else(|| setting_error("transit", "not specified"))?;
         let transit =
             TransitKeyPaths::new(transit).ok_or_else(|| parent_segment_error("transit"))?;
         Ok(Self {
@@ -48,8 +50,8 @@ impl WrappingKey for VaultWrappingKey {
 
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
-            let text = std::str::from_utf8(wrapped);
-            let text = text.map_err(|_| failed("the transit engine has not wrapped this"))?;
+            let text = std::str::from_utf8(wrapped)
+                .map_err(|_| failed("the transit engine has not wrapped this"))?;
             self.transit
                 .unwrap(&self.api, text, Some(&self.required))
                 .await
@@ -92,8 +94,11 @@ mod tests {
         assert!(wrapped.starts_with(b"vault:v1:"));
         let unwrapped = key(&vault, "a").unwrap(&wrapped).await.expect("unwrapped");
         assert_eq!(unwrapped.expose(), b"secret");
-        let refused = key(&vault, "b").unwrap(&wrapped).await;
-        let refused = refused.map(|_| ()).expect_err("another key");
+        let refused = key(&vault, "b")
+            .unwrap(&wrapped)
+            .await
+            .map(|_| ())
+            .expect_err("another key");
         assert!(matches!(refused, StoreError::Failed { .. }), "{refused}");
     }
 
@@ -103,8 +108,7 @@ mod tests {
         let key = key(&vault, "a");
         let wrapped = key.wrap(b"secret").await.expect("wrapped");
         vault.state().sealed = true;
-        let refused = key.unwrap(&wrapped).await.map(|_| ());
-        let refused = refused.expect_err("sealed");
+        let refused = key.unwrap(&wrapped).await.map(|_| ()).expect_err("sealed");
         let passes = matches!(
             refused,
             StoreError::Unavailable { .. } | StoreError::Unreachable { .. }

@@ -44,9 +44,9 @@ impl VaultStore {
             name: name.as_str(),
             value: text,
         };
-        let request = Request::new(Method::PUT, self.layout.item(name));
-        let request = request.json(&FirstVersion::new(entry));
-        let request = request.map_err(|error| error.into_store(STORE))?;
+        let request = Request::new(Method::PUT, self.layout.item(name))
+            .json(&FirstVersion::new(entry))
+            .map_err(|error| error.into_store(STORE))?;
 
         let end = match self.api.call_newest(request).await {
             Ok(answer) if matches!(answer.status, 200 | 204) => {
@@ -152,11 +152,10 @@ impl VaultStore {
     ) -> Result<(), StoreError> {
         let looks = earlier || error.may_have_been_done();
         let outcome = error.into_store(STORE);
-        match looks {
-            false => Err(outcome),
-            true => {
-                resolve_uncertain_create(text.as_bytes(), outcome, self.stored_text(name)).await
-            }
+        if looks {
+            resolve_uncertain_create(text.as_bytes(), outcome, self.stored_text(name)).await
+        } else {
+            Err(outcome)
         }
     }
 
@@ -169,8 +168,9 @@ impl VaultStore {
             name: name.as_str(),
             value: text,
         };
-        let request = Request::new(Method::PUT, self.layout.item(name)).json(&entry);
-        let request = request.map_err(|error| error.into_store(STORE))?;
+        let request = Request::new(Method::PUT, self.layout.item(name))
+            .json(&entry)
+            .map_err(|error| error.into_store(STORE))?;
 
         match self.api.call_newest(request).await {
             Ok(answer) if matches!(answer.status, 200 | 204) => {
@@ -219,8 +219,11 @@ impl VaultStore {
 
     async fn remove_entry(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let request = Request::new(Method::DELETE, self.layout.history(name));
-        let answer = self.api.call_newest(request).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .api
+            .call_newest(request)
+            .await
+            .map_err(|error| error.into_store(STORE))?;
 
         match answer.status {
             200 | 204 => {

@@ -69,8 +69,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     }
 
     fn pair_for_holder(&self, claim: &HeldClaim) -> Result<MigrationPair<'_, R>, StoreError> {
-        let pair = self.active_keystores_for_holder(claim)?.pair();
-        pair.ok_or_else(|| cluster_unavailable(KeyLocationMismatch::Moved))
+        self.active_keystores_for_holder(claim)?
+            .pair()
+            .ok_or_else(|| cluster_unavailable(KeyLocationMismatch::Moved))
     }
 
     /// Releases the lock, and returns `result`. Keeps the lock if the outcome is unknown, because

@@ -78,8 +78,9 @@ impl Deletions {
 
 impl ObservedDeletions {
     fn of(state: &State) -> Self {
-        let claims = state.claims();
-        let claims = claims.filter(|(_, claim)| claim.change == PendingKeyChange::Delete);
+        let claims = state
+            .claims()
+            .filter(|(_, claim)| claim.change == PendingKeyChange::Delete);
         Self {
             count: state.delete_epoch(),
             claims: claims

@@ -26,9 +26,10 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         let has_none = |state: &State| {
             state.key_location() == KeyLocation::Elsewhere && state.counts().deleted == 0
         };
-        match replica.with_state(has_none) {
-            true => Err(versions_unsupported(self.store.describe().kind)),
-            false => Ok(&self.removed),
+        if replica.with_state(has_none) {
+            Err(versions_unsupported(self.store.describe().kind))
+        } else {
+            Ok(&self.removed)
         }
     }
 

@@ -71,9 +71,12 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
         let name = name.as_str();
         let find = |state: &State| {
-            let claimed = state.claims().map(|(claimed, _)| claimed);
-            let others = claimed.filter(|other| *other != name && other.eq_ignore_ascii_case(name));
-            others.min().map(str::to_owned)
+            state
+                .claims()
+                .map(|(claimed, _)| claimed)
+                .filter(|other| *other != name && other.eq_ignore_ascii_case(name))
+                .min()
+                .map(str::to_owned)
         };
         self.claims.replica().with_state(find)
     }

@@ -183,9 +183,10 @@ async fn two_nodes_that_race_for_500_names_create_each_once() {
             let one = stores[0].create(name(&key), one);
             let other = stores[1].create(name(&key), other);
             let (one, other) = futures_util::future::join(one, other).await;
-            let (won, lost, number) = match one.is_ok() {
-                true => (one, other, 2 * number),
-                false => (other, one, 2 * number + 1),
+            let (won, lost, number) = if one.is_ok() {
+                (one, other, 2 * number)
+            } else {
+                (other, one, 2 * number + 1)
             };
             won.expect("created");
             assert!(matches!(lost, Err(StoreError::Exists)), "{key}");
@@ -339,10 +340,11 @@ async fn a_creation_waits_for_a_background_deletion_of_the_name() {
 async fn no_keystore_call_is_made_after_the_lease_has_expired() {
     let pair = TwoNodeCluster::new(QUICK);
     let claims = Claims::new(pair.nodes[0].clone());
-    let made = claims
+    let claim = claims
         .try_claim("k", claim_record(PendingKeyChange::Delete))
-        .await;
-    let claim = made.expect("a cluster").expect("a claim");
+        .await
+        .expect("a cluster")
+        .expect("a claim");
     claim
         .run_within_lease(async { Ok(()) })
         .await
@@ -455,8 +457,11 @@ proptest! {
     /// linearizable.
     #[test]
     fn every_order_of_calls_crashes_and_delays_is_consistent(seed: u64, is_atomic: bool) {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .expect("a runtime");
         let history = runtime.block_on(Scenario::new(seed, is_atomic).run());
         if let Err(problem) = history {
             return Err(TestCaseError::fail(problem));
@@ -605,8 +610,11 @@ impl Scenario {
         }
         let calls = self.calls.lock().expect("a lock");
         for name in NAMES {
-            let calls = calls.iter().filter(|(of, _)| *of == name);
-            let calls: Vec<Call> = calls.map(|(_, call)| *call).collect();
+            let calls: Vec<Call> = calls
+                .iter()
+                .filter(|(of, _)| *of == name)
+                .map(|(_, call)| *call)
+                .collect();
             if !is_linearizable(&calls) {
                 return Err(format!("{name}: {calls:#?}"));
             }

@@ -69,8 +69,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
 
         let (keys, is_empty) = self.sample_keys().await;
         let entry_key = entry.iter().map(|entry| (&entry.name, &entry.value));
-        let keys = entry_key.chain(keys.iter().map(|(name, value)| (name, value)));
-        let keys = keys
+        let keys = entry_key
+            .chain(keys.iter().map(|(name, value)| (name, value)))
             .take(KEYS_COMPARED_MAX)
             .map(|(name, value)| (name.clone(), proof(&nonce, name, value)));
         let probe = SharedKeystoreChallenge {

@@ -67,21 +67,25 @@ impl MemberProber for FakePeers {
     ) -> Option<Vec<(String, KeystoreProbeResult)>> {
         let others = self.nodes().clone().into_iter();
         // Reverse the order, because real responses aren't sorted by name either.
-        let others = others.rev().filter(|(name, _)| *name != self.own);
-        let asked = others.map(async |(name, fellow)| {
-            let answer = match fellow {
-                FakePeer::Node(node) => node.respond_to_probe(probe.clone()).await,
-                FakePeer::Older => KeystoreProbeResult::Unknown,
-                FakePeer::Away => KeystoreProbeResult::Away,
-                FakePeer::Hanging(time) => {
-                    let response = tokio::time::timeout(time, std::future::pending()).await;
-                    response.unwrap_or(KeystoreProbeResult::Away)
-                }
-                FakePeer::Busy(times, _) if take_one(&times) => KeystoreProbeResult::Away,
-                FakePeer::Busy(_, node) => node.respond_to_probe(probe.clone()).await,
-            };
-            (name, answer)
-        });
+        let asked =
+            others
+                .rev()
+                .filter(|(name, _)| *name != self.own)
+                .map(async |(name, fellow)| {
+                    let answer = match fellow {
+                        FakePeer::Node(node) => node.respond_to_probe(probe.clone()).await,
+                        FakePeer::Older => KeystoreProbeResult::Unknown,
+                        FakePeer::Away => KeystoreProbeResult::Away,
+                        FakePeer::Hanging(time) => {
+                            tokio::time::timeout(time, std::future::pending())
+                                .await
+                                .unwrap_or(KeystoreProbeResult::Away)
+                        }
+                        FakePeer::Busy(times, _) if take_one(&times) => KeystoreProbeResult::Away,
+                        FakePeer::Busy(_, node) => node.respond_to_probe(probe.clone()).await,
+                    };
+                    (name, answer)
+                });
         Some(join_all(asked).await)
     }
 
@@ -421,8 +425,10 @@ async fn an_unverified_copy_serves_no_key_that_the_cluster_has_deleted() {
 
     // Without a quorum, the node serves what it has, and doesn't wait for the silent nodes.
     fellows.has_quorum.store(false, Ordering::Relaxed);
-    let read = tokio::time::timeout(stall / 2, restarted.get(name("kept"))).await;
-    read.expect("in time").expect("served");
+    tokio::time::timeout(stall / 2, restarted.get(name("kept")))
+        .await
+        .expect("in time")
+        .expect("served");
 
     // The stall has ended, and the verification has not been repeated yet.
     fellows.has_quorum.store(true, Ordering::Relaxed);

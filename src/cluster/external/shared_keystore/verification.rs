@@ -76,10 +76,11 @@ impl<M: MemberProber> SharedKeyStore<M> {
                 .send_probe(SharedKeystoreEvidence::Entry)
                 .await
                 .map(|answers| {
-                    let counted = answers
+                    answers
                         .iter()
-                        .filter(|(_, answer)| counts(&answers, *answer));
-                    counted.map(|(name, _)| name.clone()).collect::<Vec<_>>()
+                        .filter(|(_, answer)| counts(&answers, *answer))
+                        .map(|(name, _)| name.clone())
+                        .collect::<Vec<_>>()
                 });
             if names.as_ref().is_some_and(Vec::is_empty) {
                 break;
@@ -220,10 +221,11 @@ pub(super) fn evaluate_responses(
             .count()
     };
 
-    let others = answers
+    let others: Vec<String> = answers
         .iter()
-        .filter(|(_, answer)| *answer == KeystoreProbeResult::Other);
-    let others: Vec<String> = others.map(|(name, _)| name.clone()).collect();
+        .filter(|(_, answer)| *answer == KeystoreProbeResult::Other)
+        .map(|(name, _)| name.clone())
+        .collect();
 
     let majority = majority(answers.len());
     let same = count(KeystoreProbeResult::Same) + 1;

@@ -36,18 +36,17 @@ fn each_removed_key_is_listed_once_for_every_prefix() {
         let pages = std::iter::successors(Some(page(None)), |(_, next)| {
             Some(page(Some(next.as_ref()?)))
         });
-        let mut found = Vec::from_iter(
-            pages
-                .take(20)
-                .flat_map(|(keys, _)| keys)
-                .map(|key| key.name),
-        );
+        let mut found = pages
+            .take(20)
+            .flat_map(|(keys, _)| keys)
+            .map(|key| key.name)
+            .collect::<Vec<_>>();
         found.sort();
         let expected = names
             .iter()
             .filter(|of| of.starts_with(prefix))
             .flat_map(|of| [*of; 3]);
-        assert_eq!(found, Vec::from_iter(expected), "{prefix}");
+        assert_eq!(found, expected.collect::<Vec<_>>(), "{prefix}");
     }
 }
 

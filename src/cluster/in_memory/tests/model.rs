@@ -207,8 +207,13 @@ impl Key {
     }
 
     fn rotate(&mut self, hours: u64) {
-        let taken = self.added.iter().map(|added| added.versions.len()).max();
-        let taken = taken.unwrap_or_default().max(self.versions.len());
+        let taken = self
+            .added
+            .iter()
+            .map(|added| added.versions.len())
+            .max()
+            .unwrap_or_default()
+            .max(self.versions.len());
         self.versions.resize(taken, KeyVersionStage::LeftOut);
         self.versions.push(KeyVersionStage::Enabled);
         if let Some((every, next)) = &mut self.schedule {
@@ -235,18 +240,19 @@ impl Key {
         ) {
             return None;
         }
-        let stages = self
+        let mut removed = self
             .added
             .iter_mut()
-            .filter_map(|added| added.versions.get_mut(number - 1));
-        let mut removed = stages.filter(|stage| matches!(stage, KeyVersionStage::Removed(_)));
+            .filter_map(|added| added.versions.get_mut(number - 1))
+            .filter(|stage| matches!(stage, KeyVersionStage::Removed(_)));
         let stage = removed.next()?;
         if removed.next().is_some() {
             return Some(StepResult::Refused);
         }
-        *stage = match erases {
-            true => KeyVersionStage::Erased,
-            false => KeyVersionStage::Enabled,
+        *stage = if erases {
+            KeyVersionStage::Erased
+        } else {
+            KeyVersionStage::Enabled
         };
         Some(StepResult::Done)
     }
@@ -267,8 +273,11 @@ impl Key {
     /// Returns the stage of the version `origin`, or `None` if it is neither in this key nor in an
     /// added one.
     fn stage_of(&self, origin: Origin) -> Option<KeyVersionStage> {
-        let mut parts = self.added.iter().chain([self]);
-        let key = parts.find(|key| key.uid == origin.uid)?;
+        let key = self
+            .added
+            .iter()
+            .chain([self])
+            .find(|key| key.uid == origin.uid)?;
         key.versions.get(origin.version - 1).copied()
     }
 }
@@ -295,8 +304,11 @@ impl Model {
     /// Returns whether the version `origin` has been deleted for good.
     pub(crate) fn is_purged(&self, origin: Origin) -> bool {
         let removed = self.deleted.iter().map(|(_, _, key)| key);
-        let mut keys = self.keys.values().chain(removed);
-        let stage = keys.find_map(|key| key.stage_of(origin));
+        let stage = self
+            .keys
+            .values()
+            .chain(removed)
+            .find_map(|key| key.stage_of(origin));
         matches!(stage, None | Some(KeyVersionStage::Erased))
     }
 
@@ -310,9 +322,12 @@ impl Model {
     }
 
     fn deleted_index(&self, name: &str, place: usize) -> Option<usize> {
-        let of_name = self.deleted.iter().enumerate();
-        let mut of_name = of_name.filter(|(_, (known, _, _))| *known == name);
-        of_name.nth(place).map(|(at, _)| at)
+        self.deleted
+            .iter()
+            .enumerate()
+            .filter(|(_, (known, _, _))| *known == name)
+            .nth(place)
+            .map(|(at, _)| at)
     }
 
     pub(crate) fn deleted_uid(&self, name: &str, place: usize) -> Option<usize> {
@@ -496,8 +511,11 @@ fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> StepResult {
         return result;
     }
     let encrypting = key.encrypting();
-    let known = key.versions.get_mut(number - 1);
-    let Some(stage) = known.filter(|stage| **stage != KeyVersionStage::LeftOut) else {
+    let Some(stage) = key
+        .versions
+        .get_mut(number - 1)
+        .filter(|stage| **stage != KeyVersionStage::LeftOut)
+    else {
         return StepResult::NotFound;
     };
     *stage = match (change, *stage) {

@@ -110,8 +110,9 @@ async fn run(
         found: Arc::new(move || founder.bootstrap_op(false)),
     };
     let watch = |name| ActorExitGuard::new(name, |_| {});
-    let node = ClusterNode::start(parts, &Handle::current(), watch).await;
-    let node = node.expect("a node");
+    let node = ClusterNode::start(parts, &Handle::current(), watch)
+        .await
+        .expect("a node");
     node.until_bootstrapped().await;
     let store = RaftKeyStore::new(node.handle().clone(), seals);
     tell.send(store).expect("a test");
@@ -231,8 +232,11 @@ async fn no_plaintext_key_is_on_the_disk() {
     let mut has_name = false;
     while let Some(path) = files.pop() {
         if path.is_dir() {
-            let entries = std::fs::read_dir(&path).expect("a directory");
-            files.extend(entries.map(|entry| entry.expect("an entry").path()));
+            files.extend(
+                std::fs::read_dir(&path)
+                    .expect("a directory")
+                    .map(|entry| entry.expect("an entry").path()),
+            );
             continue;
         }
         let content = std::fs::read(&path).expect("a file");
@@ -291,9 +295,10 @@ impl DiskHooks for BadDisk {
     }
 
     fn free_bytes(&self, actual: u64) -> u64 {
-        match self.is_full.load(Ordering::SeqCst) {
-            true => 0,
-            false => actual,
+        if self.is_full.load(Ordering::SeqCst) {
+            0
+        } else {
+            actual
         }
     }
 }

@@ -46,9 +46,10 @@ impl Node {
         let was_hidden = self.state.restore_in_progress().is_some();
         let (_, changes) = self.state.apply(&command);
         self.revision += 1;
-        match was_hidden == self.state.restore_in_progress().is_some() {
-            true => self.changes.record_changes(self.revision, &changes),
-            false => self.changes = PolicyChanges::unknown_until(self.revision),
+        if was_hidden == self.state.restore_in_progress().is_some() {
+            self.changes.record_changes(self.revision, &changes);
+        } else {
+            self.changes = PolicyChanges::unknown_until(self.revision);
         }
     }
 
@@ -92,8 +93,12 @@ impl Node {
 
     /// Empties the cluster and begins a restore, because only an empty cluster can be restored.
     fn begin_restore(&self) -> Vec<Op> {
-        let policies = self.state.policies().map(|(name, _)| name.to_owned());
-        let mut ops: Vec<Op> = policies.map(|name| Op::DeletePolicy { name }).collect();
+        let mut ops: Vec<Op> = self
+            .state
+            .policies()
+            .map(|(name, _)| name.to_owned())
+            .map(|name| Op::DeletePolicy { name })
+            .collect();
         ops.push(Op::BeginRestore {
             restore_id: self.requests + 1000,
             cluster_id: ClusterId([1; 16]),
@@ -196,8 +201,8 @@ fn incremental_updates_match_a_full_rebuild() {
             set = apply_update(&set, update);
             known = Some(node.changes.revision());
 
-            let anew = configured(configured_identity);
-            let anew = anew.with_replicated(replicated_policies(&node.state));
+            let anew =
+                configured(configured_identity).with_replicated(replicated_policies(&node.state));
             assert_eq!(set.replicated(), anew.replicated(), "seed {seed}");
             assert!(
                 set.identities("").eq(anew.identities("")),

@@ -54,9 +54,10 @@ fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
     let mut new = bootstrapped(&seals);
     let level = supported();
     apply(&mut new, 4, Op::RaiseLevel { level });
-    let mut batches = opened.batches(5);
-    let restored = batches.try_for_each(|batch| apply_ops(&mut new, batch));
-    restored.expect("restored");
+    opened
+        .batches(5)
+        .try_for_each(|batch| apply_ops(&mut new, batch))
+        .expect("restored");
     assert_eq!(new.content_digest(), old.content_digest());
     assert!(new.versions_of("key-1").eq(old.versions_of("key-1")));
 }
@@ -134,8 +135,10 @@ fn a_truncated_or_modified_backup_is_rejected() {
 fn the_error_for_a_missing_root_key_includes_its_id() {
     let of_old = seals(&[1]);
     let content = backup(&of_old, &cluster(&of_old, 1, 10));
-    let error = open(&content, &seals(&[2]));
-    let error = error.err().expect("refused").to_string();
+    let error = open(&content, &seals(&[2]))
+        .err()
+        .expect("refused")
+        .to_string();
     assert!(error.contains(&root_key(1).id().to_string()), "{error}");
     assert!(open(&content, &seals(&[2, 1])).is_ok());
 }

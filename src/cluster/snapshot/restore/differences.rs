@@ -92,8 +92,9 @@ fn compare_file(
                 }),
         );
 
-        let differing = report.deleted.union(&report.conflicts);
-        found.differing_secrets = differing
+        found.differing_secrets = report
+            .deleted
+            .union(&report.conflicts)
             .filter(|name| StoredName::decode(name).is_secret())
             .count();
 
@@ -122,7 +123,7 @@ type Properties = BTreeMap<String, String>;
 
 /// Adds a line for each subject whose values differ.
 fn describe(old: &Properties, cluster: &Properties, lines: &mut Vec<String>) {
-    for subject in BTreeSet::from_iter(old.keys().chain(cluster.keys())) {
+    for subject in old.keys().chain(cluster.keys()).collect::<BTreeSet<_>>() {
         let [old, own] =
             [old, cluster].map(|side| side.get(subject).map_or("absent", String::as_str));
         if old != own {
@@ -168,8 +169,9 @@ fn describe_key(name: &str, old: &State, cluster: &State, lines: &mut Vec<String
             .versions
             .iter()
             .map(|(number, _)| *number)
-            .filter(|number| own.version(*number).is_some());
-        let numbers = BTreeSet::from_iter(numbers.chain([FIRST_VERSION]));
+            .filter(|number| own.version(*number).is_some())
+            .chain([FIRST_VERSION])
+            .collect::<BTreeSet<_>>();
         describe(
             &key_properties(name, &key, &numbers),
             &key_properties(name, &own, &numbers),

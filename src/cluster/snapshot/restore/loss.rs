@@ -40,9 +40,10 @@ pub(crate) fn loss_since(
     for name in names.filter(|name| old.named_keys(name) != new.named_keys(name)) {
         let plan = plan(old, &new, seals, name)?;
         if plan.has_unknown_material {
-            return Ok(Some(match new.remembers_deletions_since(old) {
-                true => Loss::Keys,
-                false => Loss::Undecided,
+            return Ok(Some(if new.remembers_deletions_since(old) {
+                Loss::Keys
+            } else {
+                Loss::Undecided
             }));
         }
 
@@ -66,8 +67,9 @@ pub(crate) fn loss_since(
 pub(crate) fn lacks_keys_of(other: &State, current: &State, seals: &RecordSealer) -> bool {
     let is_known =
         |name| plan(other, current, seals, name).is_ok_and(|plan| !plan.has_unknown_material);
-    match current.keys_elsewhere() {
-        true => current.counts().policies == 0 && other.counts().policies > 0,
-        false => !other.key_names().into_iter().all(is_known),
+    if current.keys_elsewhere() {
+        current.counts().policies == 0 && other.counts().policies > 0
+    } else {
+        !other.key_names().into_iter().all(is_known)
     }
 }

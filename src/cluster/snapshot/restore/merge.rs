@@ -144,14 +144,17 @@ impl RestoreCoordinator {
 
             let mut unfinished = Vec::new();
             for names in names.chunks(RESEAL_BATCH) {
-                let untouched =
-                    Vec::from_iter(names.iter().filter(|name| !merged.has_changed(name)));
+                let untouched = names
+                    .iter()
+                    .filter(|name| !merged.has_changed(name))
+                    .collect::<Vec<_>>();
                 let step = self.merge_step(&snapshot, names, &mut merged).await;
 
-                let changed = untouched
+                let changes = untouched
                     .into_iter()
-                    .filter(|name| merged.has_changed(name));
-                let changes = Vec::from_iter(changed.map(|name| merge_of(name)));
+                    .filter(|name| merged.has_changed(name))
+                    .map(|name| merge_of(name))
+                    .collect::<Vec<_>>();
                 recorder.record_all(changes).await;
                 unfinished.extend(step?);
             }
@@ -188,9 +191,10 @@ impl RestoreCoordinator {
                 return Err(ClusterError::Restoring.into());
             }
 
-            match state.keys_elsewhere() {
-                true => Err(RestoreError::NoKeysHere),
-                false => Ok(()),
+            if state.keys_elsewhere() {
+                Err(RestoreError::NoKeysHere)
+            } else {
+                Ok(())
             }
         })
     }
@@ -207,9 +211,10 @@ impl RestoreCoordinator {
         let seals = Arc::clone(&self.seals);
         let planned = names.to_vec();
         let plans = self.blocking(move || {
-            let plans = planned.iter();
-            let plans = plans.map(|name| plan(&snapshot, &cluster, &seals, name));
-            let plans: Result<Vec<Plan>, SealError> = plans.collect();
+            let plans: Result<Vec<Plan>, SealError> = planned
+                .iter()
+                .map(|name| plan(&snapshot, &cluster, &seals, name))
+                .collect();
             Ok(plans.map_err(OpenSnapshotError::Seal)?)
         });
 
@@ -230,13 +235,15 @@ impl RestoreCoordinator {
             .max()
             .unwrap_or(1);
         for steps in steps.chunks((BATCH_BYTES_MAX / largest).clamp(1, RESEAL_BATCH)) {
-            let proposals = steps.iter().map(|(_, step)| {
-                Ok(Proposal {
-                    request_id: step.request_id.map_or_else(request_id, Ok)?,
-                    op: step.op.clone(),
+            let proposals = steps
+                .iter()
+                .map(|(_, step)| {
+                    Ok(Proposal {
+                        request_id: step.request_id.map_or_else(request_id, Ok)?,
+                        op: step.op.clone(),
+                    })
                 })
-            });
-            let proposals = proposals.collect::<Result<_, ProposeError>>()?;
+                .collect::<Result<_, ProposeError>>()?;
 
             for ((name, step), outcome) in steps
                 .iter()

@@ -78,9 +78,10 @@ impl Upload {
         let expected = self.bytes;
         let end = offset.saturating_add(piece.len() as u64);
         if offset != expected {
-            return match end <= expected {
-                true => self.check_repeated_chunk(offset, piece),
-                false => Err(UploadError::OutOfOrder { expected }),
+            return if end <= expected {
+                self.check_repeated_chunk(offset, piece)
+            } else {
+                Err(UploadError::OutOfOrder { expected })
             };
         }
 
@@ -105,9 +106,10 @@ impl Upload {
     fn check_repeated_chunk(&self, offset: u64, piece: &[u8]) -> Result<(), UploadError> {
         let mut known = vec![0; piece.len()];
         self.file.read_exact_at(&mut known, offset)?;
-        match known == piece {
-            true => Ok(()),
-            false => Err(UploadError::Differs),
+        if known == piece {
+            Ok(())
+        } else {
+            Err(UploadError::Differs)
         }
     }
 

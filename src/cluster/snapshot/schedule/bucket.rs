@@ -37,11 +37,10 @@ impl SnapshotBucket {
 
     fn upload(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError> {
         let mut output = BlockingWriter(self, ObjectWriter::new(&*self.bucket, name));
-        let written = write_snapshot(state, Keyring::clone(&seals.keyring()), &mut output);
-        let uploaded = written
+        write_snapshot(state, Keyring::clone(&seals.keyring()), &mut output)
             .map_err(StorageError::from)
-            .and_then(|()| Ok(self.run(output.1.finish())?));
-        uploaded.inspect_err(|_| self.runtime.block_on(output.1.abort()))
+            .and_then(|()| Ok(self.run(output.1.finish())?))
+            .inspect_err(|_| self.runtime.block_on(output.1.abort()))
     }
 }
 
@@ -57,13 +56,15 @@ impl SnapshotStorage for SnapshotBucket {
     }
 
     fn list(&self, prefix: &str) -> io::Result<Vec<StoredFile>> {
-        let objects = self.run(list_snapshots(&*self.bucket, prefix))?.into_iter();
-        let files = objects.map(|(object, state)| StoredFile {
-            name: object.name,
-            bytes: object.bytes,
-            state,
-        });
-        Ok(files.collect())
+        Ok(self
+            .run(list_snapshots(&*self.bucket, prefix))?
+            .into_iter()
+            .map(|(object, state)| StoredFile {
+                name: object.name,
+                bytes: object.bytes,
+                state,
+            })
+            .collect())
     }
 
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError> {

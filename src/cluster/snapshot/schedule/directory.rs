@@ -98,8 +98,9 @@ impl SnapshotStorage for SnapshotDirectory {
             if name.starts_with(prefix)
                 && let Ok(metadata) = entry.metadata()
             {
-                let mut kept = [SnapshotState::LostKeys, SnapshotState::Unverified].into_iter();
-                let state = kept.find(|state| name.ends_with(state.name()));
+                let state = [SnapshotState::LostKeys, SnapshotState::Unverified]
+                    .into_iter()
+                    .find(|state| name.ends_with(state.name()));
                 files.push(StoredFile {
                     name,
                     bytes: metadata.len(),

@@ -227,8 +227,11 @@ impl OfferedSnapshots {
         let Availability::Listed(offer) = &*self.availability.load_full() else {
             return Err(io::ErrorKind::NotFound.into());
         };
-        let listed = offer.files.iter().find(|file| file.name == name);
-        let listed = listed.ok_or(io::ErrorKind::NotFound)?;
+        let listed = offer
+            .files
+            .iter()
+            .find(|file| file.name == name)
+            .ok_or(io::ErrorKind::NotFound)?;
 
         match &offer.destination {
             SnapshotDestination::Directory(path) => {
@@ -273,12 +276,15 @@ impl SnapshotFileSource for OfferedSnapshots {
         };
 
         Box::pin(async move {
-            let result = timeout(READ_TIMEOUT, reading).await.ok().flatten();
-            let result = result.unwrap_or_else(|| Err(io::Error::other("no response in time")));
-            result.map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => SnapshotReadError::NotListed,
-                _ => SnapshotReadError::Failed(os_error::reason(&error)),
-            })
+            timeout(READ_TIMEOUT, reading)
+                .await
+                .ok()
+                .flatten()
+                .unwrap_or_else(|| Err(io::Error::other("no response in time")))
+                .map_err(|error| match error.kind() {
+                    io::ErrorKind::NotFound => SnapshotReadError::NotListed,
+                    _ => SnapshotReadError::Failed(os_error::reason(&error)),
+                })
         })
     }
 }
@@ -320,8 +326,11 @@ impl Source {
             } => {
                 if *start != offset || rest.is_empty() {
                     let part = runtime.block_on(bucket.get(name, offset));
-                    let part = part.map_err(io::Error::other)?;
-                    *rest = part.ok_or(io::ErrorKind::NotFound)?.bytes.into();
+                    *rest = part
+                        .map_err(io::Error::other)?
+                        .ok_or(io::ErrorKind::NotFound)?
+                        .bytes
+                        .into();
                 }
 
                 let chunk = rest.split_to(rest.len().min(CHUNK_BYTES_MAX));

@@ -45,9 +45,11 @@ impl FileOperations {
         limit: Duration,
         work: impl FnOnce() -> Result<T, SnapshotFileError> + Send + 'static,
     ) -> Result<T, SnapshotFileError> {
-        let result = self.start(work)?.result_by(limit).await;
-        let result = result.ok_or_else(|| self.timed_out())?;
-        result.unwrap_or(Err(SnapshotFileError::NoThread))
+        self.start(work)?
+            .result_by(limit)
+            .await
+            .ok_or_else(|| self.timed_out())?
+            .unwrap_or(Err(SnapshotFileError::NoThread))
     }
 
     /// Runs `list`, which lists the files of `cluster`, like [`Self::run`]. The result of a listing

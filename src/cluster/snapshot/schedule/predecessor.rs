@@ -77,8 +77,12 @@ fn latest_of_other_clusters(
         }
     }
 
-    let mut files = Vec::from_iter(latest.into_values());
+    let mut files = latest.into_values().collect::<Vec<_>>();
     files.sort_unstable();
-    let newest = files.into_iter().rev().take(OTHER_CLUSTERS_MAX);
-    Ok(newest.map(|(_, name)| name).collect())
+    Ok(files
+        .into_iter()
+        .rev()
+        .take(OTHER_CLUSTERS_MAX)
+        .map(|(_, name)| name)
+        .collect())
 }

@@ -66,9 +66,10 @@ pub(super) enum FileKind {
 
 impl FileKind {
     pub(super) fn of(file: &SnapshotFile) -> Self {
-        match file.name.contains(EARLY_SUFFIX) {
-            true => Self::Early,
-            false => Self::Regular,
+        if file.name.contains(EARLY_SUFFIX) {
+            Self::Early
+        } else {
+            Self::Regular
         }
     }
 
@@ -142,10 +143,10 @@ pub(super) fn newest_verified<'a>(
     files: impl IntoIterator<Item = &'a SnapshotFile>,
     now: i64,
 ) -> Option<&'a SnapshotFile> {
-    let verified = files
+    files
         .into_iter()
-        .filter(|file| file.state == SnapshotState::Verified);
-    verified.max_by_key(|file| (plausible_time(file, now), file.time))
+        .filter(|file| file.state == SnapshotState::Verified)
+        .max_by_key(|file| (plausible_time(file, now), file.time))
 }
 
 /// An older file that the cleanup has to open.
@@ -162,17 +163,22 @@ struct Review {
 impl ClusterSnapshots {
     /// Lists the files, newest first.
     pub(super) fn list(&self) -> Result<Vec<SnapshotFile>, SnapshotFileError> {
-        let stored = self.storage.list(&self.prefix());
-        let stored = stored.map_err(|error| self.error(error.into()))?;
+        let stored = self
+            .storage
+            .list(&self.prefix())
+            .map_err(|error| self.error(error.into()))?;
 
-        let mut files = Vec::from_iter(stored.into_iter().filter_map(|file| {
-            Some(SnapshotFile {
-                time: self.time_in_name(&file.name, file.state)?,
-                name: file.name,
-                bytes: file.bytes,
-                state: file.state,
+        let mut files = stored
+            .into_iter()
+            .filter_map(|file| {
+                Some(SnapshotFile {
+                    time: self.time_in_name(&file.name, file.state)?,
+                    name: file.name,
+                    bytes: file.bytes,
+                    state: file.state,
+                })
             })
-        }));
+            .collect::<Vec<_>>();
 
         files.sort_by(|one, other| other.name.cmp(&one.name));
         Ok(files)
@@ -203,8 +209,9 @@ impl ClusterSnapshots {
 
         self.make_space(saved.stored_size().bytes, &mut older, state, seals, now);
 
-        let added = self.storage.add(&name, &saved, seals);
-        added.map_err(|error| self.error(error))?;
+        self.storage
+            .add(&name, &saved, seals)
+            .map_err(|error| self.error(error))?;
         tracing::debug!(
             file = %self.storage.path_of(&name),
             keys = saved.counts().keys,

@@ -36,8 +36,11 @@ impl ClusterSnapshots {
         verified.retain(|file| file.state == SnapshotState::Verified);
 
         // Don't give up files for a new one that wouldn't fit anyway.
-        let removable = verified.iter().filter(|file| !is_newest(file));
-        let removable_bytes: u64 = removable.map(|file| file.bytes).sum();
+        let removable_bytes: u64 = verified
+            .iter()
+            .filter(|file| !is_newest(file))
+            .map(|file| file.bytes)
+            .sum();
         if bytes > 0 && self.storage.missing_bytes(bytes, 0) > removable_bytes {
             return false;
         }

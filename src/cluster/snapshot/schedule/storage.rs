@@ -133,8 +133,9 @@ mod tests {
 
         let keys_by_part = |current: &State| {
             let count = |part: &State, _: &_| part.counts().keys;
-            let counts = inspect_in_parts(&directory, "file", current, &seals, count);
-            counts.expect("readable").expect("valid")
+            inspect_in_parts(&directory, "file", current, &seals, count)
+                .expect("readable")
+                .expect("valid")
         };
         assert_eq!(keys_by_part(&saved), [400]);
 

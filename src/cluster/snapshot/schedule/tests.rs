@@ -224,11 +224,12 @@ impl Site {
 
     /// Returns the files with this extension in all directories, oldest first.
     fn files(&self, extension: &str) -> Vec<PathBuf> {
-        let entries = self
+        let mut files = self
             .directories
             .iter()
-            .flat_map(|directory| fs::read_dir(directory).expect("a directory"));
-        let mut files = Vec::from_iter(entries.map(|entry| entry.expect("an entry").path()));
+            .flat_map(|directory| fs::read_dir(directory).expect("a directory"))
+            .map(|entry| entry.expect("an entry").path())
+            .collect::<Vec<_>>();
         files.retain(|file| file.extension().is_some_and(|found| found == extension));
         files.sort_by(|one, other| one.file_name().cmp(&other.file_name()));
         files
@@ -258,13 +259,14 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
             site.create(&names[names.len() - 1]);
             if rng.bool() {
                 let name = names.swap_remove(rng.usize(..names.len()));
-                site.apply(match rng.bool() {
-                    true => Op::DeleteKey { name },
-                    false => Op::RemoveKey {
+                site.apply(if rng.bool() {
+                    Op::DeleteKey { name }
+                } else {
+                    Op::RemoveKey {
                         name,
                         deleted_at: Timestamp::ZERO,
                         hours: 720,
-                    },
+                    }
                 });
             }
             let (away, is_stopped) = (rng.bool().then(|| rng.usize(..3)), rng.bool());
@@ -275,7 +277,10 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
             let before = site.files("snapshot");
             site.pass(INTERVAL).await;
             let files = site.files("snapshot");
-            let new = Vec::from_iter(files.iter().filter(|file| !before.contains(file)));
+            let new = files
+                .iter()
+                .filter(|file| !before.contains(file))
+                .collect::<Vec<_>>();
             assert_eq!(new.len(), 1, "seed {seed}, step {step}");
             assert!(
                 (before.len()..=KEEP * directories).contains(&files.len()),
@@ -297,14 +302,15 @@ async fn a_file_with_a_lost_key_or_version_is_never_removed() {
         let mut site = Site::new(1);
         site.create("old");
         let old_disk = site.world.borrow().state.clone();
-        match loses_key {
-            true => site.create("new"),
-            false => test_samples::rotate(
+        if loses_key {
+            site.create("new");
+        } else {
+            test_samples::rotate(
                 &site.seals,
                 &mut site.world.borrow_mut().state,
                 "old",
                 b"version 2",
-            ),
+            );
         }
         site.pass(INTERVAL).await;
         let complete = std::mem::replace(&mut site.world.borrow_mut().state, old_disk);
@@ -331,13 +337,14 @@ async fn a_file_with_a_restorable_key_is_removed_only_if_the_key_was_purged() {
             hours: 720,
         });
         site.pass(INTERVAL).await;
-        match is_purged {
-            true => site.apply(Op::PurgeKey {
+        if is_purged {
+            site.apply(Op::PurgeKey {
                 name,
                 key,
                 wipes: true,
-            }),
-            false => site.world.borrow_mut().state = old_disk,
+            });
+        } else {
+            site.world.borrow_mut().state = old_disk;
         }
         site.pass(INTERVAL).await;
         assert_eq!(site.files("unverified").is_empty(), is_purged);
@@ -491,9 +498,10 @@ async fn a_file_with_a_protection_is_kept_only_if_the_cluster_has_lost_it() {
         };
         site.apply(protect(true));
         site.pass(INTERVAL).await;
-        match is_lost {
-            true => site.world.borrow_mut().state = old_disk,
-            false => site.apply(protect(false)),
+        if is_lost {
+            site.world.borrow_mut().state = old_disk;
+        } else {
+            site.apply(protect(false));
         }
         site.pass(INTERVAL).await;
         assert_eq!(site.files("lost-keys").len(), usize::from(is_lost));
@@ -661,8 +669,9 @@ async fn a_damaged_latest_file_does_not_count_and_is_followed_by_a_new_one() {
 
 /// Returns the early files and the regular files in all directories.
 fn early_and_regular(site: &Site) -> (Vec<PathBuf>, Vec<PathBuf>) {
-    let files = site.files("snapshot").into_iter();
-    files.partition(|file| file.to_string_lossy().ends_with(".early.snapshot"))
+    site.files("snapshot")
+        .into_iter()
+        .partition(|file| file.to_string_lossy().ends_with(".early.snapshot"))
 }
 
 /// Lets the nodes pause for the shortest time, however slow this machine was at the last file.
@@ -687,8 +696,9 @@ async fn new_keys_and_versions_are_saved_early_without_displacing_regular_files(
         // The order of the nodes' turns depends on their threads. Without the only node that has
         // the newest regular file, another regular file would be due.
         let announced = site.world.borrow().announced;
-        let newest = (0..3).max_by_key(|node| announced[*node].map(|status| status.latest));
-        let newest = newest.expect("a node");
+        let newest = (0..3)
+            .max_by_key(|node| announced[*node].map(|status| status.latest))
+            .expect("a node");
 
         for step in 0..6 {
             site.fail_writes_of(&[newest][..usize::from(step == 2)]);

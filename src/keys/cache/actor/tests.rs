@@ -23,11 +23,11 @@ const KEYS: [&str; 2] = ["a", "b"];
 /// Runs `test` in an actor system with a paused clock, which advances whenever all tasks are idle.
 fn run(test: impl Future<Output = ()>) {
     let system = System::with_tokio_rt(|| {
-        let runtime = Builder::new_current_thread()
+        Builder::new_current_thread()
             .enable_all()
             .start_paused(true)
-            .build();
-        runtime.expect("a runtime")
+            .build()
+            .expect("a runtime")
     });
     system.block_on(test);
 }
@@ -101,8 +101,9 @@ impl RunningCache {
 
     async fn replace_expiry(&self, expiry: ExpirySettings) {
         let (reply, replied) = oneshot::channel();
-        let sent = self.actor.try_send(ReplaceExpiry { expiry, reply });
-        sent.expect("room in the mailbox");
+        self.actor
+            .try_send(ReplaceExpiry { expiry, reply })
+            .expect("room in the mailbox");
         replied.await.expect("an answer");
     }
 }
@@ -331,11 +332,13 @@ fn keys_of_a_replaced_keystore_are_not_served_and_soon_wiped() {
         let (reply, replied) = oneshot::channel();
         let store = store_with_keys().await;
         store.delete(name("b")).await.expect("deleted");
-        let sent = running.gateway_actor.try_send(ReplaceStore {
-            store: store.clone(),
-            reply,
-        });
-        sent.expect("room in the mailbox");
+        running
+            .gateway_actor
+            .try_send(ReplaceStore {
+                store: store.clone(),
+                reply,
+            })
+            .expect("room in the mailbox");
         replied.await.expect("an answer");
         assert!(!running.use_key("a") && !running.use_key("b"));
         assert!(running.cache.load(name("b")).await.is_err());

@@ -60,9 +60,10 @@ impl KeyCache {
         // Do a normal load first, so that the key is cached for other requests even if loading the
         // wanted version fails.
         let key = self.load_with(name, FIRST_VERSION).await?;
-        match key.key().has_version(wanted) {
-            true => Ok(key),
-            false => self.load_with(name, wanted).await,
+        if key.key().has_version(wanted) {
+            Ok(key)
+        } else {
+            self.load_with(name, wanted).await
         }
     }
 
@@ -74,9 +75,10 @@ impl KeyCache {
         // A load that began before this request may have missed a creation or rotation on another
         // server. If the cache is outdated, it may also have missed a deletion. One retry is
         // enough, because any current load began after this request.
-        match is_older && (is_not_found(&loaded, wanted) || self.shared.is_outdated()) {
-            true => self.join(name, wanted)?.outcome().await,
-            false => loaded,
+        if is_older && (is_not_found(&loaded, wanted) || self.shared.is_outdated()) {
+            self.join(name, wanted)?.outcome().await
+        } else {
+            loaded
         }
     }
 
@@ -87,9 +89,10 @@ impl KeyCache {
         let generation = current.generation();
         // If the keystore doesn't support versions, load the first version regardless of the
         // version in the ciphertext.
-        let wanted = match current.has_versions() {
-            true => wanted,
-            false => FIRST_VERSION,
+        let wanted = if current.has_versions() {
+            wanted
+        } else {
+            FIRST_VERSION
         };
 
         // Check the cache again, because a load may have completed since the caller's miss.

@@ -28,14 +28,18 @@ fn name(name: &str) -> KeyName<'_> {
 
 /// Returns an encoded key created by `creator`.
 fn encoded_key(creator: &str) -> SecretBytes {
-    let key = KeyVersion::generate(Cipher::Aes256, Timestamp::now(), creator);
-    key.expect("random bytes").encode().expect("a value")
+    KeyVersion::generate(Cipher::Aes256, Timestamp::now(), creator)
+        .expect("random bytes")
+        .encode()
+        .expect("a value")
 }
 
 async fn with_key() -> (Arc<FaultStore>, KeyCache) {
     let store = FaultStore::new();
-    let created = store.create(name("key"), encoded_key("me")).await;
-    created.expect("created");
+    store
+        .create(name("key"), encoded_key("me"))
+        .await
+        .expect("created");
     let cache = cache(&store);
     (store, cache)
 }
@@ -100,11 +104,12 @@ async fn concurrent_requests_for_one_key_share_one_fetch() {
 
 /// Starts 100 requests that join the load of "key" that is in flight.
 async fn join_load(cache: &KeyCache) -> Vec<tokio::task::JoinHandle<LoadResult>> {
-    let loads = (0..100).map(|_| {
-        let cache = cache.clone();
-        task::spawn(async move { cache.load(name("key")).await })
-    });
-    let loads = loads.collect();
+    let loads = (0..100)
+        .map(|_| {
+            let cache = cache.clone();
+            task::spawn(async move { cache.load(name("key")).await })
+        })
+        .collect();
     // Yielding is enough, because the tasks don't wait for anything before they join.
     for _ in 0..10 {
         tokio::task::yield_now().await;
@@ -119,8 +124,10 @@ async fn a_key_that_another_server_created_is_found_by_all_later_requests() {
     store.hold_responses(Some(Operation::Get));
     let early = start_load(&store, &cache, "key").await;
     // Create the key directly in the keystore, bypassing this cache.
-    let created = store.create(name("key"), encoded_key("me")).await;
-    created.expect("created");
+    store
+        .create(name("key"), encoded_key("me"))
+        .await
+        .expect("created");
     let late = join_load(&cache).await;
     store.hold_responses(None);
     let early = early.await.expect("no panic");
@@ -206,8 +213,10 @@ async fn missing_and_corrupt_keys_are_distinguished_and_not_cached() {
     let bad = cache.load(name("bad")).await;
     assert!(matches!(bad, Err(LoadError::Corrupt(_))));
     assert!(cache.is_empty());
-    let created = store.create(name("absent"), encoded_key("me")).await;
-    created.expect("created");
+    store
+        .create(name("absent"), encoded_key("me"))
+        .await
+        .expect("created");
     cache.load(name("absent")).await.expect("a key");
 }
 
@@ -254,21 +263,21 @@ async fn no_request_joins_a_load_that_began_before_a_change() {
     let cache = cache(&store);
     store.hold_responses(Some(Operation::Get));
     let absent = start_load(&store, &cache, "key").await;
-    let created = change(
+    change(
         &cache,
         Change::Create(encoded_key("me"), KeyOrigin::Generated),
     )
-    .await;
-    created.expect("created");
+    .await
+    .expect("created");
     let present = start_load(&store, &cache, "key").await;
     change(&cache, Change::Delete).await.expect("deleted");
     let gone = start_load(&store, &cache, "key").await;
-    let created = change(
+    change(
         &cache,
         Change::Create(encoded_key("you"), KeyOrigin::Generated),
     )
-    .await;
-    created.expect("created");
+    .await
+    .expect("created");
     let again = start_load(&store, &cache, "key").await;
     assert_eq!(cache.lock_loads().in_progress(), 4);
     store.hold_responses(None);
@@ -319,8 +328,10 @@ async fn a_create_evicts_an_older_key_of_that_name() {
     let (store, cache) = with_key().await;
     cache.load(name("key")).await.expect("a key");
     store.delete(name("key")).await.expect("deleted");
-    let created = store.create(name("key"), encoded_key("him")).await;
-    created.expect("created");
+    store
+        .create(name("key"), encoded_key("him"))
+        .await
+        .expect("created");
     let exists = change(
         &cache,
         Change::Create(encoded_key("you"), KeyOrigin::Generated),
@@ -373,8 +384,10 @@ fn a_load_without_a_runtime_is_an_error_and_leaves_nothing_behind() {
 #[tokio::test]
 async fn a_full_cache_serves_keys_without_caching_them() {
     let (store, _) = with_key().await;
-    let created = store.create(name("more"), encoded_key("you")).await;
-    created.expect("created");
+    store
+        .create(name("more"), encoded_key("you"))
+        .await
+        .expect("created");
     let gateway = KeystoreHandle::new(store.clone(), Handle::current());
     let cache = KeyCache::with_capacity(gateway, 1, None);
     cache.load(name("key")).await.expect("a key");
@@ -387,8 +400,10 @@ async fn a_full_cache_serves_keys_without_caching_them() {
 #[tokio::test]
 async fn a_key_is_reloaded_if_it_lacks_the_requested_version() {
     let store = Arc::new(MemoryStore::new());
-    let created = store.create(name("key"), encoded_key("me")).await;
-    created.expect("created");
+    store
+        .create(name("key"), encoded_key("me"))
+        .await
+        .expect("created");
     let cache = KeyCache::new(KeystoreHandle::new(
         Arc::clone(&store) as _,
         Handle::current(),
@@ -414,12 +429,12 @@ async fn the_new_version_is_used_immediately_after_a_rotation() {
     let cache = KeyCache::new(KeystoreHandle::new(store, Handle::current()));
     let absent = change(&cache, Change::Rotate(encoded_key("me"))).await;
     assert!(matches!(absent, Err(StoreError::NotFound)));
-    let created = change(
+    change(
         &cache,
         Change::Create(encoded_key("me"), KeyOrigin::Generated),
     )
-    .await;
-    created.expect("created");
+    .await
+    .expect("created");
     cache.load(name("key")).await.expect("a key");
     assert_eq!(
         change(&cache, Change::Rotate(encoded_key("me")))

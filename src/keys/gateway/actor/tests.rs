@@ -15,11 +15,11 @@ use super::*;
 /// Runs `test` in an actor system with a paused clock, which advances whenever all tasks are idle.
 fn run(test: impl Future<Output = ()>) {
     let system = System::with_tokio_rt(|| {
-        let runtime = Builder::new_current_thread()
+        Builder::new_current_thread()
             .enable_all()
             .start_paused(true)
-            .build();
-        runtime.expect("a runtime")
+            .build()
+            .expect("a runtime")
     });
     system.block_on(test);
 }
@@ -34,8 +34,9 @@ fn start(store: &Arc<FaultStore>) -> (KeystoreHandle, Addr<GatewayActor>) {
 async fn replace(actor: &Addr<GatewayActor>, store: &Arc<FaultStore>) {
     let (reply, replied) = oneshot::channel();
     let store = store.clone();
-    let sent = actor.try_send(ReplaceStore { store, reply });
-    sent.expect("room in the mailbox");
+    actor
+        .try_send(ReplaceStore { store, reply })
+        .expect("room in the mailbox");
     replied.await.expect("an answer");
 }
 
@@ -94,10 +95,12 @@ fn calls_that_contradict_the_status_trigger_rate_limited_probes() {
         assert_eq!(gateway.view().health.failure, None);
         assert!(store.calls(Operation::Status) <= 3, "one a second");
         let lists = |outcome| {
-            let calls = gateway.calls().into_iter();
-            let mut calls = calls.filter(|count| count.operation == "list");
-            let found = calls.find(|count| count.outcome == outcome);
-            found.map(|count| count.times.count())
+            gateway
+                .calls()
+                .into_iter()
+                .filter(|count| count.operation == "list")
+                .find(|count| count.outcome == outcome)
+                .map(|count| count.times.count())
         };
         assert_eq!((lists("ok"), lists("unreachable")), (Some(100), Some(100)));
     });

@@ -114,8 +114,7 @@ async fn a_store_that_panics_is_an_error() {
     let store = FaultStore::new();
     let gateway = gateway(&store);
     let call = async { panic!("a bug") };
-    let run = gateway.read(StoreCall::List, "list", None, call);
-    let result: Result<(), _> = run.await;
+    let result: Result<(), _> = gateway.read(StoreCall::List, "list", None, call).await;
     assert!(matches!(
         result,
         Err(StoreError::Failed { store: "kes", .. })

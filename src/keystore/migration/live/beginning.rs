@@ -206,7 +206,10 @@ async fn find_names(
     is_wanted: fn(&KeyComparison) -> bool,
 ) -> Result<Option<String>, StoreError> {
     let found = find_keys(from, to, names, is_wanted, REPORTED_NAMES_MAX).await?;
-    let mut names = Vec::from_iter(found.iter().map(|(name, _)| name.as_str()));
+    let mut names = found
+        .iter()
+        .map(|(name, _)| name.as_str())
+        .collect::<Vec<_>>();
     if names.len() == REPORTED_NAMES_MAX {
         names.push("...");
     }

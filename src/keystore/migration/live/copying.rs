@@ -214,9 +214,10 @@ impl KeyCopier for LiveMigration {
     }
 
     fn ensure_in_progress(&self) -> Result<(), StoreError> {
-        match self.is_closed.load(Ordering::Acquire) || self.is_cut_over() {
-            true => Err(cluster_unavailable("the migration ended")),
-            false => Ok(()),
+        if self.is_closed.load(Ordering::Acquire) || self.is_cut_over() {
+            Err(cluster_unavailable("the migration ended"))
+        } else {
+            Ok(())
         }
     }
 }

@@ -260,9 +260,10 @@ impl LiveMigration {
                 // Mark the new keystore first, because the old keystore's marker records whether
                 // that succeeded.
                 let successor =
-                    match mark_moved(&*self.to, &*self.from, SuccessorStatus::Perhaps).await {
-                        true => SuccessorStatus::Either,
-                        false => SuccessorStatus::Perhaps,
+                    if mark_moved(&*self.to, &*self.from, SuccessorStatus::Perhaps).await {
+                        SuccessorStatus::Either
+                    } else {
+                        SuccessorStatus::Perhaps
                     };
                 mark_moved(&*self.from, &*self.to, successor).await;
             }
@@ -285,9 +286,10 @@ impl LiveMigration {
             return Err(CutOverError::Another);
         }
 
-        match self.is_complete() {
-            true => Ok(()),
-            false => Err(CutOverError::Incomplete),
+        if self.is_complete() {
+            Ok(())
+        } else {
+            Err(CutOverError::Incomplete)
         }
     }
 }

@@ -338,8 +338,10 @@ async fn keys_that_only_the_new_keystore_has_are_refused() {
     put(&*new, "both", "1").await;
     ensure_pair(&*old, &*new, false).await.expect("the same");
     put(&*new, "newer", "2").await;
-    let refused = ensure_pair(&*old, &*new, false).await;
-    let refused = refused.expect_err("refused").to_string();
+    let refused = ensure_pair(&*old, &*new, false)
+        .await
+        .expect_err("refused")
+        .to_string();
     assert!(
         refused.contains("newer") && !refused.contains("both"),
         "{refused}"
@@ -437,8 +439,11 @@ async fn a_name_without_a_key_does_not_stop_the_cut_over() {
     put(&*bench.old, "key", "1").await;
     bench.old.add_to_listings("deleted");
     bench.until("").await;
-    let done = bench.migration.cut_over(&*bench.new).await;
-    done.expect("cut over");
+    bench
+        .migration
+        .cut_over(&*bench.new)
+        .await
+        .expect("cut over");
     assert!(has(&*bench.new, "key", "1").await);
 }
 
@@ -460,8 +465,11 @@ async fn only_the_stores_of_a_migration_can_end_it() {
 async fn a_damaged_key_is_reported_and_not_copied() {
     let bench = bench();
     let truncated = SecretBytes::new(value("1").expose()[..30].to_vec());
-    let created = bench.old.create(name("damaged"), truncated).await;
-    created.expect("created");
+    bench
+        .old
+        .create(name("damaged"), truncated)
+        .await
+        .expect("created");
     put(&*bench.old, "good", "1").await;
     bench.until("damaged").await;
     assert!(has(&*bench.new, "good", "1").await);

@@ -163,8 +163,8 @@ impl InspectedStore {
 
         // A page that continues where it began would be listed forever.
         let page = version_page(&response.body);
-        let page = page.filter(|page| page.next.is_none() || page.next.as_ref() != start);
-        page.ok_or_else(|| Gap::malformed("is not a listing of versions"))
+        page.filter(|page| page.next.is_none() || page.next.as_ref() != start)
+            .ok_or_else(|| Gap::malformed("is not a listing of versions"))
     }
 
     /// Records that the store is MinIO if `listing` names MinIO's owner at `path`.
@@ -215,14 +215,17 @@ fn version_page(body: &[u8]) -> Option<VersionPage> {
     }
 
     let is_encoded = field(body, ROOT, "EncodingType").is_some_and(|kind| kind == "url");
-    let decode = |name: &str| match is_encoded {
-        true => Some(
-            percent_decode_str(&name.replace('+', " "))
-                .decode_utf8()
-                .ok()?
-                .into_owned(),
-        ),
-        false => Some(name.to_owned()),
+    let decode = |name: &str| {
+        if is_encoded {
+            Some(
+                percent_decode_str(&name.replace('+', " "))
+                    .decode_utf8()
+                    .ok()?
+                    .into_owned(),
+            )
+        } else {
+            Some(name.to_owned())
+        }
     };
 
     let mut document = Document::try_from(body).ok()?;
@@ -294,8 +297,8 @@ mod tests {
             let found = page(&format!(
                 "<IsTruncated>true</IsTruncated><NextKeyMarker>{marker}</NextKeyMarker>\
                  <Version><Key>a+b%2B</Key></Version><EncodingType>{encoding}</EncodingType>"
-            ));
-            let found = found.expect("a page");
+            ))
+            .expect("a page");
             assert_eq!(found.versions[0].name, name);
             assert_eq!(found.next.expect("a marker").key, key);
         }

@@ -240,9 +240,10 @@ impl InspectedStore {
     /// alias of `mc` has no region.
     fn adopt_region(&self, response: &RemoteResponse, used: &str) -> bool {
         let in_header = || header(response, &BUCKET_REGION).map(str::to_owned);
-        let demanded = xml::field(&response.body, "Error", "Region").or_else(in_header);
-        let demanded = demanded.filter(|region| !region.is_empty() && region != used);
-        demanded.is_some_and(|region| self.demanded_region.get_or_init(|| region) != used)
+        xml::field(&response.body, "Error", "Region")
+            .or_else(in_header)
+            .filter(|region| !region.is_empty() && region != used)
+            .is_some_and(|region| self.demanded_region.get_or_init(|| region) != used)
     }
 }
 
@@ -252,10 +253,12 @@ fn http_client(
     requests_max: usize,
 ) -> Result<(HttpClient, Url), RemoteError> {
     // The report prints the URL, so it must not contain a password.
-    let endpoint = url(endpoint).ok().filter(|url| url.password().is_none());
-    let endpoint = endpoint.ok_or_else(|| {
-        RemoteError::Unusable("the address of the store is not a valid URL".to_owned())
-    })?;
+    let endpoint = url(endpoint)
+        .ok()
+        .filter(|url| url.password().is_none())
+        .ok_or_else(|| {
+            RemoteError::Unusable("the address of the store is not a valid URL".to_owned())
+        })?;
 
     let client = HttpClient::new(ClientSettings {
         tls: TlsOptions {

@@ -34,9 +34,10 @@ async fn temporary_errors_are_retried_for_a_limited_time() {
     ] {
         let requests = AtomicUsize::new(0);
         let server = FakeServer::start(move |_: &FakeRequest| {
-            match requests.fetch_add(1, Ordering::Relaxed) < times {
-                true => error(status, code),
-                false => FakeResponse::empty(200),
+            if requests.fetch_add(1, Ordering::Relaxed) < times {
+                error(status, code)
+            } else {
+                FakeResponse::empty(200)
             }
         });
         let written = bucket_at(&server).put("snapshot", vec![1].into()).await;
@@ -58,9 +59,12 @@ async fn a_redirect_names_the_region_of_the_bucket() {
 
 #[tokio::test]
 async fn the_digest_and_the_range_are_signed() {
-    let server = FakeServer::start(|request: &FakeRequest| match request.signs_aws_headers() {
-        true => FakeResponse::empty(200),
-        false => error(403, "HeadersNotSigned"),
+    let server = FakeServer::start(|request: &FakeRequest| {
+        if request.signs_aws_headers() {
+            FakeResponse::empty(200)
+        } else {
+            error(403, "HeadersNotSigned")
+        }
     });
     let bucket = bucket_at(&server);
     bucket

@@ -9,8 +9,11 @@ use crate::aws::test_service::{FakeAws, SECRET, error};
 use crate::aws::{AwsSettings, AwsStore, StaticCredentials};
 
 async fn problem(settings: AwsSettings) -> String {
-    let opened = AwsStore::open(settings).await;
-    opened.err().expect("not opened").to_string()
+    AwsStore::open(settings)
+        .await
+        .err()
+        .expect("not opened")
+        .to_string()
 }
 
 fn with_credentials(aws: &FakeAws, access: &str, secret: &str, token: &str) -> AwsSettings {

@@ -101,8 +101,9 @@ async fn a_deletion_that_never_completes_does_not_hang() {
     let vault = FakeVault::start();
     let mut circumstances = vault.internal_settings();
     circumstances.deletion_timeout = Duration::from_millis(300);
-    let opened = AzureStore::open_with_settings(vault.config(), circumstances).await;
-    let store = opened.unwrap_or_else(|error| panic!("{error}"));
+    let store = AzureStore::open_with_settings(vault.config(), circumstances)
+        .await
+        .unwrap_or_else(|error| panic!("{error}"));
     create(&store, "key", "value").await.expect("created");
     vault.state().deletion_timeout = usize::MAX;
     store.delete(name("key")).await.expect("under way");
@@ -121,8 +122,9 @@ async fn a_slow_deletion_is_purged_in_the_background() {
     let mut circumstances = vault.internal_settings();
     circumstances.deletion_timeout = Duration::ZERO;
     circumstances.purge_pause = Duration::from_millis(10);
-    let opened = AzureStore::open_with_settings(vault.config(), circumstances).await;
-    let store = opened.unwrap_or_else(|error| panic!("{error}"));
+    let store = AzureStore::open_with_settings(vault.config(), circumstances)
+        .await
+        .unwrap_or_else(|error| panic!("{error}"));
     create(&store, "key", "value").await.expect("created");
     vault.state().deletion_timeout = 5;
     store.delete(name("key")).await.expect("under way");

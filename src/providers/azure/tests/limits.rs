@@ -24,8 +24,9 @@ fn start() -> FakeVault {
 }
 
 async fn open(vault: &FakeVault) -> AzureStore {
-    let opened = AzureStore::open(vault.config(), vault.internal_settings().environment).await;
-    opened.unwrap_or_else(|error| panic!("{error}"))
+    AzureStore::open(vault.config(), vault.internal_settings().environment)
+        .await
+        .unwrap_or_else(|error| panic!("{error}"))
 }
 
 #[tokio::test(start_paused = true)]

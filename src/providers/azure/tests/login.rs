@@ -22,8 +22,9 @@ async fn open(
         endpoint: vault.server.url(),
         login,
     };
-    let opened = AzureStore::open_with_settings(config, circumstances).await;
-    opened.map_err(|error| error.to_string())
+    AzureStore::open_with_settings(config, circumstances)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 fn last_log_in(vault: &FakeVault) -> String {
@@ -75,8 +76,9 @@ async fn startup_waits_for_an_update_of_the_metadata_service() {
             endpoint: vault.server.url(),
             login: AzureAuthMethod::Ambient,
         };
-        let opened = AzureStore::open_with_settings(config, circumstances).await;
-        let store = opened.unwrap_or_else(|error| panic!("{status}: {error}"));
+        let store = AzureStore::open_with_settings(config, circumstances)
+            .await
+            .unwrap_or_else(|error| panic!("{status}: {error}"));
         assert_eq!(vault.state().log_ins.len(), 1, "it has a token");
         create(&store, "key", "value").await.expect("created");
     }
@@ -89,11 +91,12 @@ async fn timed_a_token_with_an_expiry_time_is_renewed_before_it_expires() {
     let vault = FakeVault::start();
     vault.state().token_life = Duration::from_secs(2);
     let url = vault.server.url();
-    let store = open(&vault, AzureAuthMethod::Ambient, |environment| {
+    let _store = open(&vault, AzureAuthMethod::Ambient, |environment| {
         let header = SecretString::new("header".to_owned());
         environment.identity_service = Some((format!("{url}/msi/token"), header));
-    });
-    let _store = store.await.expect("open");
+    })
+    .await
+    .expect("open");
     let began = tokio::time::Instant::now();
     // Tokens are renewed even though there are no requests.
     while vault.state().log_ins.len() < 3 {
@@ -213,8 +216,10 @@ async fn wrong_settings_are_reported_by_name_at_startup() {
     // Credentials must not be sent to an unknown login host that the vault's challenge names.
     let text = open(&vault, vault.config().login, |environment| {
         environment.authority_host = None;
-    });
-    let text = text.await.err().expect("refused");
+    })
+    .await
+    .err()
+    .expect("refused");
     assert!(text.contains("AZURE_AUTHORITY_HOST"), "{text}");
 }
 
@@ -231,8 +236,11 @@ async fn an_endpoint_that_is_not_a_vault_is_reported_at_startup() {
             endpoint,
             ..vault.config()
         };
-        let opened = AzureStore::open_with_settings(config, vault.internal_settings()).await;
-        let text = opened.err().expect("refused").to_string();
+        let text = AzureStore::open_with_settings(config, vault.internal_settings())
+            .await
+            .err()
+            .expect("refused")
+            .to_string();
         assert!(
             text.starts_with("keystore.azure.keyvault.endpoint: "),
             "{text}"
@@ -250,8 +258,9 @@ async fn timed_an_unreachable_vault_does_not_prevent_startup_and_is_found_later(
         endpoint: url.clone(),
         ..vault.config()
     };
-    let store = AzureStore::open_with_settings(config, vault.internal_settings()).await;
-    let store = store.unwrap_or_else(|error| panic!("{error}"));
+    let store = AzureStore::open_with_settings(config, vault.internal_settings())
+        .await
+        .unwrap_or_else(|error| panic!("{error}"));
     let text = failure(get(&store, "key").await);
     assert!(text.contains("unreachable"), "{text}");
     // Start a server at the vault's address. The keystore must notice that the address is reachable

@@ -83,10 +83,11 @@ impl ExternalAccount {
     ) -> Result<Self, CredentialsError> {
         let source = file.credential_source;
         let member = match source.format {
-            Some(format) if format.kind == "json" => {
-                let name = format.subject_token_field_name;
-                Some(name.unwrap_or_else(|| "access_token".to_owned()))
-            }
+            Some(format) if format.kind == "json" => Some(
+                format
+                    .subject_token_field_name
+                    .unwrap_or_else(|| "access_token".to_owned()),
+            ),
             _ => None,
         };
 
@@ -107,8 +108,9 @@ impl ExternalAccount {
             }
         };
 
-        let impersonation = file.service_account_impersonation_url;
-        let impersonation = impersonation.map(|url| Endpoint::new(&url, true));
+        let impersonation = file
+            .service_account_impersonation_url
+            .map(|url| Endpoint::new(&url, true));
         Ok(Self {
             audience: file.audience,
             token_type: file.subject_token_type,
@@ -162,8 +164,7 @@ impl ExternalAccount {
         endpoint: &Endpoint,
         token: &str,
     ) -> Result<IssuedToken, RemoteError> {
-        let request = endpoint.request(Method::POST);
-        let request = request.json(&ImpersonationRequest {
+        let request = endpoint.request(Method::POST).json(&ImpersonationRequest {
             scope: &self.scopes,
         })?;
         let request = with_token(request, token)?;
@@ -183,12 +184,10 @@ impl ExternalAccount {
 
     async fn subject(&self) -> Result<SecretString, RemoteError> {
         let bytes = match &self.source {
-            SubjectSource::File(path) => {
-                let read = tokio::fs::read(path).await.map(Zeroizing::new);
-                read.map_err(|error| {
-                    RemoteError::Unusable(os_error::describe("open", path, &error))
-                })?
-            }
+            SubjectSource::File(path) => tokio::fs::read(path)
+                .await
+                .map(Zeroizing::new)
+                .map_err(|error| RemoteError::Unusable(os_error::describe("open", path, &error)))?,
             SubjectSource::Url(endpoint, headers) => {
                 let mut request = endpoint.request(Method::GET);
                 for (name, value) in headers {
@@ -209,10 +208,13 @@ impl ExternalAccount {
                 .map(|text| text.trim().to_owned()),
         };
 
-        let text = text.filter(|text| !text.is_empty()).map(SecretString::new);
-        text.ok_or_else(|| {
-            RemoteError::Unusable("the source of the external account contains no token".to_owned())
-        })
+        text.filter(|text| !text.is_empty())
+            .map(SecretString::new)
+            .ok_or_else(|| {
+                RemoteError::Unusable(
+                    "the source of the external account contains no token".to_owned(),
+                )
+            })
     }
 }
 
@@ -228,7 +230,7 @@ fn json_string_field(json: &[u8], member: &str) -> Option<String> {
 }
 
 fn header(name: &str, value: &str) -> Result<(HeaderName, String), CredentialsError> {
-    let name = HeaderName::from_bytes(name.as_bytes());
-    let name = name.map_err(|_| unusable("the external account's source has an invalid header"))?;
+    let name = HeaderName::from_bytes(name.as_bytes())
+        .map_err(|_| unusable("the external account's source has an invalid header"))?;
     Ok((name, value.to_owned()))
 }

@@ -40,8 +40,9 @@ pub(super) fn load(
     path: &Path,
     scopes: &[&str],
 ) -> Result<(Source, Option<String>), CredentialsError> {
-    let bytes = std::fs::read(path).map(Zeroizing::new);
-    let bytes = bytes.map_err(|error| unusable(os_error::describe("open", path, &error)))?;
+    let bytes = std::fs::read(path)
+        .map(Zeroizing::new)
+        .map_err(|error| unusable(os_error::describe("open", path, &error)))?;
     let named = |error: CredentialsError| unusable(format!("'{}': {error}", path.display()));
     parse(&keswick_base::text::decoding::utf8(&bytes), scopes).map_err(named)
 }
@@ -52,13 +53,12 @@ fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), Cred
         "service_account" => {
             let file: ServiceAccountFile = json(bytes)?;
             let key = file.private_key.0.expose();
-            let account = ServiceAccountSigner::with_key(
+            Source::ServiceAccount(ServiceAccountSigner::with_key(
                 &file.client_email,
                 &file.private_key_id,
                 key,
                 scopes,
-            );
-            Source::ServiceAccount(account?)
+            )?)
         }
         "authorized_user" => {
             let file: UserFile = json(bytes)?;

@@ -44,8 +44,12 @@ enum Source {
 
 impl GcpAuthenticator {
     pub(super) fn new(settings: &GcpSettings) -> Result<Self, CredentialsError> {
-        let given = settings.scopes.iter().map(|scope| scope.trim());
-        let mut scopes: Vec<&str> = given.filter(|scope| !scope.is_empty()).collect();
+        let mut scopes: Vec<&str> = settings
+            .scopes
+            .iter()
+            .map(|scope| scope.trim())
+            .filter(|scope| !scope.is_empty())
+            .collect();
         if scopes.is_empty() {
             scopes.push(DEFAULT_SCOPE);
         }

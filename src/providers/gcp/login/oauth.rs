@@ -73,8 +73,10 @@ impl Endpoint {
         what: &str,
         fields: &[(&str, &str)],
     ) -> Result<RemoteResponse, RemoteError> {
-        let request = self.request(Method::POST).body(form(fields));
-        let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded")?;
+        let request = self
+            .request(Method::POST)
+            .body(form(fields))
+            .header(CONTENT_TYPE, "application/x-www-form-urlencoded")?;
         self.send(what, &request).await
     }
 }

@@ -123,13 +123,13 @@ impl ServiceAccountSigner {
         );
 
         let mut signature = vec![0; self.key.public_modulus_len()];
-        let signed = self.key.sign(
-            &RSA_PKCS1_SHA256,
-            &SystemRandom::new(),
-            token.as_bytes(),
-            &mut signature,
-        );
-        signed
+        self.key
+            .sign(
+                &RSA_PKCS1_SHA256,
+                &SystemRandom::new(),
+                token.as_bytes(),
+                &mut signature,
+            )
             .map_err(|_| RemoteError::Unusable("failed to sign with the private key".to_owned()))?;
 
         // Reserve space for the signature, so that no reallocation leaves a copy of the complete
@@ -157,7 +157,7 @@ fn rsa_key(mut der: PrivateKeyDer<'static>) -> Result<KeyPair, CredentialsError>
 }
 
 fn encode_jwt_part(part: &impl Serialize) -> Result<String, RemoteError> {
-    let json = serde_json::to_vec(part);
-    let json = json.map_err(|error| RemoteError::Unusable(error.to_string()))?;
+    let json =
+        serde_json::to_vec(part).map_err(|error| RemoteError::Unusable(error.to_string()))?;
     Ok(URL_SAFE_NO_PAD.encode(json))
 }

@@ -48,8 +48,11 @@ fn with_file(gcp: &FakeGcp, folder: &TempDir, content: &Value) -> GcpSettings {
 }
 
 async fn open_error(settings: GcpSettings) -> String {
-    let opened = GcpStore::open(settings).await;
-    opened.err().expect("not opened").to_string()
+    GcpStore::open(settings)
+        .await
+        .err()
+        .expect("not opened")
+        .to_string()
 }
 
 /// Verifies that `key` signed the JWT `token`, and returns its header and claims.
@@ -58,8 +61,9 @@ fn claims(token: &str, key: &KeyPair) -> (Value, Value) {
     let (header, claims) = signed.split_once('.').expect("two parts");
     let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).expect("base64");
     let public = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, key.public_key().as_ref());
-    let verified = public.verify(signed.as_bytes(), &decode(signature));
-    verified.expect("the signature of the account");
+    public
+        .verify(signed.as_bytes(), &decode(signature))
+        .expect("the signature of the account");
     let json = |part| serde_json::from_slice(&decode(part)).expect("JSON");
     (json(header), json(claims))
 }
@@ -101,9 +105,10 @@ async fn a_service_account_signs_its_own_tokens() {
                 (&claims["iss"], &claims["sub"]),
                 (&json!(email), &json!(email))
             );
-            let scope = match scopes.is_empty() {
-                true => "https://www.googleapis.com/auth/cloud-platform".to_owned(),
-                false => scopes.join(" "),
+            let scope = if scopes.is_empty() {
+                "https://www.googleapis.com/auth/cloud-platform".to_owned()
+            } else {
+                scopes.join(" ")
             };
             assert_eq!(claims["scope"], scope);
             let time = |claim: &str| claims[claim].as_i64().expect("seconds");
@@ -240,8 +245,9 @@ async fn an_external_account_exchanges_its_token() {
                 let path = "v1/projects/-/serviceAccounts/kes@x:generateAccessToken";
                 file["service_account_impersonation_url"] = json!(format!("{url}/{path}"));
             }
-            let store = GcpStore::open(with_file(&gcp, &folder, &file)).await;
-            let store = store.unwrap_or_else(|error| panic!("{error}"));
+            let store = GcpStore::open(with_file(&gcp, &folder, &file))
+                .await
+                .unwrap_or_else(|error| panic!("{error}"));
             store.list("", None, 1).await.expect("a listing");
             let asked = gcp.state().log_ins.clone();
             let exchange = asked
@@ -249,9 +255,10 @@ async fn an_external_account_exchanges_its_token() {
                 .find(|asked| asked.path == "/v1/token")
                 .expect("asked");
             let body = String::from_utf8(exchange.body.clone()).expect("a form");
-            let expected = match source["file"].is_null() {
-                false => "subject_token=a%2Eb%2Ec",
-                true => "subject_token=ya29%2Etoken",
+            let expected = if source["file"].is_null() {
+                "subject_token=ya29%2Etoken"
+            } else {
+                "subject_token=a%2Eb%2Ec"
             };
             assert!(body.contains(expected), "{body}");
             let last = asked.last().expect("asked");

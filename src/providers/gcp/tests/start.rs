@@ -8,8 +8,11 @@ use crate::gcp::test_service::FakeGcp;
 use crate::gcp::{GcpSettings, GcpStore};
 
 async fn open_error(settings: GcpSettings) -> String {
-    let opened = GcpStore::open(settings).await;
-    opened.err().expect("not opened").to_string()
+    GcpStore::open(settings)
+        .await
+        .err()
+        .expect("not opened")
+        .to_string()
 }
 
 #[tokio::test]

@@ -18,8 +18,10 @@ fn failure<T>(result: Result<T, StoreError>) -> String {
 async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
     let bao = Bao::start();
     let store = bao.open("v2").await;
-    let created = store.create(name("key"), value("value")).await;
-    created.expect("created");
+    store
+        .create(name("key"), value("value"))
+        .await
+        .expect("created");
     for version in ["1", "2"] {
         bao.root_request("DELETE", "sys/mounts/kv2", &json!(null));
         let mount = json!({ "type": "kv", "options": { "version": version } });
@@ -46,8 +48,10 @@ async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
 async fn a_key_whose_first_version_was_pruned_can_be_repaired() {
     let bao = Bao::start();
     let store = bao.open("v2").await;
-    let created = store.create(name("key"), value("CiQKIA==")).await;
-    created.expect("created");
+    store
+        .create(name("key"), value("CiQKIA=="))
+        .await
+        .expect("created");
     for _ in 0..10 {
         bao.put("kv2/data/key", &json!({ "data": { "key": "CiQKIA==" } }));
     }
@@ -80,7 +84,9 @@ async fn a_key_that_vault_would_delete_is_not_created() {
     bao.put("kv2/undelete/old", &json!({ "versions": [1] }));
     let old = bao.root_request("GET", "kv2/data/old", &json!(null));
     assert_eq!(old["data"]["metadata"]["deletion_time"], "");
-    let created = store.create(name("key"), value("value")).await;
-    created.expect("created");
+    store
+        .create(name("key"), value("value"))
+        .await
+        .expect("created");
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
 }

@@ -112,8 +112,7 @@ async fn a_stale_standby_does_not_make_a_key_appear_missing() {
             let standby = vault.standby(tells_index);
             let mut config = vault.config(version);
             config.endpoints = vec![standby.url()];
-            let store = crate::vault::VaultStore::open(config).await;
-            let store = store.expect("open");
+            let store = crate::vault::VaultStore::open(config).await.expect("open");
             let others = vault.open(version).await;
             create(&others, "key", "others").await.expect("created");
             assert_eq!(get(&store, "key").await.expect("a value"), "others");
@@ -141,8 +140,7 @@ async fn a_stale_standby_does_not_bring_back_a_deleted_key() {
             let standby = vault.standby(tells_index);
             let mut config = vault.config(version);
             config.endpoints = vec![standby.url()];
-            let store = crate::vault::VaultStore::open(config).await;
-            let store = store.expect("open");
+            let store = crate::vault::VaultStore::open(config).await.expect("open");
             let others = vault.open(version).await;
             for key in ["own", "others"] {
                 create(&others, key, "value").await.expect("created");
@@ -168,8 +166,7 @@ async fn without_the_active_node_no_key_is_reported_as_missing() {
     let standby = vault.standby(false);
     let mut config = vault.config("v2");
     config.endpoints = vec![standby.url()];
-    let store = crate::vault::VaultStore::open(config).await;
-    let store = store.expect("open");
+    let store = crate::vault::VaultStore::open(config).await.expect("open");
     vault.state().leader = Some("http://127.0.0.1:1".to_owned());
     let unknown = get(&store, "key").await;
     assert!(matches!(unknown, Err(StoreError::Unavailable { .. })));
@@ -185,8 +182,7 @@ async fn without_the_active_node_no_key_is_reported_as_missing() {
     // The keystore also works if the configured address always leads to the active node.
     let mut config = vault.config("v2");
     config.endpoints = vec![vault.server.url()];
-    let store = crate::vault::VaultStore::open(config).await;
-    let store = store.expect("open");
+    let store = crate::vault::VaultStore::open(config).await.expect("open");
     create(&store, "key", "value").await.expect("created");
 }
 

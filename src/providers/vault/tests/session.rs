@@ -40,8 +40,11 @@ async fn a_login_rejected_by_a_standby_is_retried() {
     let store = VaultStore::open(config).await.expect("a store");
     create(&store, "key", "value").await.expect("created");
     // A rejection by the active node is final.
-    let refused = VaultStore::open(vault.config("v2")).await;
-    let refused = refused.err().expect("an error").to_string();
+    let refused = VaultStore::open(vault.config("v2"))
+        .await
+        .err()
+        .expect("an error")
+        .to_string();
     assert!(refused.contains("permission denied"), "{refused}");
 }
 
@@ -109,9 +112,12 @@ async fn timed_short_lived_tokens_are_replaced_before_they_expire() {
         let store = vault.open("v2").await;
         create(&store, "key", "value").await.expect("created");
         let began = std::time::Instant::now();
-        let replaced = || match renewable {
-            true => vault.state().renewals,
-            false => vault.state().log_ins - 1,
+        let replaced = || {
+            if renewable {
+                vault.state().renewals
+            } else {
+                vault.state().log_ins - 1
+            }
         };
         while replaced() < 4 {
             assert_eq!(get(&store, "key").await.expect("a value"), "value");

@@ -9,8 +9,11 @@ use crate::vault::test_service::FakeVault;
 use crate::vault::{VaultConfig, VaultStore};
 
 async fn error(config: VaultConfig) -> String {
-    let opened = VaultStore::open(config).await;
-    opened.err().expect("refused").to_string()
+    VaultStore::open(config)
+        .await
+        .err()
+        .expect("refused")
+        .to_string()
 }
 
 /// Function that makes a configuration invalid.

@@ -62,8 +62,9 @@ fn step(node: &Node) -> Option<MigrationStep> {
 }
 
 async fn begin(node: &Node, into_cluster: bool) {
-    let begun = propose(node, Op::BeginMigration { into_cluster }).await;
-    begun.expect("begun");
+    propose(node, Op::BeginMigration { into_cluster })
+        .await
+        .expect("begun");
 }
 
 async fn end(node: &Node, cut_over: bool) {
@@ -71,8 +72,9 @@ async fn end(node: &Node, cut_over: bool) {
         panic!("no migration");
     };
     let id = migration.id;
-    let ended = propose(node, Op::EndMigration { id, cut_over }).await;
-    ended.expect("ended");
+    propose(node, Op::EndMigration { id, cut_over })
+        .await
+        .expect("ended");
 }
 
 /// A leader and a follower with a shared external keystore.
@@ -160,8 +162,9 @@ async fn keeps_the_contract_in_every_key_location() {
 async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() {
     let both = MigrationFixture::new(false, SLOW);
     let level = KEY_VERSIONS_LEVEL;
-    let raised = propose(&both.nodes[0], Op::RaiseLevel { level }).await;
-    raised.expect("raised");
+    propose(&both.nodes[0], Op::RaiseLevel { level })
+        .await
+        .expect("raised");
     let (store, name) = (&both.stores[0], KeyName::parse("k").expect("a name"));
     store.create(name, value(b"value")).await.expect("created");
     begin(&both.nodes[0], false).await;
@@ -214,7 +217,10 @@ async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() 
         .list_deleted("", None, 10)
         .await
         .expect("removed keys");
-    assert_eq!(Vec::from_iter(removed.iter().map(|key| &*key.name)), keys);
+    assert_eq!(
+        removed.iter().map(|key| &*key.name).collect::<Vec<_>>(),
+        keys
+    );
     let change = async |at: usize, change: fn(Deleted) -> Change| {
         let command = KeyCommand::new(name(keys[at]), change(Deleted::Key(removed[at].id)));
         store.change(&command).await
@@ -343,8 +349,10 @@ async fn a_key_that_is_listed_late_is_migrated() {
 async fn an_unlisted_key_is_migrated_when_it_is_read() {
     let both = MigrationFixture::new(true, SLOW);
     let [leader, follower] = &both.stores;
-    let created = leader.create(name("hidden"), value(b"hidden")).await;
-    created.expect("created");
+    leader
+        .create(name("hidden"), value(b"hidden"))
+        .await
+        .expect("created");
     both.store
         .list_late("hidden", Duration::from_secs(12 * 3600));
     both.store.set_lag(Duration::from_secs(60));
@@ -365,8 +373,10 @@ async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() 
     both.store.ignore_case();
     let [leader, follower] = &both.stores;
     for key in ["kept", "gone"] {
-        let created = leader.create(name(key), value(key.as_bytes())).await;
-        created.expect("created");
+        leader
+            .create(name(key), value(key.as_bytes()))
+            .await
+            .expect("created");
     }
     begin(&both.nodes[0], true).await;
     until(|| step(&both.nodes[1]) == Some(MigrationStep::Copying)).await;
@@ -437,8 +447,10 @@ async fn all_keys_are_compared_before_a_cut_over() {
         let both = MigrationFixture::new(into_cluster, SLOW);
         let [leader, follower] = &both.stores;
         for key in ["kept", "lost", "replaced"] {
-            let created = leader.create(name(key), value(key.as_bytes())).await;
-            created.expect("created");
+            leader
+                .create(name(key), value(key.as_bytes()))
+                .await
+                .expect("created");
         }
         begin(&both.nodes[0], into_cluster).await;
         both.until_complete().await;
@@ -446,8 +458,10 @@ async fn all_keys_are_compared_before_a_cut_over() {
         both.store.allow_recreated_values();
         let replaced = name("replaced");
         both.store.delete(replaced).await.expect("deleted");
-        let other = both.store.create(replaced, value(b"other")).await;
-        other.expect("created");
+        both.store
+            .create(replaced, value(b"other"))
+            .await
+            .expect("created");
         let refused = both.cut_over(false).await.expect_err("refused");
         assert!(
             matches!(&refused, CutOverError::Differs(names) if *names == ["replaced"]),
@@ -457,15 +471,18 @@ async fn all_keys_are_compared_before_a_cut_over() {
         let told = both.progress.copying.get().expect("a report");
         assert!(told.problem.contains("replaced"), "{told:?}");
         both.store.delete(replaced).await.expect("deleted");
-        let right = both.store.create(replaced, value(b"replaced")).await;
-        right.expect("created");
+        both.store
+            .create(replaced, value(b"replaced"))
+            .await
+            .expect("created");
         // A key that only the source has is copied to the target before the cut-over.
-        match into_cluster {
-            true => {
-                let added = both.store.create(name("added"), value(b"added")).await;
-                added.expect("created");
-            }
-            false => both.store.delete(name("lost")).await.expect("deleted"),
+        if into_cluster {
+            both.store
+                .create(name("added"), value(b"added"))
+                .await
+                .expect("created");
+        } else {
+            both.store.delete(name("lost")).await.expect("deleted");
         }
         both.cut_over(false).await.expect("cut over");
         let added = into_cluster.then_some("added");
@@ -505,14 +522,18 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
         let [leader, follower] = &both.stores;
         let names: Vec<String> = (0..60).map(|at| format!("k{at:02}")).collect();
         for key in &names {
-            let created = leader.create(name(key), value(b"v")).await;
-            created.expect("created");
+            leader
+                .create(name(key), value(b"v"))
+                .await
+                .expect("created");
         }
         // A conflicting key keeps the migration from completing.
         let obstacle = name("z");
         if !keys_elsewhere {
-            let created = both.store.create(obstacle, value(b"wrong")).await;
-            created.expect("created");
+            both.store
+                .create(obstacle, value(b"wrong"))
+                .await
+                .expect("created");
         }
         begin(&both.nodes[0], keys_elsewhere).await;
         until(|| step(&both.nodes[0]) == Some(MigrationStep::Copying)).await;
@@ -561,8 +582,10 @@ async fn copied_keys_are_served_while_the_source_keystore_is_down() {
 async fn a_missing_version_is_read_from_the_current_key_location() {
     let both = MigrationFixture::new(true, SLOW);
     let [leader, follower] = &both.stores;
-    let created = leader.create(name("k"), value(b"1")).await;
-    created.expect("created");
+    leader
+        .create(name("k"), value(b"1"))
+        .await
+        .expect("created");
     begin(&both.nodes[0], true).await;
     both.until_complete().await;
     until(|| step(&both.nodes[1]) == Some(MigrationStep::Complete)).await;
@@ -570,8 +593,9 @@ async fn a_missing_version_is_read_from_the_current_key_location() {
     end(&both.nodes[0], true).await;
     until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
     let level = KEY_VERSIONS_LEVEL;
-    let raised = propose(&both.nodes[0], Op::RaiseLevel { level }).await;
-    raised.expect("raised");
+    propose(&both.nodes[0], Op::RaiseLevel { level })
+        .await
+        .expect("raised");
     let rotated = leader.rotate(name("k"), value(b"2")).await;
     assert_eq!(rotated.expect("rotated"), 2);
     let lagging = both.nodes[1].clone();
@@ -595,8 +619,11 @@ proptest! {
         is_atomic: bool,
         keys_elsewhere: bool,
     ) {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .expect("a runtime");
         let scenario = Scenario::new_at(seed, is_atomic, keys_elsewhere);
         let history = runtime.block_on(run_migrating(scenario));
         if let Err(problem) = history {
@@ -665,9 +692,10 @@ async fn run_migrating(scenario: Scenario) -> Result<(), String> {
         let is_settled = |node: &Node| {
             step(node).is_none() && node.with_state(|state| state.counts().claims == 0)
         };
-        quiet = match nodes.iter().all(is_settled) {
-            true => quiet + 1,
-            false => 0,
+        quiet = if nodes.iter().all(is_settled) {
+            quiet + 1
+        } else {
+            0
         };
         if step(&nodes[0]).is_some() {
             operate(&scenario, &nodes[0]).await;

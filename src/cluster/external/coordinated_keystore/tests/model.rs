@@ -48,9 +48,10 @@ impl Random {
 
     /// Sleeps for a random time: usually briefly, sometimes up to `longest`.
     pub(super) async fn pause(&self, longest: Duration) {
-        let millis = match self.one_in(12) {
-            true => self.below(u64::try_from(longest.as_millis()).expect("short") + 1),
-            false => self.below(20),
+        let millis = if self.one_in(12) {
+            self.below(u64::try_from(longest.as_millis()).expect("short") + 1)
+        } else {
+            self.below(20)
         };
         tokio::time::sleep(Duration::from_millis(millis)).await;
     }
@@ -143,8 +144,12 @@ impl Node {
         let mut committed = self.cluster.committed.subscribe();
         loop {
             let applied = self.applied.borrow().outcomes.len();
-            let more = committed.wait_for(|committed| *committed > applied).await;
-            drop(more.expect("a cluster"));
+            drop(
+                committed
+                    .wait_for(|committed| *committed > applied)
+                    .await
+                    .expect("a cluster"),
+            );
             self.cluster.random.pause(self.cluster.delay).await;
             while self.lags.load(Ordering::Acquire) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -172,8 +177,12 @@ impl Node {
 
     async fn until_applied(&self, index: usize) {
         let mut applied = self.applied.subscribe();
-        let reached = applied.wait_for(|applied| applied.outcomes.len() >= index);
-        drop(reached.await.expect("a node"));
+        drop(
+            applied
+                .wait_for(|applied| applied.outcomes.len() >= index)
+                .await
+                .expect("a node"),
+        );
     }
 
     /// Commits `op` directly, without a quorum, and returns its outcome once this node has applied
@@ -202,8 +211,9 @@ impl Replica for Node {
             self.cluster.random.pause(self.cluster.delay).await;
             index
         };
-        let answered = tokio::time::timeout(Duration::from_secs(10), answered).await;
-        let index = answered.map_err(|_elapsed| ClusterError::TimedOut)?;
+        let index = tokio::time::timeout(Duration::from_secs(10), answered)
+            .await
+            .map_err(|_elapsed| ClusterError::TimedOut)?;
         match self.applied.borrow().outcomes[index - 1].clone() {
             Outcome::Rejected(rejection) => Err(ProposeError::Rejected(rejection)),
             outcome => Ok(outcome),
@@ -231,8 +241,9 @@ impl Replica for Node {
     async fn read_barrier(&self) -> Result<(), ClusterError> {
         let index = *self.cluster.committed.borrow();
         let applied = self.until_applied(index);
-        let applied = tokio::time::timeout(Duration::from_secs(10), applied).await;
-        applied.map_err(|_elapsed| ClusterError::TimedOut)
+        tokio::time::timeout(Duration::from_secs(10), applied)
+            .await
+            .map_err(|_elapsed| ClusterError::TimedOut)
     }
 
     fn is_stale(&self) -> bool {
@@ -242,9 +253,10 @@ impl Replica for Node {
     }
 
     fn check_leader(&self) -> Result<(), ClusterError> {
-        match self.cluster.is_refused.load(Ordering::Acquire) {
-            true => Err(ClusterError::Contradicted("another log".to_owned())),
-            false => Ok(()),
+        if self.cluster.is_refused.load(Ordering::Acquire) {
+            Err(ClusterError::Contradicted("another log".to_owned()))
+        } else {
+            Ok(())
         }
     }
 
@@ -298,9 +310,10 @@ struct ModelStoreState {
 
 impl ModelStoreState {
     fn spelling(&self, name: &str) -> String {
-        match self.ignores_case {
-            true => name.to_ascii_lowercase(),
-            false => name.to_owned(),
+        if self.ignores_case {
+            name.to_ascii_lowercase()
+        } else {
+            name.to_owned()
         }
     }
 
@@ -399,9 +412,10 @@ impl Store {
                 answer
             });
             let answer = task.await.expect("no panic");
-            match fails_after {
-                true => Err(unreachable()),
-                false => answer,
+            if fails_after {
+                Err(unreachable())
+            } else {
+                answer
             }
         })
     }
@@ -432,8 +446,12 @@ impl Store {
         let values = self.values.lock().expect("a lock");
         let name = &values.spelling(name);
         values.check_free(name)?;
-        let found = values.now.get(name).cloned().map(SecretBytes::new);
-        found.ok_or(StoreError::NotFound)
+        values
+            .now
+            .get(name)
+            .cloned()
+            .map(SecretBytes::new)
+            .ok_or(StoreError::NotFound)
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
@@ -480,9 +498,10 @@ impl KeyStore for Store {
 
     fn status(&self) -> StoreFuture<'_, Duration> {
         Box::pin(async {
-            match self.values.lock().expect("a lock").is_down {
-                true => Err(unreachable()),
-                false => Ok(Duration::ZERO),
+            if self.values.lock().expect("a lock").is_down {
+                Err(unreachable())
+            } else {
+                Ok(Duration::ZERO)
             }
         })
     }
@@ -520,8 +539,10 @@ impl KeyStore for Store {
         Box::pin(async move {
             let names: Vec<String> = {
                 let values = self.values.lock().expect("a lock");
-                let late = values.late.as_ref();
-                let late = late.filter(|(_, until)| Instant::now() < *until);
+                let late = values
+                    .late
+                    .as_ref()
+                    .filter(|(_, until)| Instant::now() < *until);
                 let is_listed = |name: &&String| late.is_none_or(|(late, _)| late != *name);
                 values.now.keys().filter(is_listed).cloned().collect()
             };

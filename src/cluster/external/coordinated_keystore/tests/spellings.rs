@@ -41,8 +41,10 @@ async fn a_late_creation_does_not_resurrect_a_key_deleted_under_another_spelling
     let [leader, follower] = &pair.fronted;
     pair.abandon("key", Some(b"value")).await;
     // The key is stored, so its creation may already have been acknowledged.
-    let stored = pair.store.create(name("key"), value(b"value")).await;
-    stored.expect("created");
+    pair.store
+        .create(name("key"), value(b"value"))
+        .await
+        .expect("created");
     follower.delete(name("KEY")).await.expect("deleted");
     until(|| pair.claims() == 0).await;
     for key in ["key", "KEY"] {

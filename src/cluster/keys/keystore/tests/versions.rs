@@ -36,8 +36,8 @@ async fn get_all_versions(store: &SingleNodeCluster, key: &str) -> StoredKey {
 }
 
 fn texts(key: &StoredKey) -> Vec<(u32, Vec<u8>, bool)> {
-    let later = key.later.iter();
-    later
+    key.later
+        .iter()
         .map(|one| {
             let value = one.value.as_ref().expect("a value").expose().to_vec();
             (one.number, value, one.state == VersionState::Enabled)
@@ -102,8 +102,8 @@ async fn concurrent_rotations_create_distinct_versions() {
             }
         })
     });
-    let rotations = futures_util::future::join_all(rotations).await;
-    let mut rotated: Vec<_> = rotations
+    let mut rotated: Vec<_> = futures_util::future::join_all(rotations)
+        .await
         .into_iter()
         .filter_map(|rotated| rotated.expect("a task"))
         .collect();

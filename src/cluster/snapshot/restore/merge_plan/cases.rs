@@ -62,8 +62,10 @@ pub(super) fn cases<'a>(
     find: fn(&'a Sides<'a>, &Entry) -> Result<Counterpart<'a>, SealError>,
 ) -> Result<Vec<(&'a Entry, Case<'a>)>, SealError> {
     let cluster = &sides.cluster;
-    let removed = cluster.without_owner().filter(|entry| !entry.is_current());
-    let mut removed_count = removed.count();
+    let mut removed_count = cluster
+        .without_owner()
+        .filter(|entry| !entry.is_current())
+        .count();
 
     let mut cases = Vec::new();
     for source in sides.snapshot.without_owner() {

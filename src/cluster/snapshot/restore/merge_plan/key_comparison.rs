@@ -31,8 +31,9 @@ pub(super) fn is_same_key(
 /// Returns whether two first versions are valid, and have the same HMAC key or public key.
 fn has_same_origin(first: &SecretBytes, other: &SecretBytes) -> bool {
     let decode = |value: &SecretBytes| AnyVersion::decode(value.expose()).ok();
-    let versions = decode(first).zip(decode(other));
-    versions.is_some_and(|(first, other)| first.has_same_origin(&other))
+    decode(first)
+        .zip(decode(other))
+        .is_some_and(|(first, other)| first.has_same_origin(&other))
 }
 
 /// Returns the numbers under which the two keys have different versions, because both sides have

@@ -62,7 +62,7 @@ impl Planner<'_> {
         let sides = self.sides;
         self.check_attributes(source, source.id(), usage);
 
-        let added = Vec::from_iter(sides.snapshot.added_to(source.id()));
+        let added = sides.snapshot.added_to(source.id()).collect::<Vec<_>>();
         let mut keys = vec![sides.copy(source)?];
         keys.extend(self.merge_added(&added, source.id(), usage)?);
 
@@ -91,7 +91,11 @@ impl Planner<'_> {
         self.merge_attributes_and_versions(&rest, counterpart, usage)?;
 
         let diverged_key = sides.versions_as_added_key(source, &diverged)?;
-        let added = Vec::from_iter(sides.snapshot.added_to(source.id()).chain(&diverged_key));
+        let added = sides
+            .snapshot
+            .added_to(source.id())
+            .chain(&diverged_key)
+            .collect::<Vec<_>>();
         let missing = self.merge_added(&added, counterpart.owner_or_id(), usage)?;
         self.store(missing, usage);
         Ok(())
@@ -263,9 +267,10 @@ impl Planner<'_> {
     fn accepts_add_version(&self, counterpart: &Entry, number: u32) -> bool {
         let cluster = self.sides.cluster.state;
         let highest = counterpart.key.versions.last();
-        let next = match cluster.level() >= REMOVED_KEY_RULES_LEVEL {
-            true => cluster.next_version(self.sides.name).unwrap_or_default(),
-            false => highest.map_or(0, |(highest, _)| highest + 1),
+        let next = if cluster.level() >= REMOVED_KEY_RULES_LEVEL {
+            cluster.next_version(self.sides.name).unwrap_or_default()
+        } else {
+            highest.map_or(0, |(highest, _)| highest + 1)
         };
         counterpart.is_current() && number >= next && !cluster.awaits_merge()
     }
@@ -304,7 +309,10 @@ impl Planner<'_> {
     /// if it is in the snapshot too: it was then created after the alias, which keeps its meaning.
     fn is_alias_taken(&self, alias: &str) -> bool {
         let ids = |state: &State| {
-            BTreeSet::from_iter(Entry::all(state.named_keys(alias)).iter().map(Entry::id))
+            Entry::all(state.named_keys(alias))
+                .iter()
+                .map(Entry::id)
+                .collect::<BTreeSet<_>>()
         };
 
         let cluster = self.sides.cluster.state;
@@ -318,9 +326,11 @@ impl Planner<'_> {
 fn has_removed_version(counterpart: &Entry, source: &Entry) -> bool {
     counterpart.key.versions.iter().any(|(number, version)| {
         // The first version has no record while it is enabled.
-        let stage_in_source = source.key.version(*number).map(|version| version.stage);
-        let stage_in_source =
-            stage_in_source.or((*number == FIRST_VERSION).then_some(VersionStage::Used));
+        let stage_in_source = source
+            .key
+            .version(*number)
+            .map(|version| version.stage)
+            .or((*number == FIRST_VERSION).then_some(VersionStage::Used));
 
         match (stage_in_source, version.stage) {
             (None | Some(VersionStage::Erased), _) => false,

@@ -65,8 +65,11 @@ impl Entry {
 
     /// Iterates over the versions after the first, in ascending order.
     pub(super) fn later_versions(&self) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> {
-        let versions = self.key.versions.iter();
-        let later = versions.filter(|(number, _)| *number > FIRST_VERSION);
+        let later = self
+            .key
+            .versions
+            .iter()
+            .filter(|(number, _)| *number > FIRST_VERSION);
         later.map(|(number, version)| (*number, version))
     }
 
@@ -104,9 +107,10 @@ impl Side<'_> {
 
     /// Returns whether `entry`, which belongs to this side, is in use.
     pub(super) fn usage(&self, entry: &Entry) -> Usage {
-        match self.current().map(Entry::id) == Some(entry.owner_or_id()) {
-            true => Usage::InUse,
-            false => Usage::Removed,
+        if self.current().map(Entry::id) == Some(entry.owner_or_id()) {
+            Usage::InUse
+        } else {
+            Usage::Removed
         }
     }
 }
@@ -158,12 +162,12 @@ impl<'a> Sides<'a> {
         source: &Entry,
         counterpart: &Entry,
     ) -> Result<[SecretBytes; 2], SealError> {
-        let firsts = source
+        let (source, counterpart) = source
             .key
             .record
             .latest()
-            .zip(counterpart.key.record.latest());
-        let (source, counterpart) = firsts.ok_or(SealError::UnknownEpoch(None))?;
+            .zip(counterpart.key.record.latest())
+            .ok_or(SealError::UnknownEpoch(None))?;
         self.open_both(FIRST_VERSION, &source.sealed, &counterpart.sealed)
     }
 }

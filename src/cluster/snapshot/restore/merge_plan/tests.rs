@@ -176,12 +176,13 @@ impl TestCluster {
     /// Returns the decrypted versions of the current key.
     fn material(&self, name: &str) -> Vec<(u32, Vec<u8>)> {
         let mut key = self.state.whole_key(name);
-        let secrets = key.iter_mut().flat_map(WholeKey::material_mut);
-        let opened = secrets.map(|(number, sealed)| {
-            let value = open_version(&seals(), &self.state, name, number, sealed);
-            (number, value.expect("a value").expose().to_vec())
-        });
-        opened.collect()
+        key.iter_mut()
+            .flat_map(WholeKey::material_mut)
+            .map(|(number, sealed)| {
+                let value = open_version(&seals(), &self.state, name, number, sealed);
+                (number, value.expect("a value").expose().to_vec())
+            })
+            .collect()
     }
 
     /// Returns all keys of `name`, decrypted and with their deadlines zeroed, because cluster
@@ -190,8 +191,12 @@ impl TestCluster {
         let entries = Entry::all(self.state.named_keys(name)).into_iter();
         let entries = entries.map(|Entry { mut key, removal }| {
             for (number, sealed) in key.material_mut() {
-                let value = open_version(&seals(), &self.state, name, number, sealed);
-                *sealed = Sealed::from(value.expect("a value").expose().to_vec());
+                *sealed = Sealed::from(
+                    open_version(&seals(), &self.state, name, number, sealed)
+                        .expect("a value")
+                        .expose()
+                        .to_vec(),
+                );
             }
             for (_, version) in &mut key.versions {
                 if let VersionStage::Removed { until } = &mut version.stage {
@@ -444,8 +449,11 @@ fn a_key_that_was_replaced_in_the_cluster_is_reported_until_all_its_versions_dec
     snapshot.withdraw_version("key", 2, 1);
     cluster.merge(&snapshot);
     assert_eq!(cluster.compare(&snapshot).same, 1);
-    let versions = cluster.state.removed_versions_of("key", first);
-    let stages = Vec::from_iter(versions.map(|(number, version)| (number, version.stage)));
+    let stages = cluster
+        .state
+        .removed_versions_of("key", first)
+        .map(|(number, version)| (number, version.stage))
+        .collect::<Vec<_>>();
     assert_eq!(
         stages,
         [(2, VersionStage::Disabled), (3, VersionStage::Used)]

@@ -125,10 +125,10 @@ impl Histories {
                 let json = &format!(r#"{{"value":{content}}}"#);
                 SecretValue { origin, json }.encode()
             }
-            KeyKind::Signing(key_type) => {
-                let version = SigningKeyVersion::generate(key_type, String::new());
-                version.expect("a key").encode().expect("a value")
-            }
+            KeyKind::Signing(key_type) => SigningKeyVersion::generate(key_type, String::new())
+                .expect("a key")
+                .encode()
+                .expect("a value"),
             _ => KeyVersion::generate_encoded("").expect("a key"),
         }
     }
@@ -143,7 +143,11 @@ impl Histories {
     fn perform(&self, site: &mut TestCluster, action: Action) {
         let name = self.name();
         let key = site.id(name);
-        let removed = Vec::from_iter(site.state.removed_keys_of(name).map(|(id, _)| id));
+        let removed = site
+            .state
+            .removed_keys_of(name)
+            .map(|(id, _)| id)
+            .collect::<Vec<_>>();
         let removed = |choice| removed.iter().cycle().nth(choice).copied().unwrap_or(0);
 
         match action {

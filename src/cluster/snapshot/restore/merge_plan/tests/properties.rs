@@ -35,7 +35,9 @@ fn lacks_material(cluster: &TestCluster, snapshot: &TestCluster, name: &str) -> 
         let readable = copy
             .material_mut()
             .filter(|(number, _)| !is_erased(key, *number));
-        Vec::from_iter(readable.map(|(number, value)| (number, content(value))))
+        readable
+            .map(|(number, value)| (number, content(value)))
+            .collect::<Vec<_>>()
     };
 
     let kept = cluster.comparable(name);
@@ -89,8 +91,10 @@ proptest! {
 
         let after = cluster.comparable(name);
         for (key, stage) in &before {
-            let kept = after.iter().find(|(kept, _)| kept.id() == key.id());
-            let (kept, kept_stage) = kept.expect("a key of the cluster");
+            let (kept, kept_stage) = after
+                .iter()
+                .find(|(kept, _)| kept.id() == key.id())
+                .expect("a key of the cluster");
             prop_assert_eq!((&kept.record, kept_stage), (&key.record, stage));
             prop_assert_eq!(kept.settings, key.settings);
             prop_assert!(key.versions.iter().all(|version| kept.versions.contains(version)));
