@@ -26,9 +26,10 @@ impl LocalNode {
     ///
     /// [`ClusterError::DiskHung`] if it doesn't.
     pub fn check_disk(&self) -> Result<(), ClusterError> {
-        match self.is_disk_hung() {
-            true => Err(ClusterError::DiskHung(self.settings.name.clone())),
-            false => Ok(()),
+        if self.is_disk_hung() {
+            Err(ClusterError::DiskHung(self.settings.name.clone()))
+        } else {
+            Ok(())
         }
     }
 }

@@ -104,9 +104,10 @@ impl FeatureLevelTracker {
 
     /// Returns this node's highest supported feature level, and how long the node has supported it.
     pub(crate) fn support(&self) -> LevelSupport {
-        let age = match self.is_new.load(Ordering::Relaxed) {
-            true => Duration::MAX,
-            false => self.age_at_start.saturating_add(self.since.elapsed()),
+        let age = if self.is_new.load(Ordering::Relaxed) {
+            Duration::MAX
+        } else {
+            self.age_at_start.saturating_add(self.since.elapsed())
         };
         LevelSupport {
             level: supported(),
@@ -125,9 +126,10 @@ impl FeatureLevelTracker {
     /// feature level begins.
     pub(crate) fn record_cluster_known(&self) {
         let own = self.support();
-        let wait = match own.age == Duration::MAX && own.level > 0 && self.after.is_some() {
-            true => FIRST_LEVEL_WAIT,
-            false => Duration::ZERO,
+        let wait = if own.age == Duration::MAX && own.level > 0 && self.after.is_some() {
+            FIRST_LEVEL_WAIT
+        } else {
+            Duration::ZERO
         };
 
         self.first_level_deadline
@@ -137,8 +139,10 @@ impl FeatureLevelTracker {
     /// Returns the longest delay that this node or one of the `others` demands, or `None` if one of
     /// them allows only an operator to raise the level. A new cluster has no delay.
     fn raise_delay(&self, others: &[(String, Option<LevelSupport>)]) -> Option<Duration> {
-        let delays = others.iter().filter_map(|(_, support)| *support);
-        let delays = delays.map(|support| support.delay);
+        let delays = others
+            .iter()
+            .filter_map(|(_, support)| *support)
+            .map(|support| support.delay);
         match delays.fold(self.after?, Duration::max) {
             NEVER => None,
             _ if self.is_new.load(Ordering::Relaxed) => Some(Duration::ZERO),
@@ -172,8 +176,11 @@ fn next_level(
 
     let lacks =
         |support: &Option<LevelSupport>| support.is_none_or(|support| support.level <= level);
-    let lacking = others.iter().filter(|(_, support)| lacks(support));
-    let lacking: Vec<_> = lacking.map(|(name, _)| name.clone()).collect();
+    let lacking: Vec<_> = others
+        .iter()
+        .filter(|(_, support)| lacks(support))
+        .map(|(name, _)| name.clone())
+        .collect();
     if !lacking.is_empty() {
         return Some((level + 1, Some(LevelWaitReason::Members(lacking))));
     }
@@ -196,8 +203,8 @@ fn next_level(
 fn supported_levels(
     asked: &[(MemberView, Option<NodeDescription>)],
 ) -> Vec<(String, Option<LevelSupport>)> {
-    let asked = asked.iter();
     asked
+        .iter()
         .map(|(member, answer)| {
             let support = answer.as_ref().map(|answer| answer.support);
             (member.member.name.clone(), support)
@@ -207,8 +214,8 @@ fn supported_levels(
 
 /// Returns the error for a cluster that must stay at `level` because of the members `lacking`.
 fn lacking_members_error(level: Level, lacking: &[String]) -> MembershipError {
-    let next = MinimumRelease::of(level + 1);
-    let next = next.map_or_else(String::new, |required| required.to_string());
+    let next =
+        MinimumRelease::of(level + 1).map_or_else(String::new, |required| required.to_string());
     MembershipError::Conflict(format!(
         "feature level stays at {level} until these members are reachable and run {next}: {}",
         lacking.join(", ")
@@ -269,8 +276,9 @@ impl FeatureLevels {
                 until_view_changes(&self.local.view, VIEW_INTERVAL).await;
             }
         };
-        let raised = tokio::time::timeout(PROPOSE_TIMEOUT, raised).await;
-        raised.map_err(|_| ClusterError::TimedOut)
+        tokio::time::timeout(PROPOSE_TIMEOUT, raised)
+            .await
+            .map_err(|_| ClusterError::TimedOut)
     }
 
     fn awaits_first_level(&self) -> bool {
@@ -339,7 +347,7 @@ impl FeatureLevels {
                 .await
                 .into_iter()
                 .filter_map(|(_, status)| status);
-            ops.extend(self.local.record_updates(&Vec::from_iter(statuses)));
+            ops.extend(self.local.record_updates(&statuses.collect::<Vec<_>>()));
         }
 
         match self.writes.propose_batch(ops).await {
@@ -401,9 +409,10 @@ pub(crate) async fn manage_feature_level(levels: Arc<FeatureLevels>) {
         levels.raise_level_if_due().await;
 
         // Check often at first, because the nodes of a new cluster start at about the same time.
-        let pause = match began.elapsed() < LEVEL_INTERVAL || levels.awaits_first_level() {
-            true => LEVEL_INTERVAL_AT_FIRST,
-            false => LEVEL_INTERVAL,
+        let pause = if began.elapsed() < LEVEL_INTERVAL || levels.awaits_first_level() {
+            LEVEL_INTERVAL_AT_FIRST
+        } else {
+            LEVEL_INTERVAL
         };
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
@@ -429,8 +438,8 @@ mod tests {
     }
 
     fn others(supports: &[Option<LevelSupport>]) -> Vec<(String, Option<LevelSupport>)> {
-        let named = (1..).zip(supports);
-        named
+        (1..)
+            .zip(supports)
             .map(|(number, support)| (format!("node{number}"), *support))
             .collect()
     }

@@ -61,8 +61,7 @@ impl LocalNode {
 
     /// Returns why this node's storage has failed, or `None` if it works.
     pub fn storage_failure(&self) -> Option<String> {
-        let failed = self.storage.failure();
-        failed.map(|reason| reason.to_string())
+        self.storage.failure().map(|reason| reason.to_string())
     }
 
     /// Returns whether this node's data directory was deleted or moved.

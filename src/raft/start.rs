@@ -335,8 +335,11 @@ async fn until_failed(
     mut view: watch::Receiver<Arc<ClusterView>>,
 ) -> String {
     let failed = async {
-        let failure = view.wait_for(|view| view.failure.is_some()).await;
-        let failure = failure.ok().and_then(|view| view.failure.clone());
+        let failure = view
+            .wait_for(|view| view.failure.is_some())
+            .await
+            .ok()
+            .and_then(|view| view.failure.clone());
         match failure {
             Some(failure) => failure,
             // The task panicked without reporting a failure.

@@ -53,8 +53,9 @@ impl RaftHandle {
     /// heartbeats, but can neither forward a change nor make a read barrier.
     pub fn is_leader_unreachable(&self) -> bool {
         let view = self.local().view();
-        let leader = view.leader.as_ref();
-        leader.is_some_and(|(id, _)| self.members().dialer.is_unreachable(*id))
+        view.leader
+            .as_ref()
+            .is_some_and(|(id, _)| self.members().dialer.is_unreachable(*id))
     }
 
     /// Returns the facts about this node's Raft instance and storage.
@@ -103,14 +104,14 @@ impl RaftHandle {
         let counted = &self.writes().figures;
         let voters = view.voters().count();
 
-        let others = view
+        let lags = view
             .members
             .iter()
-            .filter(|member| member.id != view.node_id);
-        let lags = others.filter_map(|member| {
-            let lag = view.last_log_index.saturating_sub(member.matched?);
-            Some((member.member.name.clone(), lag))
-        });
+            .filter(|member| member.id != view.node_id)
+            .filter_map(|member| {
+                let lag = view.last_log_index.saturating_sub(member.matched?);
+                Some((member.member.name.clone(), lag))
+            });
         let site_lags = self.members().site_lags().into_iter();
 
         ClusterStats {
@@ -137,7 +138,7 @@ impl RaftHandle {
             needed_memory_bytes: self.members().needed_memory_bytes(),
             memory_limit_bytes: self.members().memory_limit_for_warnings(),
             reads_left: self.reads().reads_left(),
-            site_lags: Vec::from_iter(site_lags.map(|(site, lag)| (site, lag.seconds))),
+            site_lags: site_lags.map(|(site, lag)| (site, lag.seconds)).collect(),
             // The caller overrides this value with the actual root key status.
             has_root_keys: true,
             storage: self.local().storage.metrics(),

@@ -266,9 +266,10 @@ impl<C: Clock> QuorumContactTracker<C> {
     /// waited for a connection or in a socket.
     pub(crate) fn record_message(&self, ago: Duration) {
         self.has_message.store(true, Ordering::Relaxed);
-        match self.is_continuous() {
-            true => self.record_confirmed(ago),
-            false => self.needs_barrier.store(true, Ordering::Relaxed),
+        if self.is_continuous() {
+            self.record_confirmed(ago);
+        } else {
+            self.needs_barrier.store(true, Ordering::Relaxed);
         }
     }
 

@@ -49,8 +49,11 @@ impl State {
             .map(|proposal| batch.apply(proposal).unwrap_or_else(Outcome::Rejected))
             .collect();
 
-        let changes = batch.changes.into_iter();
-        let changes = changes.map(|(id, value)| Change { id, value }).collect();
+        let changes = batch
+            .changes
+            .into_iter()
+            .map(|(id, value)| Change { id, value })
+            .collect();
         (outcomes, changes)
     }
 }
@@ -342,17 +345,19 @@ impl Batch<'_> {
         keys_elsewhere: bool,
     ) -> Result<Outcome, Rejection> {
         let header = &self.state.header;
-        let place = match keys_elsewhere {
-            true => KeyLocation::Elsewhere,
-            false => KeyLocation::InCluster,
+        let place = if keys_elsewhere {
+            KeyLocation::Elsewhere
+        } else {
+            KeyLocation::InCluster
         };
 
         if let Some(known) = header.cluster_id {
             let same =
                 known == cluster_id && header.roots.first() == Some(root) && header.place == place;
-            return match same {
-                true => Ok(Outcome::Bootstrapped),
-                false => Err(Rejection::AlreadyBootstrapped),
+            return if same {
+                Ok(Outcome::Bootstrapped)
+            } else {
+                Err(Rejection::AlreadyBootstrapped)
             };
         }
         if root.epoch != FIRST_EPOCH {
@@ -375,9 +380,10 @@ impl Batch<'_> {
         record: &KeyRecord,
     ) -> Result<Outcome, Rejection> {
         if let Some(known) = self.state.key(name) {
-            return match known.request_id == request_id {
-                true => Ok(Outcome::Created),
-                false => Err(Rejection::Exists),
+            return if known.request_id == request_id {
+                Ok(Outcome::Created)
+            } else {
+                Err(Rejection::Exists)
             };
         }
         self.check_versions(&record.versions)?;
@@ -472,8 +478,11 @@ impl Batch<'_> {
         sealed: &Sealed,
     ) -> Result<Outcome, Rejection> {
         let mut record = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
-        let mut versions = record.versions.iter_mut();
-        let Some(resealed) = versions.find(|known| known.version == version) else {
+        let Some(resealed) = record
+            .versions
+            .iter_mut()
+            .find(|known| known.version == version)
+        else {
             return self.reseal_version(name, version, expected, sealed);
         };
 
@@ -499,9 +508,10 @@ impl Batch<'_> {
             return Err(Rejection::Changed);
         }
 
-        match sealed.epoch() == self.current_epoch() {
-            true => Ok(true),
-            false => Err(Rejection::WrongEpoch),
+        if sealed.epoch() == self.current_epoch() {
+            Ok(true)
+        } else {
+            Err(Rejection::WrongEpoch)
         }
     }
 
@@ -605,8 +615,11 @@ impl Batch<'_> {
 
     fn exclude(&mut self, nodes: &[u64]) -> Result<Outcome, Rejection> {
         let mut header = Header::clone(&self.state.header);
-        let new = nodes.iter().filter(|node| !header.excluded.contains(node));
-        let new: Vec<u64> = new.copied().collect();
+        let new: Vec<u64> = nodes
+            .iter()
+            .filter(|node| !header.excluded.contains(node))
+            .copied()
+            .collect();
         header.excluded.extend(new);
         if header.excluded.len() > CLUSTER_EXCLUDED_MAX {
             return Err(Rejection::TooMany);
@@ -624,9 +637,10 @@ impl Batch<'_> {
     /// could never be decrypted.
     pub(crate) fn check_sealed(&self, sealed: &Sealed) -> Result<(), Rejection> {
         let epoch = sealed.epoch().ok_or(Rejection::InvalidRecord)?;
-        match self.state.roots().iter().any(|root| root.epoch == epoch) {
-            true => Ok(()),
-            false => Err(Rejection::WrongEpoch),
+        if self.state.roots().iter().any(|root| root.epoch == epoch) {
+            Ok(())
+        } else {
+            Err(Rejection::WrongEpoch)
         }
     }
 
@@ -704,9 +718,10 @@ fn check_roots(roots: &[RootKeyInfo]) -> Result<(), Rejection> {
 
     let first_is_valid = roots.first().is_some_and(|root| root.epoch >= FIRST_EPOCH);
     let mut pairs = roots.windows(2);
-    match first_is_valid && pairs.all(|pair| pair[0].epoch.checked_add(1) == Some(pair[1].epoch)) {
-        true => Ok(()),
-        false => Err(Rejection::WrongEpoch),
+    if first_is_valid && pairs.all(|pair| pair[0].epoch.checked_add(1) == Some(pair[1].epoch)) {
+        Ok(())
+    } else {
+        Err(Rejection::WrongEpoch)
     }
 }
 

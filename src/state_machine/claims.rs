@@ -96,7 +96,9 @@ impl Batch<'_> {
     }
 
     fn claim_record(&self, name: &str) -> Result<ClaimRecord, Rejection> {
-        let known = self.state.claim_record(name).cloned();
-        known.ok_or(Rejection::NotFound)
+        self.state
+            .claim_record(name)
+            .cloned()
+            .ok_or(Rejection::NotFound)
     }
 }

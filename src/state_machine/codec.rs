@@ -171,9 +171,10 @@ fn decode_part<T: DeserializeOwned>(encoded: &[u8]) -> Result<(T, &[u8]), CodecE
 ///
 /// [`CodecError::TooLarge`] if `bytes` exceeds `limit`.
 pub(crate) fn check_length(bytes: usize, limit: usize) -> Result<(), CodecError> {
-    match bytes > limit {
-        true => Err(CodecError::TooLarge { bytes, limit }),
-        false => Ok(()),
+    if bytes > limit {
+        Err(CodecError::TooLarge { bytes, limit })
+    } else {
+        Ok(())
     }
 }
 

@@ -99,9 +99,10 @@ impl<'a> RestoreDryRun<'a> {
             + take(&mut rest.deleted).size()
             + take(&mut rest.removed_versions).size();
 
-        match self.compared == expected {
-            true => Ok(rest.content_digest()),
-            false => Err(Rejection::DigestMismatch),
+        if self.compared == expected {
+            Ok(rest.content_digest())
+        } else {
+            Err(Rejection::DigestMismatch)
         }
     }
 }
@@ -111,8 +112,9 @@ impl<'a> RestoreDryRun<'a> {
 fn release<T: PartialEq>(restored: &mut Map<T>, original: &Map<T>) -> Result<usize, Rejection> {
     let restored = take(restored);
     let is_original = |(name, record): (&String, &T)| original.get(name) == Some(record);
-    match restored.iter().all(is_original) {
-        true => Ok(restored.size()),
-        false => Err(Rejection::DigestMismatch),
+    if restored.iter().all(is_original) {
+        Ok(restored.size())
+    } else {
+        Err(Rejection::DigestMismatch)
     }
 }

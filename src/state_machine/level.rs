@@ -165,8 +165,11 @@ mod tests {
     fn the_program_version_satisfies_its_feature_level() {
         let required = MinimumRelease::of(supported()).expect("a level above 0");
         let number = |version: &str| -> Vec<u64> {
-            let parts = version.split('.').map(str::parse);
-            parts.collect::<Result<_, _>>().expect("a version")
+            version
+                .split('.')
+                .map(str::parse)
+                .collect::<Result<_, _>>()
+                .expect("a version")
         };
         assert!(number(VERSION) >= number(&required.release), "{required}");
         assert_eq!(MinimumRelease::of(0), None);

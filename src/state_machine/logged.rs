@@ -75,8 +75,10 @@ impl LoggedCommand {
             Self::Known(command) => (&command.proposals, &[]),
             Self::Newer(newer) => (&[], &newer.head.requests),
         };
-        let known = known.iter().map(|proposal| proposal.request_id);
-        known.chain(newer.iter().copied())
+        known
+            .iter()
+            .map(|proposal| proposal.request_id)
+            .chain(newer.iter().copied())
     }
 
     /// Returns the epoch of the oldest root key that this command's ciphertexts use. Returns `None`
@@ -85,8 +87,13 @@ impl LoggedCommand {
         let Self::Known(command) = self else {
             return None;
         };
-        let ops = command.proposals.iter().map(|proposal| &proposal.op);
-        ops.flat_map(Op::sealed).filter_map(Sealed::epoch).min()
+        command
+            .proposals
+            .iter()
+            .map(|proposal| &proposal.op)
+            .flat_map(Op::sealed)
+            .filter_map(Sealed::epoch)
+            .min()
     }
 
     /// Encodes this command.
@@ -127,8 +134,7 @@ fn decode_ops(head: &Head, ops: &[u8]) -> Result<Command, CodecError> {
         return Err(CodecError::Unequal);
     }
 
-    let proposals = head.requests.iter().zip(ops);
-    let proposals = proposals.map(|(id, op)| Proposal {
+    let proposals = head.requests.iter().zip(ops).map(|(id, op)| Proposal {
         request_id: *id,
         op,
     });
@@ -140,8 +146,11 @@ fn decode_ops(head: &Head, ops: &[u8]) -> Result<Command, CodecError> {
 impl Command {
     /// Returns the feature level needed to apply this command.
     pub fn level(&self) -> Level {
-        let levels = self.proposals.iter().map(|proposal| proposal.op.level());
-        levels.max().unwrap_or_default()
+        self.proposals
+            .iter()
+            .map(|proposal| proposal.op.level())
+            .max()
+            .unwrap_or_default()
     }
 
     /// Encodes this command in the oldest format that can represent it.

@@ -154,6 +154,6 @@ mod tests {
             stale_reads: None,
             ..record(2)
         };
-        assert_eq!(Vec::from_iter(state.member_records()), [&expected]);
+        assert_eq!(state.member_records().collect::<Vec<_>>(), [&expected]);
     }
 }

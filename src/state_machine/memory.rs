@@ -135,8 +135,12 @@ impl HeapSize for AssignmentRecord {
 
 impl HeapSize for KeyAttributes {
     fn heap_bytes(&self) -> usize {
-        let tags = self.tags.iter().flat_map(|(name, value)| [name, value]);
-        let texts = tags.chain(&self.aliases).chain([&self.description]);
+        let texts = self
+            .tags
+            .iter()
+            .flat_map(|(name, value)| [name, value])
+            .chain(&self.aliases)
+            .chain([&self.description]);
         // A node of a `BTreeMap` is at least half full.
         let nodes = self.tags.len().div_ceil(6) + self.aliases.len().div_ceil(6);
         texts.map(String::heap_bytes).sum::<usize>() + nodes * TAG_NODE_BYTES

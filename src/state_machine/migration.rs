@@ -61,7 +61,11 @@ impl Batch<'_> {
             KeyEffect::Independent => true,
         };
 
-        is_admitted.then_some(()).ok_or(Rejection::OtherPlace)
+        if is_admitted {
+            Ok(())
+        } else {
+            Err(Rejection::OtherPlace)
+        }
     }
 
     /// Returns whether new claims (locks on key names) are rejected because a migration is starting
@@ -114,9 +118,10 @@ impl Batch<'_> {
     }
 
     pub(crate) fn cut_over(&mut self, id: RequestId, at: Timestamp) -> Result<Outcome, Rejection> {
-        match self.migration(id)?.into_cluster || self.state.can_keep_keys_after_migration() {
-            true => self.end_migration(id, true, at),
-            false => Err(Rejection::TooMany),
+        if self.migration(id)?.into_cluster || self.state.can_keep_keys_after_migration() {
+            self.end_migration(id, true, at)
+        } else {
+            Err(Rejection::TooMany)
         }
     }
 

@@ -455,11 +455,12 @@ impl Op {
             Self::Note { .. } => (&[], None),
         };
 
-        let versions = versions
+        let all = versions
             .iter()
-            .chain(moved.iter().flat_map(|(_, versions)| versions));
-        let all = versions.map(|version| &version.sealed).chain(single);
-        let all = all.chain(merged.iter().flat_map(MergedKey::sealed));
+            .chain(moved.iter().flat_map(|(_, versions)| versions))
+            .map(|version| &version.sealed)
+            .chain(single)
+            .chain(merged.iter().flat_map(MergedKey::sealed));
         // An erased version has an empty ciphertext.
         all.filter(|sealed| !sealed.is_empty())
     }
@@ -489,10 +490,7 @@ impl Op {
                 Self::PurgeVersion { first, .. } | Self::PurgeAddedVersion { first, .. } => {
                     FIXED + first.as_ref().map_or(0, |sealed| sealed.len())
                 }
-                Self::NoteUses { uses } => {
-                    let names = uses.iter().map(|used| used.name.len() + 8);
-                    names.sum()
-                }
+                Self::NoteUses { uses } => uses.iter().map(|used| used.name.len() + 8).sum(),
                 Self::AcquireClaim { name, claim_record } => {
                     name.len() + claim_record.sealed().map_or(0, |sealed| sealed.len())
                 }
@@ -502,8 +500,10 @@ impl Op {
                 | Self::LoadRemovedVersion { name, record, .. } => name.len() + record.sealed.len(),
                 Self::MergeKeys { keys, .. } => {
                     // Erased versions take space too.
-                    let versions = keys.iter().flat_map(MergedKey::sealed);
-                    versions.map(|sealed| FIXED + sealed.len()).sum()
+                    keys.iter()
+                        .flat_map(MergedKey::sealed)
+                        .map(|sealed| FIXED + sealed.len())
+                        .sum()
                 }
                 Self::RestoreKeyGroupAs { .. } => {
                     self.sealed().map(|sealed| FIXED + sealed.len()).sum()

@@ -114,8 +114,12 @@ impl<K: TrackedKinds + Default> RecentChanges<K> {
         if !(self.complete_after..=self.revision).contains(&revision) {
             return None;
         }
-        let changes = self.changes.range::<u64, _>(revision.saturating_add(1)..);
-        Some(changes.flat_map(|(_, ids)| ids).collect())
+        Some(
+            self.changes
+                .range::<u64, _>(revision.saturating_add(1)..)
+                .flat_map(|(_, ids)| ids)
+                .collect(),
+        )
     }
 }
 

@@ -175,8 +175,10 @@ impl KeyRecord {
 
     /// Returns the encrypted size of the versions in this record.
     pub(crate) fn sealed_bytes(&self) -> usize {
-        let sizes = self.versions.iter().map(|version| version.sealed.len());
-        sizes.sum()
+        self.versions
+            .iter()
+            .map(|version| version.sealed.len())
+            .sum()
     }
 
     /// Returns the version with this number, if this record contains it.
@@ -284,9 +286,10 @@ impl PolicyRecord {
 
     /// Returns the feature level that a node needs in order to protect the policy.
     pub(crate) fn level(&self) -> Level {
-        match self.grants_secrets() {
-            true => SECRETS_LEVEL,
-            false => 0,
+        if self.grants_secrets() {
+            SECRETS_LEVEL
+        } else {
+            0
         }
     }
 }

@@ -78,8 +78,9 @@ impl SiteChange {
 impl Sites {
     /// Returns the [`Self::future_voters`] that have the same site as `leader`.
     pub fn future_voters_beside(&self, leader: u64) -> BTreeSet<u64> {
-        let nodes = self.future_voters.iter().copied();
-        nodes
+        self.future_voters
+            .iter()
+            .copied()
             .filter(|node| self.labels.get(node) == self.labels.get(&leader))
             .collect()
     }
@@ -234,9 +235,10 @@ impl Batch<'_> {
             Op::Note { .. } => false,
         };
 
-        match must_wait {
-            true => Err(Rejection::AwaitsMerge),
-            false => Ok(()),
+        if must_wait {
+            Err(Rejection::AwaitsMerge)
+        } else {
+            Ok(())
         }
     }
 }

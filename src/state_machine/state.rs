@@ -187,8 +187,9 @@ impl State {
 
     /// Iterates over the names of the keys in bytewise order, from `start` (inclusive).
     pub fn key_names_from(&self, start: String) -> impl Iterator<Item = &str> {
-        let found = self.keys.range::<String, _>(start..);
-        found.map(|(name, _)| name.as_str())
+        self.keys
+            .range::<String, _>(start..)
+            .map(|(name, _)| name.as_str())
     }
 
     /// Returns whether the key `id` is stored under `name`, as the current key or as a removed key.
@@ -207,8 +208,9 @@ impl State {
     /// Returns whether the request `id` was rejected, so that a repetition of it is rejected too.
     /// Only recent rejections are remembered.
     pub fn has_rejected(&self, id: RequestId) -> bool {
-        let remembered = self.answers.get(&StoredRequestOutcome::name(id));
-        remembered.is_some_and(StoredRequestOutcome::is_rejection)
+        self.answers
+            .get(&StoredRequestOutcome::name(id))
+            .is_some_and(StoredRequestOutcome::is_rejection)
     }
 
     /// Returns the newest timestamp on any key, version, removed key, policy or assignment, or
@@ -216,12 +218,18 @@ impl State {
     pub fn latest_timestamp(&self) -> Option<Timestamp> {
         let versions = self.versions.values().map(|version| version.created_at);
         let deleted = self.deleted.values().map(|deleted| deleted.deleted_at);
-        let keys = self.keys.values().map(|key| key.created_at);
-        let keys = keys.chain(versions).chain(deleted);
+        let keys = self
+            .keys
+            .values()
+            .map(|key| key.created_at)
+            .chain(versions)
+            .chain(deleted);
 
         let policies = self.policies.values().map(|policy| policy.created_at);
-        let identities = self.identities.values();
-        let identities = identities.map(|assignment| assignment.created_at);
+        let identities = self
+            .identities
+            .values()
+            .map(|assignment| assignment.created_at);
         keys.chain(policies).chain(identities).max()
     }
 
@@ -249,8 +257,9 @@ impl State {
     pub fn assignees<'a>(&'a self, policy: &'a str) -> impl Iterator<Item = &'a str> {
         let first = (policy.to_owned(), String::new());
         let from_there = self.assignees.range::<(String, String), _>(first..);
-        let assignees = from_there.take_while(move |(assigned, _)| assigned == policy);
-        assignees.map(|(_, identity)| identity.as_str())
+        from_there
+            .take_while(move |(assigned, _)| assigned == policy)
+            .map(|(_, identity)| identity.as_str())
     }
 
     /// Returns the claim (lock) on the key `name` in the external keystore, if there is one.
@@ -442,18 +451,24 @@ impl State {
     /// Iterates over all values that are encrypted with a root key.
     pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         let deleted = self.deleted.values().map(|deleted| &deleted.key);
-        let keys = self.keys.values().chain(deleted);
-        let versions = keys.flat_map(|key| &key.versions);
+        let versions = self
+            .keys
+            .values()
+            .chain(deleted)
+            .flat_map(|key| &key.versions);
         let claimed = self.claims.values().filter_map(ClaimRecord::sealed);
 
         let deleted = self.removed_versions.values().map(|version| &version.0);
         let later = self.versions.values().chain(deleted);
         // An erased version has no ciphertext.
-        let later = later.map(|version| &version.sealed);
-        let later = later.filter(|sealed| !sealed.is_empty());
+        let later = later
+            .map(|version| &version.sealed)
+            .filter(|sealed| !sealed.is_empty());
 
-        let versions = versions.map(|version| &version.sealed);
-        versions.chain(claimed).chain(later)
+        versions
+            .map(|version| &version.sealed)
+            .chain(claimed)
+            .chain(later)
     }
 
     /// Rebuilds a state from the encoded IDs and values of its records, in any order.
@@ -495,8 +510,7 @@ impl State {
         let name = id.name.as_str();
         match id.kind {
             RecordKind::Header => {
-                let header = value.map(Header::decode).transpose()?;
-                self.header = Arc::new(header.unwrap_or_default());
+                self.header = Arc::new(value.map(Header::decode).transpose()?.unwrap_or_default());
                 Ok(())
             }
             RecordKind::Policy => self.set_as::<PolicyRecord>(name, value),

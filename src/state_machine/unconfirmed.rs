@@ -41,11 +41,12 @@ impl UnconfirmedState {
         let (_, changes) = self.later.apply(command);
         self.is_usable &= has_all_keys(&self.later);
 
-        let withdrawn = changes
-            .iter()
-            .filter_map(|change| self.withdrawal(&change.id));
-        let withdrawn = Vec::from_iter(withdrawn);
-        self.withdrawn.extend(withdrawn);
+        self.withdrawn.extend(
+            changes
+                .iter()
+                .filter_map(|change| self.withdrawal(&change.id))
+                .collect::<Vec<_>>(),
+        );
     }
 
     /// Returns whether a node may use this state at all.
@@ -87,14 +88,14 @@ impl UnconfirmedState {
         let name = id.name.as_str();
 
         let is_kept = match id.kind {
-            RecordKind::Policy => {
-                let policies = before.policy(name).zip(after.policy(name));
-                policies.is_some_and(|(before, after)| allows_as_much(before, after))
-            }
-            RecordKind::Identity => {
-                let assignments = before.identity(name).zip(after.identity(name));
-                assignments.is_some_and(|(before, after)| before.policy == after.policy)
-            }
+            RecordKind::Policy => before
+                .policy(name)
+                .zip(after.policy(name))
+                .is_some_and(|(before, after)| allows_as_much(before, after)),
+            RecordKind::Identity => before
+                .identity(name)
+                .zip(after.identity(name))
+                .is_some_and(|(before, after)| before.policy == after.policy),
             RecordKind::Admin => after.admin(name).is_some(),
             RecordKind::Essential => {
                 let mark = after.essential_mark(name);
@@ -210,7 +211,12 @@ mod tests {
 
     #[test]
     fn a_right_is_used_unless_an_unapplied_entry_restricts_it() {
-        let rules = |rules: &str| Vec::from_iter(rules.split_whitespace().map(str::to_owned));
+        let rules = |rules: &str| {
+            rules
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
+        };
         let policy = |name: &str, allow, deny| Op::PutPolicy {
             name: name.to_owned(),
             policy: PolicyRecord {

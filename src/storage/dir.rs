@@ -336,8 +336,7 @@ pub(crate) fn create_directory(path: &Path) -> Result<(), DirError> {
         }
     }
 
-    let created = system::create_private_directories(path);
-    created.map_err(to_dir_error("create directory", path))?;
+    system::create_private_directories(path).map_err(to_dir_error("create directory", path))?;
 
     for directory in missing {
         sync_directory(parent_of(directory))?;
@@ -358,13 +357,13 @@ pub(crate) fn sync_directory(path: &Path) -> Result<(), DirError> {
 pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), DirError> {
     let temporary = temporary_path(path);
     let mut step = ("write", temporary.as_path());
-    let written = atomic_file::replace(path, &temporary, 0o600, |file| {
+    atomic_file::replace(path, &temporary, 0o600, |file| {
         file.write_all(content)?;
         file.sync_all()?;
         step = ("create", path);
         Ok(())
-    });
-    written.map_err(to_dir_error(step.0, step.1))?;
+    })
+    .map_err(to_dir_error(step.0, step.1))?;
 
     sync_directory(parent_of(path))
 }
@@ -403,8 +402,8 @@ pub(crate) fn lock(path: &Path) -> Result<DirectoryLock, DirError> {
         OpenOptions::new().write(true).create(true).truncate(false),
         &file,
         0o600,
-    );
-    let opened = opened.map_err(to_dir_error("open", &file))?;
+    )
+    .map_err(to_dir_error("open", &file))?;
 
     match opened.try_lock() {
         Ok(()) => Ok(DirectoryLock(opened)),

@@ -121,8 +121,9 @@ impl BlockingJobs {
             let _ = done.send(catch_panic(action, work));
         });
 
-        let started = self.0.start_job(kind, job);
-        started.map_err(DbError::io("start a thread"))?;
+        self.0
+            .start_job(kind, job)
+            .map_err(DbError::io("start a thread"))?;
         result.await.unwrap_or(Err(DbError::Closed))
     }
 }

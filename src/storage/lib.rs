@@ -178,8 +178,8 @@ impl Storage {
         let images = RaftSnapshotStore::open(db.dir(), Arc::clone(&hooks), applied, heads.purged)?;
         let images = Arc::new(images);
 
-        let clean = DiskCleanupTracker::read(db.tables(), path);
-        let clean = clean.map_err(|error| OpenError::from_read_error(path, &error))?;
+        let clean = DiskCleanupTracker::read(db.tables(), path)
+            .map_err(|error| OpenError::from_read_error(path, &error))?;
 
         let disk = Disk::start(db, mirror, hooks, BlockingJobs(executor));
         let disk = disk.map_err(|error| OpenError::io(path, &error))?;

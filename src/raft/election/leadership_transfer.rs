@@ -78,19 +78,24 @@ async fn choose_voter(
 ) -> Option<MemberView> {
     let level = elections.local.with_state(|state| state.level());
     let view = elections.local.view();
-    let others = voters.filter(|voter| voter.id != view.node_id);
-    let asked = others.map(|voter| async move {
-        let peers = &elections.dialer;
-        let asked = peers.describe_member(voter.id, &voter.member, timeout);
-        let answer = asked.await.ok()?;
-        is_suitable(&answer, level).then(|| voter.clone())
-    });
-    let mut asked: FuturesUnordered<_> = asked.collect();
+    let mut asked: FuturesUnordered<_> = voters
+        .filter(|voter| voter.id != view.node_id)
+        .map(|voter| async move {
+            let peers = &elections.dialer;
+            let answer = peers
+                .describe_member(voter.id, &voter.member, timeout)
+                .await
+                .ok()?;
+            is_suitable(&answer, level).then(|| voter.clone())
+        })
+        .collect();
 
     let mut best: Option<MemberView> = None;
     while let Some(able) = asked.next().await {
-        let longest = [best, able].into_iter().flatten();
-        best = longest.max_by_key(|voter| voter.matched);
+        best = [best, able]
+            .into_iter()
+            .flatten()
+            .max_by_key(|voter| voter.matched);
         // Don't wait for the timeout of nodes that are unreachable.
         if matched_index(best.as_ref()) >= Some(view.last_log_index) {
             break;
@@ -146,12 +151,17 @@ async fn until_caught_up(elections: &Elections, transferee: &MemberView) {
 /// majority did so. Older releases don't support the request.
 async fn release_voters(elections: &Elections, transferee: &MemberView) -> bool {
     let view = elections.local.view();
-    let others = view.voters().filter(|member| member.id != view.node_id);
-    let asked = others.map(|voter| async {
-        let peers = &elections.dialer;
-        let asked = peers.forget_leader(voter.id, &voter.member, TRANSFER_STEP_TIMEOUT);
-        asked.await.is_ok().then_some(voter.id)
-    });
+    let asked = view
+        .voters()
+        .filter(|member| member.id != view.node_id)
+        .map(|voter| async {
+            let peers = &elections.dialer;
+            peers
+                .forget_leader(voter.id, &voter.member, TRANSFER_STEP_TIMEOUT)
+                .await
+                .is_ok()
+                .then_some(voter.id)
+        });
     let free: Vec<NodeId> = join_all(asked).await.into_iter().flatten().collect();
 
     let is_majority = 2 * (free.len() + 1) > view.voters().count();

@@ -58,12 +58,16 @@ impl LogLossTracker {
             return Vec::new();
         }
 
-        let others = view.voters().filter(|member| member.id != view.node_id);
-        let have_all = others.filter(|member| !forgets(member) && member.matched >= Some(last));
-        let have_all: Vec<_> = have_all.cloned().collect();
-        match 2 * (have_all.len() + 1) > view.voters().count() {
-            true => have_all,
-            false => Vec::new(),
+        let have_all: Vec<_> = view
+            .voters()
+            .filter(|member| member.id != view.node_id)
+            .filter(|member| !forgets(member) && member.matched >= Some(last))
+            .cloned()
+            .collect();
+        if 2 * (have_all.len() + 1) > view.voters().count() {
+            have_all
+        } else {
+            Vec::new()
         }
     }
 }
@@ -136,8 +140,9 @@ mod tests {
     }
 
     fn transferee(log_loss: &LogLossTracker, matched: &[u64]) -> Option<NodeId> {
-        let transferees = log_loss.transfer_candidates(&view(matched), 50).into_iter();
-        transferees
+        log_loss
+            .transfer_candidates(&view(matched), 50)
+            .into_iter()
             .max_by_key(|transferee| transferee.matched)
             .map(|transferee| transferee.id)
     }

@@ -62,8 +62,10 @@ impl Electorate {
     pub(crate) fn new(metrics: &RaftMetrics<NodeId, Member>) -> Option<Self> {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-        let others = voters.iter().filter(|id| **id != metrics.id);
-        let others = others.filter_map(|id| Some((*id, membership.get_node(id)?.clone())));
+        let others = voters
+            .iter()
+            .filter(|id| **id != metrics.id)
+            .filter_map(|id| Some((*id, membership.get_node(id)?.clone())));
 
         voters.contains(&metrics.id).then(|| Self {
             own: metrics.id,
@@ -75,8 +77,8 @@ impl Electorate {
     /// Returns how many voters campaign before this node after `leader` has exited. The highest ID
     /// comes first, because it also wins if two nodes campaign in the same term.
     pub(crate) fn earlier_candidates(&self, leader: NodeId) -> u32 {
-        let others = self.others.iter();
-        others
+        self.others
+            .iter()
             .map(|(id, _)| u32::from(*id > self.own && *id != leader))
             .sum()
     }
@@ -152,7 +154,9 @@ impl Electorate {
         }
 
         let silent = self.others.iter().filter(|(id, _)| !answering.contains(id));
-        let mut missing = Vec::from_iter(silent.map(|(_, member)| member.name.clone()));
+        let mut missing = silent
+            .map(|(_, member)| member.name.clone())
+            .collect::<Vec<_>>();
         missing.sort();
         PreVoteOutcome::Alone(RespondingVoterCount {
             answering: answering.len(),

@@ -29,7 +29,10 @@ pub(crate) async fn transfer_leadership_if_unreachable(elections: Arc<Elections>
         failures = if blocked.is_empty() { 0 } else { failures + 1 };
 
         if failures >= FAILURES_MAX {
-            let names = Vec::from_iter(blocked.iter().map(|voter| &*voter.member.name));
+            let names = blocked
+                .iter()
+                .map(|voter| &*voter.member.name)
+                .collect::<Vec<_>>();
             tracing::warn!(
                 "transferring leadership: {} cannot connect to the cluster port of this node; run \
                  'kes cluster diagnose'",
@@ -47,23 +50,27 @@ async fn blocked_voters(elections: &Elections) -> Vec<MemberView> {
     let view = elections.local.view();
     // A node with a hung disk rejects the calls of the other voters, although they can connect.
     let is_working_leader = view.is_leader() && !elections.local.is_disk_hung();
-    let others = view
+    let checks = view
         .other_members()
-        .filter(|member| member.is_voter && is_working_leader);
-    let checks = others.map(|voter| async move {
-        let check = elections
-            .dialer
-            .request_call_back(NodeRef::new(voter.id, &voter.member), CHECK_INTERVAL);
-        Some((voter, check.await.ok()?))
-    });
+        .filter(|member| member.is_voter && is_working_leader)
+        .map(|voter| async move {
+            let check = elections
+                .dialer
+                .request_call_back(NodeRef::new(voter.id, &voter.member), CHECK_INTERVAL);
+            Some((voter, check.await.ok()?))
+        });
 
-    let responses = join_all(checks).await.into_iter().flatten();
-    let (connected, blocked): (Vec<_>, Vec<_>) = responses.partition(|(_, error)| error.is_none());
-    match 2 * (connected.len() + 1) > view.voters().count() {
-        true => Vec::new(),
-        false => blocked
+    let (connected, blocked): (Vec<_>, Vec<_>) = join_all(checks)
+        .await
+        .into_iter()
+        .flatten()
+        .partition(|(_, error)| error.is_none());
+    if 2 * (connected.len() + 1) > view.voters().count() {
+        Vec::new()
+    } else {
+        blocked
             .into_iter()
             .map(|(voter, _)| voter.clone())
-            .collect(),
+            .collect()
     }
 }

@@ -66,8 +66,9 @@ impl Members {
             return None;
         }
 
-        let members = view.members.iter();
-        let asked = members
+        let asked = view
+            .members
+            .iter()
             .filter(|member| member.id != view.node_id)
             .map(|known| async {
                 let node = NodeRef::new(known.id, &known.member);

@@ -39,8 +39,9 @@ impl Members {
     /// an unreachable member counts, because that member has to start again.
     pub fn memory_limits(&self) -> BTreeMap<String, u64> {
         let view = self.local.view();
-        let limits = self.limits_of_members(&view);
-        limits.map(|(bytes, name)| (name.clone(), bytes)).collect()
+        self.limits_of_members(&view)
+            .map(|(bytes, name)| (name.clone(), bytes))
+            .collect()
     }
 
     /// Returns the smallest of the [`Self::memory_limits`], or `None` if there is none.
@@ -58,9 +59,10 @@ impl Members {
         view: &'a ClusterView,
     ) -> impl Iterator<Item = (u64, &'a String)> {
         view.members.iter().filter_map(|member| {
-            let bytes = match member.id == view.node_id {
-                true => self.reported_memory_limit(),
-                false => self.last_reports.of(member.id)?.memory_limit,
+            let bytes = if member.id == view.node_id {
+                self.reported_memory_limit()
+            } else {
+                self.last_reports.of(member.id)?.memory_limit
             };
             Some((bytes?, &member.member.name))
         })

@@ -69,13 +69,14 @@ impl RoundTrips {
     /// Returns the round-trip time in milliseconds of each member that has enough samples.
     pub(crate) fn shortest_ms(&self) -> BTreeMap<String, u64> {
         let complete = self.0.iter().filter(|(_, times)| times.len() == SAMPLES);
-        let shortest = complete.filter_map(|(name, times)| {
-            Some((
-                name.clone(),
-                times.iter().min()?.as_millis().try_into().ok()?,
-            ))
-        });
-        shortest.collect()
+        complete
+            .filter_map(|(name, times)| {
+                Some((
+                    name.clone(),
+                    times.iter().min()?.as_millis().try_into().ok()?,
+                ))
+            })
+            .collect()
     }
 
     /// Returns the samples after another round of probes. Drops the members that didn't respond.
@@ -181,10 +182,10 @@ impl Members {
     /// node's time.
     pub async fn time(&self, wall_clock: fn() -> Timestamp) -> MembersTime {
         let view = self.local.view();
-        let mut probes = FuturesUnordered::from_iter(
-            view.other_members()
-                .map(|member| self.probe_member(member, wall_clock)),
-        );
+        let mut probes = view
+            .other_members()
+            .map(|member| self.probe_member(member, wall_clock))
+            .collect::<FuturesUnordered<_>>();
 
         let mut times = vec![wall_clock().seconds];
         while !MembersTime::of(&times, view.members.len()).has_majority
@@ -211,15 +212,22 @@ impl Members {
             let probes = view
                 .other_members()
                 .map(|member| self.probe_member(member, wall_clock));
-            let probes = Vec::from_iter(join_all(probes).await.into_iter().flatten());
+            let probes = join_all(probes)
+                .await
+                .into_iter()
+                .flatten()
+                .collect::<Vec<_>>();
 
             differing.retain(|name: &String| view.member(name).is_some());
             for probe in &probes {
                 probe.log_clock_change(&mut differing);
             }
 
-            let times = probes.iter().map(|probe| probe.member_time);
-            let times = Vec::from_iter(times.chain([wall_clock().seconds]));
+            let times = probes
+                .iter()
+                .map(|probe| probe.member_time)
+                .chain([wall_clock().seconds])
+                .collect::<Vec<_>>();
             let time = MembersTime::of(&times, view.members.len());
             if time.has_majority {
                 remember(time.seconds);
@@ -240,13 +248,14 @@ impl Members {
     ) -> Option<Probe> {
         let began = Instant::now();
         let peers = &self.dialer;
-        let report = peers.report(
-            member.id,
-            &member.member,
-            ReportScope::Clock,
-            DESCRIBE_TIMEOUT,
-        );
-        let report = report.await?;
+        let report = peers
+            .report(
+                member.id,
+                &member.member,
+                ReportScope::Clock,
+                DESCRIBE_TIMEOUT,
+            )
+            .await?;
 
         let probe = Probe {
             member_time: report.time?,

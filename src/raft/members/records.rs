@@ -30,8 +30,9 @@ impl LocalNode {
         let applied = self.storage.applied().load();
         let view = self.view();
         let is_former = |node| view.members.iter().all(|member| member.id != node);
-        let records = applied.state.member_records();
-        records
+        applied
+            .state
+            .member_records()
             .filter(|record| record.stale_reads.is_some() && is_former(record.node))
             .cloned()
             .collect()
@@ -49,14 +50,13 @@ impl LocalNode {
         let view = self.view();
         let state = self.state();
         let updates = view.members.iter().filter_map(|member| {
-            let settings = match member.id == view.node_id {
-                true => self.settings.shared(),
-                false => {
-                    statuses
-                        .iter()
-                        .find(|status| status.id == member.id)?
-                        .settings?
-                }
+            let settings = if member.id == view.node_id {
+                self.settings.shared()
+            } else {
+                statuses
+                    .iter()
+                    .find(|status| status.id == member.id)?
+                    .settings?
             };
             let record = member_record(member.id, &member.member, settings);
             (state.member_record(member.id) != Some(&record)).then_some(Op::PutMember { record })
@@ -75,8 +75,11 @@ impl LocalNode {
         let state = self.state();
         let mut labels = state.sites().labels.clone();
         labels.retain(|node, _| view.members.iter().any(|member| member.id == *node));
-        let reported = reported.chain([(view.node_id, self.settings.site.as_str())]);
-        labels.extend(reported.map(|(node, site)| (node, site.to_owned())));
+        labels.extend(
+            reported
+                .chain([(view.node_id, self.settings.site.as_str())])
+                .map(|(node, site)| (node, site.to_owned())),
+        );
         labels.retain(|_, site| is_valid_name(site));
 
         let change = (labels != state.sites().labels).then_some(SiteChange::SetLabels(labels))?;

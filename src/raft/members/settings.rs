@@ -97,8 +97,9 @@ impl Members {
             .serving_former_members()
             .into_iter()
             .map(|record| record.node);
-        let nodes = view.other_members().map(|member| member.id).chain(former);
-        nodes
+        view.other_members()
+            .map(|member| member.id)
+            .chain(former)
             .map(|node| self.stale_reads_of(node).unwrap_or(Duration::MAX))
             .max()
             .unwrap_or_default()
@@ -112,11 +113,13 @@ impl Members {
 
     fn named_settings(&self) -> Vec<(String, MemberSettings)> {
         let view = self.local.view();
-        let named = view.members.iter().filter_map(|member| {
-            let settings = self.last_reports.of(member.id)?.settings?;
-            Some((member.member.name.clone(), settings))
-        });
-        named.collect()
+        view.members
+            .iter()
+            .filter_map(|member| {
+                let settings = self.last_reports.of(member.id)?.settings?;
+                Some((member.member.name.clone(), settings))
+            })
+            .collect()
     }
 
     /// Describes in which settings the members differ from this node. Returns `None` if they are
@@ -136,7 +139,7 @@ impl Members {
             differs.then(|| {
                 format!(
                     "`cluster.{setting}` is {}; {effect}",
-                    Vec::from_iter(values).join(", ")
+                    values.collect::<Vec<_>>().join(", ")
                 )
             })
         };
@@ -154,7 +157,11 @@ impl Members {
             ),
         ];
 
-        let text = Vec::from_iter(differences.into_iter().flatten()).join(". ");
+        let text = differences
+            .into_iter()
+            .flatten()
+            .collect::<Vec<_>>()
+            .join(". ");
         (!text.is_empty())
             .then(|| format!("{text}. Give all members the same setting, and restart them"))
     }
@@ -199,9 +206,10 @@ pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberReco
         let has_all = view
             .other_members()
             .all(|member| members.last_reports.of(member.id).is_some());
-        tokio::time::sleep(match has_all && view.is_member() {
-            true => QUERY_INTERVAL,
-            false => FIRST_QUERY_INTERVAL,
+        tokio::time::sleep(if has_all && view.is_member() {
+            QUERY_INTERVAL
+        } else {
+            FIRST_QUERY_INTERVAL
         })
         .await;
     }

@@ -147,17 +147,19 @@ impl MemberSurvey {
 
     /// Returns the objection of the first member that has one.
     pub(crate) fn objection(&self) -> Option<MemberObjection> {
-        let mut responses = self.responses.iter();
-        responses.find_map(|(member, response)| response.objection(&member.member.name))
+        self.responses
+            .iter()
+            .find_map(|(member, response)| response.objection(&member.member.name))
     }
 
     /// Returns the members that have reported their status.
     pub(crate) fn present(&self) -> impl Iterator<Item = (&MemberView, &NodeDescription)> {
-        let responses = self.responses.iter();
-        responses.filter_map(|(member, response)| match response {
-            MemberResponse::Present(status) => Some((member, &**status)),
-            MemberResponse::Excludes | MemberResponse::Absent(_) => None,
-        })
+        self.responses
+            .iter()
+            .filter_map(|(member, response)| match response {
+                MemberResponse::Present(status) => Some((member, &**status)),
+                MemberResponse::Excludes | MemberResponse::Absent(_) => None,
+            })
     }
 }
 
@@ -165,8 +167,10 @@ impl Members {
     /// Queries the status of all other members concurrently. A member's status is `None` if it
     /// doesn't respond, or if a different node responds at its address.
     pub(crate) async fn query_members(&self) -> Vec<(MemberView, Option<NodeDescription>)> {
-        let responses = self.survey_members().await.responses.into_iter();
-        responses
+        self.survey_members()
+            .await
+            .responses
+            .into_iter()
             .map(|(member, response)| (member, response.into_status().ok()))
             .collect()
     }
@@ -213,11 +217,14 @@ impl Members {
     /// Returns the names of the members that can't take part in a key migration. Members that don't
     /// respond are included if `counts_unreachable` is set.
     pub async fn members_that_cannot_migrate(&self, counts_unreachable: bool) -> Vec<String> {
-        let asked = self.query_members().await.into_iter();
-        let others = asked.filter(|(_, answer)| {
-            let cannot_migrate = |answer: &NodeDescription| !answer.can_migrate;
-            answer.as_ref().map_or(counts_unreachable, cannot_migrate)
-        });
+        let others = self
+            .query_members()
+            .await
+            .into_iter()
+            .filter(|(_, answer)| {
+                let cannot_migrate = |answer: &NodeDescription| !answer.can_migrate;
+                answer.as_ref().map_or(counts_unreachable, cannot_migrate)
+            });
 
         let own = (!**self.can_migrate.load()).then(|| self.local.settings().name.clone());
         let others = others.map(|(member, _)| member.member.name);

@@ -17,11 +17,11 @@ impl Members {
     pub async fn until_applied_by_all(&self) -> bool {
         let view = self.local.view();
         let index = self.local.applied_index();
-        let others = view
+        let all = view
             .members
             .iter()
-            .filter(|member| member.id != view.node_id);
-        let all = others.map(|member| self.until_applied_by(member, index));
+            .filter(|member| member.id != view.node_id)
+            .map(|member| self.until_applied_by(member, index));
 
         let confirmed =
             tokio::time::timeout(PROPAGATION_TIMEOUT, futures_util::future::join_all(all)).await;
@@ -62,8 +62,11 @@ impl Members {
             confirmed.is_err().then(|| (member.clone(), responds))
         });
 
-        let behind = futures_util::future::join_all(behind).await;
-        behind.into_iter().flatten().collect()
+        futures_util::future::join_all(behind)
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Waits until `member` has applied `index`. Returns false as soon as the member doesn't

@@ -50,8 +50,10 @@ impl Checkpoints {
     /// checkpoint that old.
     fn before(&self, age: Duration) -> Option<Progress> {
         let checkpoints = self.lock();
-        let found = checkpoints.iter().rfind(|(at, _)| at.elapsed() >= age);
-        found.map(|(_, progress)| *progress)
+        checkpoints
+            .iter()
+            .rfind(|(at, _)| at.elapsed() >= age)
+            .map(|(_, progress)| *progress)
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<(Instant, Progress)>> {
@@ -91,8 +93,11 @@ impl Members {
 
         // A former member can still encrypt with a key, but never needs a root key to catch up.
         if matches!(withdrawal, Withdrawal::OfKey(_)) {
-            let former = self.local.serving_former_members().into_iter();
-            let former = former.filter(|record| !self.is_harmless(withdrawal, record.node, false));
+            let former = self
+                .local
+                .serving_former_members()
+                .into_iter()
+                .filter(|record| !self.is_harmless(withdrawal, record.node, false));
             unaware.extend(former.map(|record| format!("{} (a former member)", record.name)));
         }
 
@@ -104,15 +109,17 @@ impl Members {
     fn is_harmless(&self, withdrawal: Withdrawal<'_>, node: NodeId, responds: bool) -> bool {
         let report = self.last_reports.of(node);
         // A member that responds may be in contact with the leader without applying its log.
-        let stale_reads = self.stale_reads_of(node).filter(|_| !responds);
-        let before = stale_reads.and_then(|time| self.checkpoints.before(with_margin(time)));
+        let before = self
+            .stale_reads_of(node)
+            .filter(|_| !responds)
+            .and_then(|time| self.checkpoints.before(with_margin(time)));
 
         match withdrawal {
             Withdrawal::OfKey(name) => {
-                let applied = report
+                let known = report
                     .and_then(|report| report.applied)
-                    .map(|index| index.saturating_add(1));
-                let known = applied.max(before.map(|progress| progress.revision));
+                    .map(|index| index.saturating_add(1))
+                    .max(before.map(|progress| progress.revision));
                 known.is_some_and(|known| {
                     is_unchanged_since(&self.local.version_changes(), known, name)
                 })
@@ -141,6 +148,7 @@ fn oldest_epoch(state: &State) -> Option<Epoch> {
 /// Returns whether the versions and removed keys of `name` are known not to have changed after
 /// `revision`.
 fn is_unchanged_since(changes: &VersionChanges, revision: u64, name: &str) -> bool {
-    let changed = changes.keys_changed_since(revision.min(changes.revision()));
-    changed.is_some_and(|names| !names.contains(name))
+    changes
+        .keys_changed_since(revision.min(changes.revision()))
+        .is_some_and(|names| !names.contains(name))
 }

@@ -303,8 +303,9 @@ impl Bootstrapper {
                 until_view_changes(&self.local.view, VIEW_INTERVAL).await;
             }
         };
-        let bootstrapped = tokio::time::timeout(PROPOSE_TIMEOUT, bootstrapped).await;
-        bootstrapped.map_err(|_| ClusterError::TimedOut)?;
+        tokio::time::timeout(PROPOSE_TIMEOUT, bootstrapped)
+            .await
+            .map_err(|_| ClusterError::TimedOut)?;
 
         // Raise the level now, because the snapshot file that the operator restores next may need
         // it.
@@ -411,12 +412,14 @@ async fn query_founders(
             return (name.clone(), address.clone(), Ok(own));
         }
 
-        let answer = peers.describe(address, DESCRIBE_TIMEOUT).await;
-        let answer = answer.map_err(|error| match error {
-            // Omit "the leader cannot be reached" from the message, because there is no leader yet.
-            ClusterError::LeaderUnreachable(reason) => reason,
-            error => error.to_string().into(),
-        });
+        let answer = peers
+            .describe(address, DESCRIBE_TIMEOUT)
+            .await
+            .map_err(|error| match error {
+                // Omit "the leader cannot be reached", because there is no leader yet.
+                ClusterError::LeaderUnreachable(reason) => reason,
+                error => error.to_string().into(),
+            });
         (name.clone(), address.clone(), answer)
     });
 
@@ -468,15 +471,17 @@ fn decide(
         return Step::Wait(BootstrapWaitReason::ClusterExpected(member.clone()));
     }
 
-    let missing = answers.iter().filter_map(|(name, address, answer)| {
-        let reason = answer.as_ref().err()?;
-        Some(UnreachableFounder {
-            name: name.clone(),
-            reason: Some(reason.text.clone()),
-            closed_address: (reason.cause == AbsenceCause::Stopped).then(|| address.clone()),
+    let missing: Vec<UnreachableFounder> = answers
+        .iter()
+        .filter_map(|(name, address, answer)| {
+            let reason = answer.as_ref().err()?;
+            Some(UnreachableFounder {
+                name: name.clone(),
+                reason: Some(reason.text.clone()),
+                closed_address: (reason.cause == AbsenceCause::Stopped).then(|| address.clone()),
+            })
         })
-    });
-    let missing: Vec<UnreachableFounder> = missing.collect();
+        .collect();
     if !missing.is_empty() {
         return Step::Wait(BootstrapWaitReason::ForFounders(missing));
     }
@@ -584,10 +589,10 @@ mod tests {
             exists("c"),
         ];
         let (mut rounds, start) = (WaitRounds::default(), Instant::now());
-        let played = (0..90).zip(reasons.iter().cycle());
-        let reported =
-            played.filter(|(round, reason)| rounds.count(reason, start + BOOTSTRAP_PAUSE * *round));
-        assert_eq!(Vec::from_iter(reported), [(29, &exists("c"))]);
+        let reported = (0..90)
+            .zip(reasons.iter().cycle())
+            .filter(|(round, reason)| rounds.count(reason, start + BOOTSTRAP_PAUSE * *round));
+        assert_eq!(reported.collect::<Vec<_>>(), [(29, &exists("c"))]);
     }
 
     fn founder_response(name: &str, id: NodeId, is_fresh: bool) -> FounderResponse {

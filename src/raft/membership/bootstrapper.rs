@@ -27,9 +27,10 @@ pub(crate) async fn join_or_bootstrap_cluster(
     let own = bootstrapper.local.settings.member();
     let own = NodeRef::new(bootstrapper.local.storage.node_id(), &own);
     let tell = |waiting: &BootstrapWaitReason| {
-        match waiting.is_expected() {
-            true => tracing::info!("{waiting}"),
-            false => tracing::warn!("{waiting}"),
+        if waiting.is_expected() {
+            tracing::info!("{waiting}");
+        } else {
+            tracing::warn!("{waiting}");
         }
         bootstrapper
             .bootstrap_wait

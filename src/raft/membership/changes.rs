@@ -284,8 +284,11 @@ impl Membership {
         name: &str,
         address: &str,
     ) -> Result<NodeDescription, MembershipError> {
-        let described = self.dialer.describe(address, DESCRIBE_TIMEOUT).await;
-        let described = described.map_err(|error| unreachable_at(address, error))?;
+        let described = self
+            .dialer
+            .describe(address, DESCRIBE_TIMEOUT)
+            .await
+            .map_err(|error| unreachable_at(address, error))?;
         if described.member.name != name {
             let found = described.member.name;
             return Err(MembershipError::Conflict(format!(
@@ -338,8 +341,11 @@ impl Membership {
     ) -> Result<(), MembershipError> {
         let is_missing = |id: &RootKeyId| !known.is_empty() && !known.contains(id);
         let missing = self.local.with_state(|state| {
-            let mut used = state.roots().iter().map(|root| RootKeyId(root.key_id));
-            used.rfind(is_missing)
+            state
+                .roots()
+                .iter()
+                .map(|root| RootKeyId(root.key_id))
+                .rfind(is_missing)
         });
 
         match missing {
@@ -516,8 +522,13 @@ impl Membership {
     pub(super) fn voters(&self) -> BTreeSet<NodeId> {
         let metrics = self.local.raft.metrics();
         let metrics = metrics.borrow();
-        let configs = metrics.membership_config.membership().get_joint_config();
-        configs.last().cloned().unwrap_or_default()
+        metrics
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .last()
+            .cloned()
+            .unwrap_or_default()
     }
 
     pub(super) fn member(&self, name: &str) -> Result<MemberView, MembershipError> {
@@ -548,8 +559,12 @@ impl Membership {
     fn check_own_membership(&self) -> Result<(), ClusterError> {
         let metrics = self.local.raft.metrics();
         let metrics = metrics.borrow();
-        let own = metrics.membership_config.membership().get_node(&metrics.id);
-        own.map(drop).ok_or(ClusterError::NotLeader)
+        metrics
+            .membership_config
+            .membership()
+            .get_node(&metrics.id)
+            .map(drop)
+            .ok_or(ClusterError::NotLeader)
     }
 
     pub(crate) async fn change(

@@ -28,22 +28,22 @@ pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
             && let Some(goal) = joint_config_target(&membership.local.raft)
         {
             tracing::info!("completing an unfinished membership change");
-            let finished = match goal.contains(&membership.local.storage.node_id()) {
-                true => {
-                    let former_voters = match membership.is_demoting() {
-                        true => FormerVoters::BecomeLearners,
-                        false => FormerVoters::Leave,
-                    };
-                    membership
-                        .change(turn, ChangeMembers::ReplaceAllVoters(goal), former_voters)
-                        .await
-                        .map(drop)
-                }
-                false => membership
+            let finished = if goal.contains(&membership.local.storage.node_id()) {
+                let former_voters = if membership.is_demoting() {
+                    FormerVoters::BecomeLearners
+                } else {
+                    FormerVoters::Leave
+                };
+                membership
+                    .change(turn, ChangeMembers::ReplaceAllVoters(goal), former_voters)
+                    .await
+                    .map(drop)
+            } else {
+                membership
                     .transfer_to_one_of(&goal)
                     .await
                     .map(drop)
-                    .map_err(Into::into),
+                    .map_err(Into::into)
             };
             if let Err(error) = finished {
                 tracing::warn!(%error, "failed to complete a membership change; will retry");
@@ -129,12 +129,15 @@ mod tests {
             Arc::default(),
         );
         let config = Arc::new(openraft::Config::default());
-        let raft = Raft::new(id, config, network, log, state).await;
-        let raft = raft.expect("consensus");
+        let raft = Raft::new(id, config, network, log, state)
+            .await
+            .expect("consensus");
         raft.trigger().elect().await.expect("an election");
         let applied = raft.wait(Some(TEST_TIMEOUT));
-        let applied = applied.applied_index_at_least(Some(2), "it leads");
-        applied.await.expect("a leader");
+        applied
+            .applied_index_at_least(Some(2), "it leads")
+            .await
+            .expect("a leader");
 
         assert_eq!(joint_config_target(&raft), Some(voters.clone()));
         let ended = ChangeMembers::ReplaceAllVoters(voters);

@@ -32,11 +32,11 @@ impl Membership {
         while Instant::now() < deadline {
             let view = self.local.view();
             if view.is_leader() {
-                let remaining = Vec::from_iter(
-                    view.voters()
-                        .filter(|voter| voters.contains(&voter.id))
-                        .cloned(),
-                );
+                let remaining = view
+                    .voters()
+                    .filter(|voter| voters.contains(&voter.id))
+                    .cloned()
+                    .collect::<Vec<_>>();
                 let elections = Arc::clone(&self.elections);
                 // Use a task, because a cancelled transfer would leave the heartbeats disabled.
                 let transfer =

@@ -108,8 +108,12 @@ impl Membership {
             return false;
         }
 
-        let responses = self.members.query_members().await.into_iter();
-        let silent = responses.filter(|(member, status)| member.is_voter && status.is_none());
+        let silent = self
+            .members
+            .query_members()
+            .await
+            .into_iter()
+            .filter(|(member, status)| member.is_voter && status.is_none());
         2 * silent.count() >= self.local.view().voters().count()
     }
 
@@ -130,10 +134,16 @@ impl Membership {
     /// Returns the comma-separated names of the other voters that don't respond. Empty if all
     /// respond.
     pub(crate) async fn unresponsive_voters(&self) -> String {
-        let asked = self.members.query_members().await.into_iter();
-        let silent = asked.filter(|(member, answer)| member.is_voter && answer.is_none());
-        let names = silent.map(|(MemberView { member, .. }, _)| member.name);
-        names.collect::<Vec<_>>().join(", ")
+        let silent = self
+            .members
+            .query_members()
+            .await
+            .into_iter()
+            .filter(|(member, answer)| member.is_voter && answer.is_none());
+        silent
+            .map(|(MemberView { member, .. }, _)| member.name)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
@@ -178,11 +188,14 @@ fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: VoterChange<'_>) -> 
         return Ok(());
     }
 
-    let reasons = missing.iter().map(|(name, absence)| {
-        let absence = absence.as_str();
-        format!("{name} {absence}")
-    });
-    let reasons = reasons.collect::<Vec<_>>().join(", ");
+    let reasons = missing
+        .iter()
+        .map(|(name, absence)| {
+            let absence = absence.as_str();
+            format!("{name} {absence}")
+        })
+        .collect::<Vec<_>>()
+        .join(", ");
     let names: Vec<&str> = missing.iter().map(|(name, _)| *name).collect();
     let names = names.join(", ");
 
@@ -269,8 +282,7 @@ mod tests {
     fn an_unavailable_node_does_not_become_a_voter() {
         let all = voters(&[None, None, None, Some(UnavailableReason::Behind)]);
         let four = BTreeSet::from([1, 2, 3, 4]);
-        let refused = decide(&all, &four, VoterChange::Voter(4)).err();
-        let refused = refused.expect("a refusal");
+        let refused = decide(&all, &four, VoterChange::Voter(4)).expect_err("a refusal");
         assert!(
             refused.starts_with("node4 has not caught up with the other members: "),
             "{refused}"

@@ -39,9 +39,10 @@ impl Membership {
         if let Some(predecessor) = member.ok().filter(|known| known.id != node.id) {
             self.check_successor(&predecessor, &node, &state)?;
 
-            let role = match as_voter {
-                true => SiteChange::AnnouncePromotion(node.id),
-                false => SiteChange::AnnounceDemotion(node.id),
+            let role = if as_voter {
+                SiteChange::AnnouncePromotion(node.id)
+            } else {
+                SiteChange::AnnounceDemotion(node.id)
             };
             if role.level() <= state.level() {
                 self.records.request_site_change(role).await?;
@@ -64,8 +65,13 @@ impl Membership {
         let recorded = state
             .member_records()
             .map(|record| (&record.name, &record.address));
-        let founders = self.local.settings().founders.iter();
-        let mut known = recorded.chain(founders.map(|(name, address)| (name, address)));
+        let mut known = recorded.chain(
+            self.local
+                .settings()
+                .founders
+                .iter()
+                .map(|(name, address)| (name, address)),
+        );
 
         match known.find(|(other, _)| *other == name) {
             Some((_, address)) => Ok(address.clone()),

@@ -133,8 +133,11 @@ impl Membership {
     pub(super) fn is_demoting(&self) -> bool {
         let voters = self.voters();
         let view = self.local.view();
-        let leaving = view.voters().map(|voter| voter.id);
-        let leaving = BTreeSet::from_iter(leaving.filter(|id| !voters.contains(id)));
+        let leaving = view
+            .voters()
+            .map(|voter| voter.id)
+            .filter(|id| !voters.contains(id))
+            .collect::<BTreeSet<_>>();
         let is_announced = |state: &State| leaving.is_subset(&state.sites().demoted);
         !leaving.is_empty() && self.local.with_state(is_announced)
     }
@@ -155,9 +158,10 @@ impl Membership {
         let is_listed = |state: &State| {
             state.sites().demoted.contains(&node) || state.sites().future_voters.contains(&node)
         };
-        match self.local.with_state(is_listed) {
-            true => self.announce(SiteChange::AnnounceRemoval(node)).await,
-            false => Ok(()),
+        if self.local.with_state(is_listed) {
+            self.announce(SiteChange::AnnounceRemoval(node)).await
+        } else {
+            Ok(())
         }
     }
 
@@ -174,11 +178,10 @@ impl Membership {
                 .members
                 .iter()
                 .filter(|member| !member.is_voter && view.is_leader());
-            BTreeSet::from_iter(
-                learners
-                    .map(|member| member.id)
-                    .filter(|id| future.contains(id)),
-            )
+            learners
+                .map(|member| member.id)
+                .filter(|id| future.contains(id))
+                .collect::<BTreeSet<_>>()
         };
         if waiting().is_empty() {
             return;
@@ -186,11 +189,15 @@ impl Membership {
 
         let level = self.local.with_state(State::level);
         let applied = self.local.applied_index();
-        let statuses = self.members.query_members().await.into_iter();
-        let statuses = statuses.filter_map(|(_, status)| status);
-        let ready =
-            statuses.filter(|status| status.can_lead(level) && status.applied >= Some(applied));
-        let ready = BTreeSet::from_iter(ready.map(|status| status.id));
+        let ready = self
+            .members
+            .query_members()
+            .await
+            .into_iter()
+            .filter_map(|(_, status)| status)
+            .filter(|status| status.can_lead(level) && status.applied >= Some(applied))
+            .map(|status| status.id)
+            .collect::<BTreeSet<_>>();
 
         let Ok(turn) = Arc::clone(&self.change_lock).try_lock_owned() else {
             return;

@@ -35,12 +35,13 @@ pub(crate) fn is_wildcard(address: &str) -> bool {
 
 /// Checks that the address of the node `name` doesn't stand for all interfaces.
 pub(crate) fn check_address(name: &str, address: &str) -> Result<(), WildcardAddress> {
-    match is_wildcard(address) {
-        true => Err(WildcardAddress {
+    if is_wildcard(address) {
+        Err(WildcardAddress {
             name: name.to_owned(),
             address: address.to_owned(),
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }
 
@@ -58,8 +59,11 @@ impl Settings {
     /// wildcard addresses.
     pub(crate) fn usable_addresses(&self) -> Vec<(String, String)> {
         let own = (self.name.clone(), self.cluster_address.clone());
-        let all = [own].into_iter().chain(self.founders.iter().cloned());
-        all.filter(|(_, address)| !is_wildcard(address)).collect()
+        [own]
+            .into_iter()
+            .chain(self.founders.iter().cloned())
+            .filter(|(_, address)| !is_wildcard(address))
+            .collect()
     }
 }
 

@@ -149,8 +149,9 @@ impl Recovery {
 
     async fn query_removal(&self) -> bool {
         let view = self.local.view();
-        let others = view.voters().filter(|voter| voter.id != view.node_id);
-        let mut responses: FuturesUnordered<_> = others
+        let mut responses: FuturesUnordered<_> = view
+            .voters()
+            .filter(|voter| voter.id != view.node_id)
             .map(|voter| {
                 let peers = &self.dialer;
                 peers.read_index(voter.id, &voter.member, READ_INDEX_TIMEOUT)

@@ -104,12 +104,13 @@ impl Recovery {
     /// [`ClusterError::Duplicated`] if one of the proposals creates a key, or a version of a key,
     /// and there is a second cluster with the same id.
     pub(crate) fn check_duplicate(&self, proposals: &[Proposal]) -> Result<(), ClusterError> {
-        match proposals
+        if proposals
             .iter()
             .any(|proposal| proposal.op.creates_key_or_version())
         {
-            true => self.duplicate_cluster_error().map_or(Ok(()), Err),
-            false => Ok(()),
+            self.duplicate_cluster_error().map_or(Ok(()), Err)
+        } else {
+            Ok(())
         }
     }
 
@@ -126,8 +127,9 @@ impl Recovery {
             .founders
             .iter()
             .filter(|(name, _)| *name != settings.name);
-        let mut others =
-            BTreeSet::from_iter(excluded.map(|record| (&record.name, &record.address)));
+        let mut others = excluded
+            .map(|record| (&record.name, &record.address))
+            .collect::<BTreeSet<_>>();
         others.extend(founders.map(|(name, address)| (name, address)));
 
         let asked = others.into_iter().map(|(name, address)| async move {

@@ -166,8 +166,11 @@ impl StoredClusterInfo {
         let known = applied.membership.membership().clone();
         let known = last_membership(log).await?.unwrap_or(known);
 
-        let last = log.get_log_state().await?.last_log_id;
-        let last = last.ok_or(RecoveryError::NotMember)?;
+        let last = log
+            .get_log_state()
+            .await?
+            .last_log_id
+            .ok_or(RecoveryError::NotMember)?;
 
         let is_better = |stored: &&Member| {
             stored.name != configured.name || is_wildcard(&configured.cluster_address)
@@ -179,9 +182,11 @@ impl StoredClusterInfo {
             .unwrap_or(configured);
 
         let voters: BTreeSet<NodeId> = known.voter_ids().collect();
-        let others = known.nodes().filter(|(id, _)| **id != node);
-        let others = others.map(|(id, member)| (*id, member.clone(), voters.contains(id)));
-        let mut others: Vec<_> = others.collect();
+        let mut others: Vec<_> = known
+            .nodes()
+            .filter(|(id, _)| **id != node)
+            .map(|(id, member)| (*id, member.clone(), voters.contains(id)))
+            .collect();
         others.sort_by(|(_, one, _), (_, other, _)| one.name.cmp(&other.name));
 
         Ok(Self {
@@ -208,16 +213,21 @@ impl StoredClusterInfo {
             return Ok(Some(RecoveryObjection::Member(objection)));
         }
 
-        let voters = survey.present().filter(|(member, _)| member.is_voter);
-        let voters: BTreeSet<_> = voters.map(|(voter, _)| voter.member.name.clone()).collect();
+        let voters: BTreeSet<_> = survey
+            .present()
+            .filter(|(member, _)| member.is_voter)
+            .map(|(voter, _)| voter.member.name.clone())
+            .collect();
         if 2 * voters.len() > self.voters {
             return Ok(Some(RecoveryObjection::Majority(Vec::from_iter(voters))));
         }
 
-        let mut present = survey.present();
-        let newer = present.find(|(_, status)| status.applied > Some(self.last.index));
-        let newer = newer.map(|(newer, _)| RecoveryObjection::NewerData(newer.member.name.clone()));
-        Ok(newer.or(rejecting.pop().map(RecoveryObjection::Rejecting)))
+        let newer = survey
+            .present()
+            .find(|(_, status)| status.applied > Some(self.last.index));
+        Ok(newer
+            .map(|(newer, _)| RecoveryObjection::NewerData(newer.member.name.clone()))
+            .or(rejecting.pop().map(RecoveryObjection::Rejecting)))
     }
 
     /// Queries each other member up to `attempts` times, at its stored and its configured address.
@@ -243,7 +253,7 @@ impl StoredClusterInfo {
             other.member.cluster_address = settings.other_address_of(&other.member)?.clone();
             Some(other)
         });
-        let members = Vec::from_iter(others.chain(moved));
+        let members = others.chain(moved).collect::<Vec<_>>();
 
         let probes = members.iter().map(|other| {
             dialer.is_running(other.id, &other.member.cluster_address, DESCRIBE_TIMEOUT)
@@ -311,13 +321,13 @@ pub async fn recover_node(
     let learners = remains
         .others
         .iter()
-        .filter(|(id, _, _)| survivors.includes(*id));
-    let learners = learners.map(|(id, member, _)| (*id, member.clone()));
+        .filter(|(id, _, _)| survivors.includes(*id))
+        .map(|(id, member, _)| (*id, member.clone()));
     let alone = Entry {
         log_id: LogId::new(CommittedLeaderId::new(term, node), last.index + 1),
         payload: EntryPayload::Membership(Membership::new(
             vec![BTreeSet::from([node])],
-            BTreeMap::from_iter(learners.chain([(node, member)])),
+            learners.chain([(node, member)]).collect::<BTreeMap<_, _>>(),
         )),
     };
     let until = alone.log_id.index;
@@ -329,15 +339,16 @@ pub async fn recover_node(
         Arc::new(QuorumContactTracker::new()),
         Arc::default(),
     );
-    let raft = Raft::new(node, Arc::new(config()), network, log, state).await;
-    let raft = raft.map_err(recovery_error)?;
+    let raft = Raft::new(node, Arc::new(config()), network, log, state)
+        .await
+        .map_err(recovery_error)?;
 
     let led = lead_and_exclude_others(&raft, &handle, &remains, survivors, until);
     let led = tokio::select! {
         led = led => led,
         () = handle.until_outdated() => {
-            let required = handle.required_update().map(|required| required.to_string());
-            Err(RecoveryError::Outdated(required.unwrap_or_default()))
+            let update = handle.required_update().map(|required| required.to_string());
+            Err(RecoveryError::Outdated(update.unwrap_or_default()))
         }
     };
     let state = handle.applied().load().state.clone();
@@ -401,8 +412,10 @@ async fn lead_and_exclude_others(
 ) -> Result<(), RecoveryError> {
     raft.trigger().elect().await.map_err(recovery_error)?;
     let applied = raft.wait(Some(RECOVERY_TIMEOUT));
-    let applied = applied.applied_index_at_least(Some(until + 1), "all log entries are applied");
-    applied.await.map_err(recovery_error)?;
+    applied
+        .applied_index_at_least(Some(until + 1), "all log entries are applied")
+        .await
+        .map_err(recovery_error)?;
 
     let mut lost = remains.others.clone();
     lost.retain(|(id, _, _)| !survivors.includes(*id));
@@ -415,7 +428,10 @@ async fn lead_and_exclude_others(
         Survivors::Alone => None,
         Survivors::Site(learners) => Some(Op::ChangeSites {
             change: SiteChange::BeginTakeover {
-                excluded: Vec::from_iter(lost.iter().map(|(_, member, _)| member.name.clone())),
+                excluded: lost
+                    .iter()
+                    .map(|(_, member, _)| member.name.clone())
+                    .collect(),
                 future_voters: learners.clone(),
             },
         }),
@@ -429,33 +445,35 @@ async fn lead_and_exclude_others(
 
     let state = storage.applied().load().state.clone();
     // Store the latest addresses, at which `super::duplicate` looks for a second cluster.
-    let others = lost
+    let records = lost
         .iter()
-        .filter(|_| state.level() >= MEMBER_RECORDS_LEVEL);
-    let records = others.map(|(id, member, _)| Op::PutMember {
-        record: MemberRecord {
-            node: *id,
-            name: member.name.clone(),
-            address: member.cluster_address.clone(),
-            stale_reads: state
-                .member_record(*id)
-                .and_then(|record| record.stale_reads),
-            keep_deleted_hours: 0,
-        },
-    });
+        .filter(|_| state.level() >= MEMBER_RECORDS_LEVEL)
+        .map(|(id, member, _)| Op::PutMember {
+            record: MemberRecord {
+                node: *id,
+                name: member.name.clone(),
+                address: member.cluster_address.clone(),
+                stale_reads: state
+                    .member_record(*id)
+                    .and_then(|record| record.stale_reads),
+                keep_deleted_hours: 0,
+            },
+        });
 
-    for op in Vec::from_iter(
-        takeover
-            .into_iter()
-            .chain(raise)
-            .chain([Op::Exclude { nodes }])
-            .chain(records),
-    ) {
+    for op in takeover
+        .into_iter()
+        .chain(raise)
+        .chain([Op::Exclude { nodes }])
+        .chain(records)
+        .collect::<Vec<_>>()
+    {
         let request_id = request_id().map_err(recovery_error)?;
         let proposals = vec![Proposal { request_id, op }];
         let written = raft.client_write(Command { proposals }.into());
-        let written = tokio::time::timeout(Duration::from_secs(60), written).await;
-        let mut written = written.map_err(recovery_error)?.map_err(recovery_error)?;
+        let mut written = tokio::time::timeout(Duration::from_secs(60), written)
+            .await
+            .map_err(recovery_error)?
+            .map_err(recovery_error)?;
         if written.data.0.pop() != Some(Outcome::Done) {
             return Err(recovery_error("too many nodes to exclude from the cluster"));
         }

@@ -120,10 +120,14 @@ impl StoredClusterInfo {
         };
 
         let (survey, rejecting) = self.survey(access, TAKEOVER_ATTEMPTS).await?;
-        let mut found = Vec::from_iter(survey.objection().map(|objection| match objection {
-            MemberObjection::Excludes(name) => (Excluded(name), ObjectionId::Excluded),
-            other => (Member(other), ObjectionId::Member),
-        }));
+        let mut found = survey
+            .objection()
+            .map(|objection| match objection {
+                MemberObjection::Excludes(name) => (Excluded(name), ObjectionId::Excluded),
+                other => (Member(other), ObjectionId::Member),
+            })
+            .into_iter()
+            .collect::<Vec<_>>();
         for member in rejecting {
             let identifier = ObjectionId::Silent(member.name.clone());
             found.push((Rejecting(member), identifier));
@@ -137,7 +141,7 @@ impl StoredClusterInfo {
             found.push((HasMajority, ObjectionId::Majority));
         }
 
-        let mut present = Vec::from_iter(survey.present());
+        let mut present = survey.present().collect::<Vec<_>>();
         present.sort_by_key(|(other, status)| {
             (
                 site.contains(&other.id),
@@ -147,11 +151,14 @@ impl StoredClusterInfo {
         for (other, status) in &present {
             let name = &other.member.name;
             let term = status.last_log_id.map_or(0, |last| last.leader_id.term);
-            let objection = match site.contains(&other.id) {
-                false => OtherSiteResponds,
-                true if status.last_log_id > Some(self.last) => NewerData,
-                true if status.has_quorum => HasLeader,
-                true => continue,
+            let objection = if !site.contains(&other.id) {
+                OtherSiteResponds
+            } else if status.last_log_id > Some(self.last) {
+                NewerData
+            } else if status.has_quorum {
+                HasLeader
+            } else {
+                continue;
             };
             let identifier = ObjectionId::Responds {
                 name: name.clone(),

@@ -220,11 +220,12 @@ impl Writes {
 
     /// Checks that this node's data directory still exists.
     fn check_directory(&self) -> Result<(), ClusterError> {
-        match self.local.storage.is_directory_lost() {
-            true => Err(ClusterError::DirectoryLost(
+        if self.local.storage.is_directory_lost() {
+            Err(ClusterError::DirectoryLost(
                 self.local.settings.name.clone(),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -263,8 +264,11 @@ impl Writes {
         timeout: Duration,
     ) -> Result<CommittedBatch, ProposeError> {
         let moved_bytes = self.local.with_state(|state| {
-            let ops = proposals.iter().map(|proposal| &proposal.op);
-            ops.map(|op| state.bytes_moved_by(op)).sum()
+            proposals
+                .iter()
+                .map(|proposal| &proposal.op)
+                .map(|op| state.bytes_moved_by(op))
+                .sum()
         });
         let replied = self
             .proposer
@@ -283,9 +287,9 @@ impl Writes {
 ///
 /// If [`request_id`] fails to get random numbers.
 pub fn new_proposals(ops: impl IntoIterator<Item = Op>) -> Result<Vec<Proposal>, ProposeError> {
-    let ops = ops.into_iter();
-    let proposals = ops.map(|op| request_id().map(|request_id| Proposal { request_id, op }));
-    proposals.collect()
+    ops.into_iter()
+        .map(|op| request_id().map(|request_id| Proposal { request_id, op }))
+        .collect()
 }
 
 /// Generates a random request ID.

@@ -77,10 +77,12 @@ impl Reads {
             return configured;
         }
 
-        let recorded = self
-            .local
-            .recorded_stale_reads(self.local.storage.node_id());
-        configured.min(recorded.unwrap_or_default().max(UNRECORDED_STALE_READS))
+        configured.min(
+            self.local
+                .recorded_stale_reads(self.local.storage.node_id())
+                .unwrap_or_default()
+                .max(UNRECORDED_STALE_READS),
+        )
     }
 
     /// Returns the time until this node stops serving keys. Returns `None` if it has a quorum or
@@ -96,9 +98,10 @@ impl Reads {
     /// Describes when this node will stop serving keys. Returns `None` if that is not ahead.
     pub fn read_deadline_warning(&self) -> Option<String> {
         let left = display_seconds(self.reads_left().filter(|_| !self.is_stale())?.as_secs());
-        let effect = match self.local.settings.decrypts_without_quorum {
-            true => "will only decrypt",
-            false => "stops serving keys",
+        let effect = if self.local.settings.decrypts_without_quorum {
+            "will only decrypt"
+        } else {
+            "stops serving keys"
         };
         Some(format!(
             "this node is not in sync with a quorum, and {effect} in {left} (`cluster.stale_reads`)"

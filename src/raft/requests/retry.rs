@@ -75,9 +75,10 @@ impl LeaderRetryPolicy {
             }
         }
 
-        match wait_if_retryable(&self.0.view, &error, deadline).await {
-            true => Ok(()),
-            false => Err(error),
+        if wait_if_retryable(&self.0.view, &error, deadline).await {
+            Ok(())
+        } else {
+            Err(error)
         }
     }
 

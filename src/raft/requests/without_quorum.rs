@@ -55,8 +55,10 @@ impl ReadsWithoutQuorum {
         let position = self.position_if_isolated()?;
         let inspection = self.inspection.load();
         let inspection = Option::as_ref(&inspection)?;
-        let state = inspection.state.clone();
-        state.filter(|_| inspection.position == position)
+        inspection
+            .state
+            .clone()
+            .filter(|_| inspection.position == position)
     }
 
     /// Returns the position of the log if this node may decrypt without a quorum, as far as it
@@ -78,14 +80,15 @@ impl ReadsWithoutQuorum {
             && !recovery.refuses_leader()
             && !recovery.has_rejected_leader();
 
-        match is_isolated {
-            true => local
+        if is_isolated {
+            local
                 .storage
                 .applied()
                 .load()
                 .last_applied
-                .zip(local.last_log_id()),
-            false => None,
+                .zip(local.last_log_id())
+        } else {
+            None
         }
     }
 
@@ -101,8 +104,10 @@ impl ReadsWithoutQuorum {
         let mut state = UnconfirmedState::new(applied.state.clone());
         let mut is_readable = true;
         while reached.index < last.index {
-            let entries = log.limited_get_log_entries(reached.index + 1, last.index + 1);
-            let entries = entries.await.ok()?;
+            let entries = log
+                .limited_get_log_entries(reached.index + 1, last.index + 1)
+                .await
+                .ok()?;
             if entries.first()?.log_id.index != reached.index + 1 {
                 return None;
             }

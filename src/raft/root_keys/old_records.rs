@@ -116,8 +116,11 @@ impl CleanupError {
 }
 
 fn list(paths: &[PathBuf]) -> String {
-    let paths = paths.iter().map(|path| path.display().to_string());
-    paths.collect::<Vec<_>>().join(", ")
+    paths
+        .iter()
+        .map(|path| path.display().to_string())
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Erases purged keys and records of former root keys from this node's disk.
@@ -371,10 +374,10 @@ async fn query_peers(old_records: &OldRecords) -> Vec<PeerRewriteStatus> {
         .local
         .with_state(|state| state.current_root().map(|root| root.epoch));
     let asked = old_records.members.query_members().await;
-    let others = asked.iter();
-    let others =
-        others.map(|(member, answer)| PeerRewriteStatus::new(member, answer.as_ref(), epoch));
-    others.collect()
+    asked
+        .iter()
+        .map(|(member, answer)| PeerRewriteStatus::new(member, answer.as_ref(), epoch))
+        .collect()
 }
 
 /// Returns whether this node can safely pause for a moment. That is the case if the other voters

@@ -88,8 +88,7 @@ impl RootKeys {
 
         let name = &member.name;
         let address = &member.cluster_address;
-        let answerer = self.root_key.get();
-        let answer = answerer.and_then(|answer| answer(node, request));
+        let answer = self.root_key.get().and_then(|answer| answer(node, request));
         match answer {
             Some(_) => {
                 self.refused_root_key.store(0, Ordering::Relaxed);
@@ -135,8 +134,11 @@ impl SealedNodePeerClient {
     ) -> Result<Self, TlsError> {
         let own = storage.node_id();
         let applied = storage.applied().load();
-        let members = applied.membership.membership().nodes();
-        let members = members.filter(|(id, _)| **id != own);
+        let members = applied
+            .membership
+            .membership()
+            .nodes()
+            .filter(|(id, _)| **id != own);
 
         let tls = ClusterTls::new(own, authorities(authority_seeds)?)?;
         let moved = moved_members(storage, settings);

@@ -183,17 +183,21 @@ impl RootKeys {
             used: self.used_root_keys.ids(),
         };
 
-        let others = self.members.query_members().await.into_iter();
-        let others = others.map(|(member, answer)| {
-            let (loaded, used) = answer
-                .map(|answer| (answer.root_keys, answer.used_root_keys))
-                .unzip();
-            MemberRootKeys {
-                name: member.member.name,
-                loaded,
-                used: used.unwrap_or_default(),
-            }
-        });
+        let others = self
+            .members
+            .query_members()
+            .await
+            .into_iter()
+            .map(|(member, answer)| {
+                let (loaded, used) = answer
+                    .map(|answer| (answer.root_keys, answer.used_root_keys))
+                    .unzip();
+                MemberRootKeys {
+                    name: member.member.name,
+                    loaded,
+                    used: used.unwrap_or_default(),
+                }
+            });
 
         std::iter::once(own).chain(others).collect()
     }

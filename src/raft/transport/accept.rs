@@ -206,8 +206,9 @@ impl HandshakeContext {
         }
         let peer = self.tls.peer_of(connection, false)?;
 
-        let place = Arc::clone(&self.places).try_acquire_owned();
-        let place = place.map_err(|_| AcceptError::TooMany)?;
+        let place = Arc::clone(&self.places)
+            .try_acquire_owned()
+            .map_err(|_| AcceptError::TooMany)?;
         let cut = self.until_cut(peer.authority);
         Ok(NodeStream::new(stream, peer, place, cut))
     }

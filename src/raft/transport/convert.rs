@@ -46,9 +46,10 @@ pub(super) fn vote_to(vote: &Vote) -> proto::Vote {
 
 pub(super) fn vote_from(vote: Option<proto::Vote>) -> Result<Vote, ConvertError> {
     let vote = vote.ok_or(ConvertError::Missing("the vote"))?;
-    Ok(match vote.committed {
-        true => Vote::new_committed(vote.term, vote.node_id),
-        false => Vote::new(vote.term, vote.node_id),
+    Ok(if vote.committed {
+        Vote::new_committed(vote.term, vote.node_id)
+    } else {
+        Vote::new(vote.term, vote.node_id)
     })
 }
 
@@ -56,9 +57,10 @@ pub(super) fn vote_from(vote: Option<proto::Vote>) -> Result<Vote, ConvertError>
 /// candidate.
 fn checked_vote_from(vote: Option<proto::Vote>, committed: bool) -> Result<Vote, ConvertError> {
     let vote = vote_from(vote)?;
-    match vote.committed == committed {
-        true => Ok(vote),
-        false => Err(ConvertError::Invalid("the kind of the vote")),
+    if vote.committed == committed {
+        Ok(vote)
+    } else {
+        Err(ConvertError::Invalid("the kind of the vote"))
     }
 }
 
@@ -96,9 +98,10 @@ pub(super) fn member_from(node: proto::NodeMember) -> Result<(NodeId, Member), C
 
     let texts = [&member.name, &member.cluster_address, &member.api_address];
     let fits = texts.iter().all(|text| text.len() <= MEMBER_TEXT_BYTES_MAX);
-    match node.node_id != 0 && fits {
-        true => Ok((node.node_id, member)),
-        false => Err(ConvertError::Invalid("a member")),
+    if node.node_id != 0 && fits {
+        Ok((node.node_id, member))
+    } else {
+        Err(ConvertError::Invalid("a member"))
     }
 }
 
@@ -130,15 +133,20 @@ fn membership_from(
     }
 
     let count = nodes.len();
-    let nodes = nodes.into_iter().map(member_from);
-    let nodes: BTreeMap<NodeId, Member> = nodes.collect::<Result<_, _>>()?;
+    let nodes: BTreeMap<NodeId, Member> = nodes
+        .into_iter()
+        .map(member_from)
+        .collect::<Result<_, _>>()?;
     // Reject duplicate node IDs, which the map would silently merge.
     if nodes.len() != count {
         return Err(invalid());
     }
 
-    let sets = sets.into_iter().map(|set| voters_from(&set, &nodes));
-    let sets: Vec<_> = sets.collect::<Option<_>>().ok_or_else(invalid)?;
+    let sets: Vec<_> = sets
+        .into_iter()
+        .map(|set| voters_from(&set, &nodes))
+        .collect::<Option<_>>()
+        .ok_or_else(invalid)?;
     Ok(Membership::new(sets, nodes))
 }
 

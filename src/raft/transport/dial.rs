@@ -288,8 +288,9 @@ impl Dialer {
             let request = request_with_timeout(proto::TransferLeadershipRequest { name }, timeout);
             client.transfer_leadership(request).await
         });
-        let transferred = call.await.map(drop);
-        transferred.map_err(|error| membership_error(&error))
+        call.await
+            .map(drop)
+            .map_err(|error| membership_error(&error))
     }
 
     /// Asks the leader to remove a member.

@@ -126,8 +126,10 @@ fn handle_shares_request(
 ) -> SharesResponse {
     let caller = caller(tls, storage, request)?;
     let applied = storage.applied().load();
-    let member = applied.membership.membership().get_node(&caller);
-    let member = member
+    let member = applied
+        .membership
+        .membership()
+        .get_node(&caller)
         .ok_or(ClusterError::NotMember)
         .map_err(error_status)?;
 

@@ -149,8 +149,9 @@ impl PeerReplicationStatus {
     /// Returns the last log entry that the peer acknowledged during the leadership identified by
     /// `vote`.
     fn last_acknowledged(&self, vote: &Vote) -> Option<LogId> {
-        let acknowledged = self.acknowledged.filter(|(known, _)| known == vote);
-        acknowledged.map(|(_, log_id)| log_id)
+        self.acknowledged
+            .filter(|(known, _)| known == vote)
+            .map(|(_, log_id)| log_id)
     }
 }
 
@@ -276,13 +277,14 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             let applied = self.applied.load_full();
             let voters = applied.membership.membership().voter_ids().count();
             let others = voters.saturating_sub(1);
-            return match self
+            return if self
                 .first_vote
                 .may_count_vote(asked, others, unconfirmed, deadline)
                 .await
             {
-                true => Ok(answer),
-                false => Err(RPCError::Unreachable(Unreachable::new(&VoteOverruledError))),
+                Ok(answer)
+            } else {
+                Err(RPCError::Unreachable(Unreachable::new(&VoteOverruledError)))
             };
         }
 
@@ -335,9 +337,10 @@ impl RaftNetwork<TypeConfig> for NodeClient {
 
         let answer = answer.map_err(|error| Unreachable::new(&error))?;
         let answered = convert::vote_from(answer.vote).map_err(|error| Unreachable::new(&error))?;
-        let answered = match answered > vote {
-            true => self.replace_own_vote(answered),
-            false => answered,
+        let answered = if answered > vote {
+            self.replace_own_vote(answered)
+        } else {
+            answered
         };
         Ok(SnapshotResponse::new(answered))
     }
@@ -373,8 +376,8 @@ impl NodeClient {
 
         let before = request.prev_log_id;
         let marks = before.map_or_else(Vec::new, |before| self.history.fingerprints_up_to(before));
-        let message = convert::append_request_to(request, marks, APPEND_BYTES_MAX);
-        let mut message = message.map_err(invalid_response_error)?;
+        let mut message = convert::append_request_to(request, marks, APPEND_BYTES_MAX)
+            .map_err(invalid_response_error)?;
         message.quorum_age_ms = self.overdue_quorum_age_ms(request.vote);
         let sent = message.entries.len();
         let mut message = self.request(message, call_timeout(option));
@@ -413,9 +416,10 @@ impl NodeClient {
             Err(forgotten) => return Err(RPCError::Unreachable(Unreachable::new(&forgotten))),
         };
 
-        match is_higher_vote_too_early(request, &answer) {
-            true => Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError))),
-            false => Ok(answer),
+        if is_higher_vote_too_early(request, &answer) {
+            Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError)))
+        } else {
+            Ok(answer)
         }
     }
 
@@ -430,9 +434,10 @@ impl NodeClient {
         }
 
         let token = &self.peer_state().barrier_token;
-        match Arc::strong_count(token) > BARRIER_CALLS_MAX {
-            true => Err(Unreachable::new(&TooManyBarriersError)),
-            false => Ok(Some(Arc::clone(token))),
+        if Arc::strong_count(token) > BARRIER_CALLS_MAX {
+            Err(Unreachable::new(&TooManyBarriersError))
+        } else {
+            Ok(Some(Arc::clone(token)))
         }
     }
 
@@ -449,9 +454,10 @@ impl NodeClient {
             .age()
             .unwrap_or(Duration::MAX)
             .min(since.elapsed());
-        match age > LEADER_QUORUM_TIMEOUT {
-            true => u32::try_from(age.as_millis()).unwrap_or(u32::MAX),
-            false => 0,
+        if age > LEADER_QUORUM_TIMEOUT {
+            u32::try_from(age.as_millis()).unwrap_or(u32::MAX)
+        } else {
+            0
         }
     }
 
@@ -460,9 +466,10 @@ impl NodeClient {
     /// A higher vote for this node means that its disk has lost the record of an election. openraft
     /// would otherwise consider itself leader without a new election, and would reuse log IDs.
     fn replace_own_vote(&self, vote: Vote) -> Vote {
-        match vote.leader_id.node_id == self.own {
-            true => Vote::new(vote.leader_id.term, self.links.node),
-            false => vote,
+        if vote.leader_id.node_id == self.own {
+            Vote::new(vote.leader_id.term, self.links.node)
+        } else {
+            vote
         }
     }
 

@@ -38,14 +38,15 @@ impl Dialer {
 }
 
 pub(super) fn ids_to(ids: &[RootKeyId]) -> Vec<Bytes> {
-    let ids = ids.iter().map(|id| Bytes::copy_from_slice(&id.0));
-    ids.collect()
+    ids.iter().map(|id| Bytes::copy_from_slice(&id.0)).collect()
 }
 
 /// Converts root key IDs, skipping malformed ones.
 pub(super) fn ids_from(ids: &[Bytes]) -> Vec<RootKeyId> {
-    let ids = ids.iter().map(|id| <[u8; 8]>::try_from(&id[..]));
-    ids.filter_map(|id| id.ok().map(RootKeyId)).collect()
+    ids.iter()
+        .map(|id| <[u8; 8]>::try_from(&id[..]))
+        .filter_map(|id| id.ok().map(RootKeyId))
+        .collect()
 }
 
 /// Converts a request for a root key. Returns `None` if it is malformed.

@@ -33,9 +33,10 @@ where
 
     fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         // The path is `/SERVICE/METHOD`.
-        match request.uri().path().split('/').nth(1) == Some(S::NAME) {
-            true => self.service.call(request),
-            false => self.others.call(request),
+        if request.uri().path().split('/').nth(1) == Some(S::NAME) {
+            self.service.call(request)
+        } else {
+            self.others.call(request)
         }
     }
 }

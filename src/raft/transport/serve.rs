@@ -172,8 +172,11 @@ impl NodeServer {
     /// Returns the calling node after the checks of [`caller`], with the proofs of its certificate.
     fn peer<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
         self.caller(request)?;
-        let peer = request.extensions().get::<Peer>();
-        peer.copied().ok_or_else(wrong_sender)
+        request
+            .extensions()
+            .get::<Peer>()
+            .copied()
+            .ok_or_else(wrong_sender)
     }
 
     /// Returns the caller of a Raft call like [`Self::peer`]. Fails if a disaster recovery has left
@@ -206,9 +209,10 @@ impl NodeServer {
     /// `needed` is the feature level of the change. An empty node doesn't know that of its cluster.
     fn ensure_may_change_policies(&self, peer: &Peer, needed: Level) -> Result<(), Status> {
         let level = self.storage.applied().load().state.level();
-        match level.max(needed) < ROOT_KEY_PROOFS_LEVEL || self.tls.has_root_key(peer) {
-            true => Ok(()),
-            false => Err(no_common_root_key()),
+        if level.max(needed) < ROOT_KEY_PROOFS_LEVEL || self.tls.has_root_key(peer) {
+            Ok(())
+        } else {
+            Err(no_common_root_key())
         }
     }
 
@@ -218,9 +222,10 @@ impl NodeServer {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let members = metrics.membership_config.membership();
-        match members.nodes().next().is_none() || members.get_node(&caller).is_some() {
-            true => Ok(()),
-            false => Err(error_status(ClusterError::NotMember)),
+        if members.nodes().next().is_none() || members.get_node(&caller).is_some() {
+            Ok(())
+        } else {
+            Err(error_status(ClusterError::NotMember))
         }
     }
 
@@ -338,9 +343,10 @@ impl NodeServer {
 
     /// Checks that `vote` belongs to the calling node.
     fn ensure_sender(vote: &Vote, caller: NodeId) -> Result<(), Status> {
-        match vote.leader_id.node_id == caller {
-            true => Ok(()),
-            false => Err(wrong_sender()),
+        if vote.leader_id.node_id == caller {
+            Ok(())
+        } else {
+            Err(wrong_sender())
         }
     }
 }
@@ -380,15 +386,18 @@ pub(super) fn caller<T>(
     storage: &StorageHandle,
     request: &Request<T>,
 ) -> Result<NodeId, Status> {
-    let peer = request.extensions().get::<Peer>();
-    let peer = peer.ok_or_else(wrong_sender)?;
+    let peer = request
+        .extensions()
+        .get::<Peer>()
+        .ok_or_else(wrong_sender)?;
     if !tls.trusts(peer.authority) {
         return Err(wrong_sender());
     }
 
-    match storage.applied().load().state.excludes(peer.node) {
-        true => Err(error_status(ClusterError::Excluded)),
-        false => Ok(peer.node),
+    if storage.applied().load().state.excludes(peer.node) {
+        Err(error_status(ClusterError::Excluded))
+    } else {
+        Ok(peer.node)
     }
 }
 

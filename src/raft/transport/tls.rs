@@ -194,9 +194,10 @@ impl ClusterTls {
     pub fn prove_root_keys(&self, keyring: &Keyring) -> Result<(), TlsError> {
         let held = self.lock_authorities();
         let keys = ProofKeys::of(keyring);
-        match self.0.current.load().proof_keys == keys {
-            true => Ok(()),
-            false => self.publish(&held, Some(keys)),
+        if self.0.current.load().proof_keys == keys {
+            Ok(())
+        } else {
+            self.publish(&held, Some(keys))
         }
     }
 

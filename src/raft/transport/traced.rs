@@ -38,8 +38,10 @@ pub(super) fn call_span(method: &'static str, peer: &str, address: &str) -> Span
 
 /// Creates the server span for a call of `method` from another node, continuing the caller's trace.
 pub(super) fn server_span<T>(request: &Request<T>, method: &'static str) -> Span {
-    let place = request.metadata().get(TRACEPARENT);
-    let place = place.and_then(|value| TraceContext::parse(value.to_str().ok()?));
+    let place = request
+        .metadata()
+        .get(TRACEPARENT)
+        .and_then(|value| TraceContext::parse(value.to_str().ok()?));
     resume(place, || {
         entry_span!(
             "served call",

@@ -87,9 +87,11 @@ impl Batch<'_> {
 
     /// Drops the older outcomes. `newest` is the sequence number of the newest one.
     fn drop_old_outcomes(&mut self, newest: u64) {
-        let answers = self.state.answers.iter();
-        let (mut rejections, mut successes): (Vec<_>, Vec<_>) =
-            answers.partition(|(_, answer)| answer.is_rejection());
+        let (mut rejections, mut successes): (Vec<_>, Vec<_>) = self
+            .state
+            .answers
+            .iter()
+            .partition(|(_, answer)| answer.is_rejection());
 
         if self.state.level() >= FINAL_REJECTIONS_LEVEL {
             for (outcomes, kept) in [

@@ -26,8 +26,8 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    let digits = (0..text.len()).step_by(2);
-    digits
+    (0..text.len())
+        .step_by(2)
         .map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("hex"))
         .collect()
 }
@@ -303,8 +303,10 @@ fn check_outcomes(golden: &mut Golden) {
     ];
     let outcomes = rejections.into_iter().map(Outcome::Rejected).collect();
     golden.check("rejections", Reply(outcomes));
-    let rejections = [Rejection::OtherPlace, Rejection::Paused];
-    let outcomes = rejections.into_iter().map(Outcome::Rejected).collect();
+    let outcomes = [Rejection::OtherPlace, Rejection::Paused]
+        .into_iter()
+        .map(Outcome::Rejected)
+        .collect();
     golden.check("rejections of migrations", Reply(outcomes));
 }
 

@@ -279,8 +279,8 @@ proptest! {
 
         let mut names = Vec::new();
         for number in 0..PARTS {
-            let part = read_sharing(&mut image.as_slice(), &similar, Selection::Part(number));
-            let part = part.expect("a part");
+            let part = read_sharing(&mut image.as_slice(), &similar, Selection::Part(number))
+                .expect("a part");
             prop_assert!(part.policies().eq(state.policies()) && part.roots() == state.roots());
             for name in part.key_names() {
                 prop_assert!(part.named_keys(name) == state.named_keys(name));

@@ -35,10 +35,9 @@ impl State {
     /// removal.
     fn hmac_source(&self, name: &str, key: RequestId, stage: RemovedStage) -> RequestId {
         let source = match stage {
-            RemovedStage::Kept { .. } => {
-                let mut parts = self.added_keys(name, key);
-                parts.find_map(|(id, part)| part.provides_hmac_key().then_some(id))
-            }
+            RemovedStage::Kept { .. } => self
+                .added_keys(name, key)
+                .find_map(|(id, part)| part.provides_hmac_key().then_some(id)),
             RemovedStage::Added { .. } => None,
             // A merge may have left the other key out.
             RemovedStage::AddedWithHmacOf { to, hmac_of } => {
@@ -65,8 +64,11 @@ impl Batch<'_> {
             self.check_not_essential(name)?;
         }
 
-        let deleted = self.state.removed_record(name, key);
-        let stage = deleted.ok_or(Rejection::NotFound)?.stage;
+        let stage = self
+            .state
+            .removed_record(name, key)
+            .ok_or(Rejection::NotFound)?
+            .stage;
         match stage.added_to() {
             None => {}
             // A repeated request without `gives_hmac` must not revert the HMAC key.
@@ -75,10 +77,12 @@ impl Batch<'_> {
             Some(_) => return Err(Rejection::Changed),
         }
 
-        let parts = self.state.removed_keys_of(name);
-        let parts =
-            parts.filter(|(id, one)| *id == key || one.is_added_to(key) || one.is_added_to(to));
-        let parts: Vec<_> = parts.map(|(id, one)| (id, one.clone())).collect();
+        let parts: Vec<_> = self
+            .state
+            .removed_keys_of(name)
+            .filter(|(id, one)| *id == key || one.is_added_to(key) || one.is_added_to(to))
+            .map(|(id, one)| (id, one.clone()))
+            .collect();
         if parts.len() > ADDED_KEYS_MAX {
             return Err(Rejection::TooMany);
         }
@@ -89,21 +93,25 @@ impl Batch<'_> {
         let records_source = hmac_of != key && self.state.level() >= REMOVED_KEY_RULES_LEVEL;
 
         for (id, part) in parts {
-            let is_hmac_key = match gives_hmac {
-                true => id == hmac_of,
-                false => part.is_added_to(to) && part.provides_hmac_key(),
+            let is_hmac_key = if gives_hmac {
+                id == hmac_of
+            } else {
+                part.is_added_to(to) && part.provides_hmac_key()
             };
-            let stage = match id == key && records_source {
-                true => RemovedStage::AddedWithHmacOf { to, hmac_of },
-                false => part.stage.as_part_of(to, is_hmac_key),
+            let stage = if id == key && records_source {
+                RemovedStage::AddedWithHmacOf { to, hmac_of }
+            } else {
+                part.stage.as_part_of(to, is_hmac_key)
             };
             self.put(&removed_id(name, id), RemovedKeyRecord { stage, ..part })?;
         }
 
         // Enable the disabled versions, because the key is added in order to decrypt its
         // ciphertexts.
-        let versions = self.state.removed_versions_of(name, key);
-        let disabled = versions.filter(|(_, version)| version.stage == VersionStage::Disabled);
+        let disabled = self
+            .state
+            .removed_versions_of(name, key)
+            .filter(|(_, version)| version.stage == VersionStage::Disabled);
         for number in disabled.map(|(number, _)| number).collect::<Vec<_>>() {
             self.restore_added_version(name, key, number)?;
         }
@@ -122,15 +130,18 @@ impl Batch<'_> {
         self.restorable_key(name, key)?;
 
         let secrets_of = |id: RequestId| {
-            let found = sealed.iter().find(|(known, _)| *known == id);
-            found
+            sealed
+                .iter()
+                .find(|(known, _)| *known == id)
                 .map(|(_, secrets)| secrets)
                 .ok_or(Rejection::InvalidRecord)
         };
 
-        let parts = self.state.added_keys(name, key);
-        let parts = parts.filter_map(|(id, _)| self.state.removed_key(name, id));
-        let parts: Vec<_> = parts.collect();
+        let parts: Vec<_> = self
+            .state
+            .added_keys(name, key)
+            .filter_map(|(id, _)| self.state.removed_key(name, id))
+            .collect();
 
         self.atomically(|batch| {
             for mut part in parts {
@@ -145,8 +156,9 @@ impl Batch<'_> {
                 batch.put_removed(to, part)?;
             }
 
-            let moved = batch.restore_key_as(request_id, name, key, to, secrets_of(key)?);
-            moved.map(drop)
+            batch
+                .restore_key_as(request_id, name, key, to, secrets_of(key)?)
+                .map(drop)
         })?;
         Ok(Outcome::Done)
     }
@@ -158,8 +170,9 @@ impl Batch<'_> {
         number: u32,
     ) -> Result<Outcome, Rejection> {
         let deleted = self.state.removed_record(name, key);
-        let owner = deleted.and_then(|deleted| deleted.stage.added_to());
-        owner.ok_or(Rejection::NotFound)?;
+        deleted
+            .and_then(|deleted| deleted.stage.added_to())
+            .ok_or(Rejection::NotFound)?;
 
         let id = removed_version_id(name, key, number);
         match self.state.added_version(name, key, number).cloned() {
@@ -186,8 +199,11 @@ impl Batch<'_> {
         first: Option<&Sealed>,
         wipes: bool,
     ) -> Result<Outcome, Rejection> {
-        let deleted = self.state.removed_record(name, key);
-        let mut deleted = deleted.ok_or(Rejection::NotFound)?.clone();
+        let mut deleted = self
+            .state
+            .removed_record(name, key)
+            .ok_or(Rejection::NotFound)?
+            .clone();
         let version = match self.state.added_version(name, key, number) {
             Some(version) => version.clone(),
             None if number == FIRST_VERSION => return Err(Rejection::NotRemoved),
@@ -204,9 +220,10 @@ impl Batch<'_> {
 
         let id = removed_version_id(name, key, number);
         self.put(&id, RemovedVersion(version.erased()))?;
-        match wipes {
-            true => self.erase_now(),
-            false => self.schedule_erasure(),
+        if wipes {
+            self.erase_now();
+        } else {
+            self.schedule_erasure();
         }
         Ok(Outcome::Done)
     }

@@ -32,8 +32,10 @@ impl State {
                 .is_some_and(|removed| removed.is_added_to(current))
         };
 
-        let current = self.key(name).map(|current| current.request_id);
-        let current = current.or_else(|| self.last_removed_key(name));
+        let current = self
+            .key(name)
+            .map(|current| current.request_id)
+            .or_else(|| self.last_removed_key(name));
         Some(AliasTarget {
             name: name.to_owned(),
             is_replaced: current.is_some_and(|current| current != key && !is_part_of(current)),
@@ -45,10 +47,9 @@ impl State {
         &'a self,
         start: &'a str,
     ) -> impl Iterator<Item = (&'a str, AliasTarget)> {
-        let aliases = self
-            .aliases
-            .range::<str, _>((Bound::Included(start), Bound::Unbounded));
-        aliases.filter_map(|(alias, _)| Some((alias.as_str(), self.alias_target(alias)?)))
+        self.aliases
+            .range::<str, _>((Bound::Included(start), Bound::Unbounded))
+            .filter_map(|(alias, _)| Some((alias.as_str(), self.alias_target(alias)?)))
     }
 
     /// Returns whether `alias` is stored, or is the name of a current or removed key.

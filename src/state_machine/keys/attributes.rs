@@ -63,14 +63,13 @@ pub struct KeyEdit {
 impl KeyAttributes {
     /// Returns the size in bytes that counts toward the limits.
     pub(crate) fn bytes(&self) -> usize {
-        let tags = self
-            .tags
+        self.tags
             .iter()
-            .map(|(name, value)| name.len() + value.len());
-        let texts = tags
+            .map(|(name, value)| name.len() + value.len())
             .chain(self.aliases.iter().map(String::len))
-            .chain([self.description.len()]);
-        texts.map(|bytes| bytes + OVERHEAD_BYTES).sum()
+            .chain([self.description.len()])
+            .map(|bytes| bytes + OVERHEAD_BYTES)
+            .sum()
     }
 
     /// Returns whether the attributes only describe the key, so that no request behaves differently
@@ -151,8 +150,10 @@ impl State {
     /// Returns whether `edit` would make the attributes of the current key `name` larger.
     pub fn is_enlarged_by(&self, name: &str, edit: &KeyEdit) -> bool {
         self.key(name).is_some_and(|key| {
-            let old = self.attributes(name, key.request_id).cloned();
-            let old = old.unwrap_or_default();
+            let old = self
+                .attributes(name, key.request_id)
+                .cloned()
+                .unwrap_or_default();
             old.bytes() < old.edited(edit).bytes()
         })
     }
@@ -173,7 +174,11 @@ impl State {
         let fits = new.tags.len().max(new.aliases.len()) <= ENTRIES_MAX
             && new.bytes() <= KEY_BYTES_MAX
             && of_other_keys + new.bytes() <= CLUSTER_BYTES_MAX;
-        fits.then_some(()).ok_or(Rejection::TooManyAttributes)
+        if fits {
+            Ok(())
+        } else {
+            Err(Rejection::TooManyAttributes)
+        }
     }
 }
 

@@ -60,8 +60,9 @@ impl State {
 
     /// Iterates over the names and marks of the essential keys.
     pub fn essential_keys(&self) -> impl Iterator<Item = (&str, &EssentialMark)> {
-        let marks = self.essential.iter();
-        marks.map(|(name, mark)| (name.as_str(), mark))
+        self.essential
+            .iter()
+            .map(|(name, mark)| (name.as_str(), mark))
     }
 }
 

@@ -45,8 +45,11 @@ impl MergedKey {
 
     /// Returns the encrypted secrets. The value of an erased version is empty.
     pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
-        let first = self.key().versions.iter().map(|version| &version.sealed);
-        first.chain(self.versions.iter().map(|(_, version)| &version.sealed))
+        self.key()
+            .versions
+            .iter()
+            .map(|version| &version.sealed)
+            .chain(self.versions.iter().map(|(_, version)| &version.sealed))
     }
 }
 
@@ -115,11 +118,14 @@ impl Batch<'_> {
             },
         };
 
-        let others = self.state.removed_keys_of(name);
-        let others = others.filter(|(_, deleted)| deleted.stage.added_to() == stage.added_to());
-        match others.count() < limit && self.state.can_keep_removed(name) {
-            true => Ok(()),
-            false => Err(Rejection::TooMany),
+        let others = self
+            .state
+            .removed_keys_of(name)
+            .filter(|(_, deleted)| deleted.stage.added_to() == stage.added_to());
+        if others.count() < limit && self.state.can_keep_removed(name) {
+            Ok(())
+        } else {
+            Err(Rejection::TooMany)
         }
     }
 
@@ -141,9 +147,10 @@ impl Batch<'_> {
         let is_current = self.check_key(name, key).is_ok();
         let removed_id = removed_version_id(name, key, number);
         let deleted = self.state.removed_versions.get(&removed_id);
-        let known = match is_current {
-            true => self.state.version(name, number),
-            false => deleted.map(|version| &version.0),
+        let known = if is_current {
+            self.state.version(name, number)
+        } else {
+            deleted.map(|version| &version.0)
         };
 
         if known.is_none() {

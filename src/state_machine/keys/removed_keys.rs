@@ -152,11 +152,12 @@ impl State {
         start: &'a str,
     ) -> impl Iterator<Item = (&'a str, RequestId, &'a RemovedKeyRecord)> {
         let range = (Bound::Included(start), Bound::Unbounded);
-        let found = self.deleted.range::<str, _>(range);
-        found.filter_map(|(id, deleted)| {
-            let (name, key) = parse_removed_id(id)?;
-            Some((name, key, deleted))
-        })
+        self.deleted
+            .range::<str, _>(range)
+            .filter_map(|(id, deleted)| {
+                let (name, key) = parse_removed_id(id)?;
+                Some((name, key, deleted))
+            })
     }
 
     /// Iterates over the names of the removed keys that start with `prefix`, in ID order and from
@@ -165,8 +166,9 @@ impl State {
         let start = start.map_or_else(String::new, |name| removed_id(name, 0));
         let ids = id_prefixes(prefix).into_iter().flat_map(move |prefix| {
             let first = Ord::max(&prefix, &start).clone();
-            let found = self.deleted.range::<String, _>(first..);
-            found.take_while(move |(id, _)| id.starts_with(&prefix))
+            self.deleted
+                .range::<String, _>(first..)
+                .take_while(move |(id, _)| id.starts_with(&prefix))
         });
         ids.filter(|(id, _)| !is_id_of_secret(id))
             .filter_map(|(id, _)| Some(split_id(id)?.0))
@@ -180,8 +182,9 @@ impl State {
         let first = removed_id(name, 0);
         let last = removed_id(name, RequestId::MAX);
         let range = (Bound::Included(first), Bound::Included(last));
-        let found = self.deleted.range::<String, _>(range);
-        found.filter_map(|(id, deleted)| Some((parse_removed_id(id)?.1, deleted)))
+        self.deleted
+            .range::<String, _>(range)
+            .filter_map(|(id, deleted)| Some((parse_removed_id(id)?.1, deleted)))
     }
 
     /// Returns the IDs of the removed keys named `name` whose retention period ends with the
@@ -189,10 +192,10 @@ impl State {
     pub fn expiring_keys_of(&self, name: &str) -> Vec<RequestId> {
         let expires =
             |stage| matches!(stage, RemovedStage::Kept { until } if until <= self.hour_after(0));
-        let found = self
-            .removed_keys_of(name)
-            .filter(|(_, deleted)| expires(deleted.stage));
-        found.map(|(id, _)| id).collect()
+        self.removed_keys_of(name)
+            .filter(|(_, deleted)| expires(deleted.stage))
+            .map(|(id, _)| id)
+            .collect()
     }
 
     /// Returns the removed keys that have become part of the given key, which is identified by name
@@ -202,8 +205,8 @@ impl State {
         name: &str,
         key: RequestId,
     ) -> impl Iterator<Item = (RequestId, &'a RemovedKeyRecord)> + use<'a> {
-        let of_name = self.removed_keys_of(name);
-        of_name.filter(move |(_, deleted)| deleted.is_added_to(key))
+        self.removed_keys_of(name)
+            .filter(move |(_, deleted)| deleted.is_added_to(key))
     }
 
     /// Returns the version records of a removed key in ascending order. The first version only has
@@ -215,8 +218,9 @@ impl State {
     ) -> impl DoubleEndedIterator<Item = (u32, &'a VersionRecord)> + use<'a> {
         let first = Bound::Included(removed_version_id(name, key, FIRST_VERSION));
         let last = Bound::Included(removed_version_id(name, key, u32::MAX));
-        let found = self.removed_versions.range::<String, _>((first, last));
-        found.filter_map(|(id, version)| Some((parse_removed_version_id(id)?.2, &version.0)))
+        self.removed_versions
+            .range::<String, _>((first, last))
+            .filter_map(|(id, version)| Some((parse_removed_version_id(id)?.2, &version.0)))
     }
 
     /// Returns whether there is space to keep the key `name` and all its versions after deletion.
@@ -234,11 +238,12 @@ impl State {
         start: &'a str,
     ) -> impl Iterator<Item = (&'a str, RequestId, u32, &'a VersionRecord)> {
         let range = (Bound::Included(start), Bound::Unbounded);
-        let found = self.removed_versions.range::<str, _>(range);
-        found.filter_map(|(id, version)| {
-            let (name, key, number) = parse_removed_version_id(id)?;
-            Some((name, key, number, &version.0))
-        })
+        self.removed_versions
+            .range::<str, _>(range)
+            .filter_map(|(id, version)| {
+                let (name, key, number) = parse_removed_version_id(id)?;
+                Some((name, key, number, &version.0))
+            })
     }
 }
 
@@ -323,11 +328,14 @@ impl Batch<'_> {
         check_capacity::<RemovedKeyRecord>(self.state, 1)?;
         check_capacity::<RemovedVersion>(self.state, versions)?;
 
-        let removed = self.state.removed_keys_of(name);
-        let kept = removed.filter(|(_, deleted)| deleted.stage.added_to().is_none());
-        match kept.count() < KEY_REMOVED_MAX {
-            true => self.remove_key(name, deleted_at, hours),
-            false => Err(Rejection::TooMany),
+        let kept = self
+            .state
+            .removed_keys_of(name)
+            .filter(|(_, deleted)| deleted.stage.added_to().is_none());
+        if kept.count() < KEY_REMOVED_MAX {
+            self.remove_key(name, deleted_at, hours)
+        } else {
+            Err(Rejection::TooMany)
         }
     }
 
@@ -355,15 +363,17 @@ impl Batch<'_> {
     /// key.
     fn purge_one_if_full(&mut self, name: &str) -> Result<(), Rejection> {
         let counts_lifetime = self.state.level() >= REMOVED_KEY_RULES_LEVEL;
-        let kept = self.state.removed_keys_of(name);
-        let kept = kept.filter_map(|(id, deleted)| {
-            let RemovedStage::Kept { until } = deleted.stage else {
-                return None;
-            };
-            let lifetime = counts_lifetime.then(|| deleted.lifetime_nanos());
-            Some((lifetime, until, deleted.deleted_at, id))
-        });
-        let kept: Vec<_> = kept.collect();
+        let kept: Vec<_> = self
+            .state
+            .removed_keys_of(name)
+            .filter_map(|(id, deleted)| {
+                let RemovedStage::Kept { until } = deleted.stage else {
+                    return None;
+                };
+                let lifetime = counts_lifetime.then(|| deleted.lifetime_nanos());
+                Some((lifetime, until, deleted.deleted_at, id))
+            })
+            .collect();
 
         match kept.iter().min().filter(|_| kept.len() >= KEY_REMOVED_MAX) {
             Some((_, _, _, id)) => {
@@ -419,8 +429,12 @@ impl Batch<'_> {
     ) -> Result<WholeKey, Rejection> {
         let mut sealed = sealed.iter();
         for (number, secret) in key.material_mut() {
-            let new = sealed.next().filter(|new| new.version == number);
-            *secret = new.ok_or(Rejection::InvalidRecord)?.sealed.clone();
+            *secret = sealed
+                .next()
+                .filter(|new| new.version == number)
+                .ok_or(Rejection::InvalidRecord)?
+                .sealed
+                .clone();
             self.check_sealed(secret)?;
         }
         Ok(key)
@@ -473,8 +487,11 @@ impl Batch<'_> {
         expected: &Digest32,
         sealed: &Sealed,
     ) -> Result<Outcome, Rejection> {
-        let deleted = self.state.removed_record(name, key);
-        let mut deleted = deleted.ok_or(Rejection::NotFound)?.clone();
+        let mut deleted = self
+            .state
+            .removed_record(name, key)
+            .ok_or(Rejection::NotFound)?
+            .clone();
 
         let mut versions = deleted.key.versions.iter_mut();
         if let Some(version) = versions.find(|version| version.version == number) {
@@ -486,8 +503,13 @@ impl Batch<'_> {
         }
 
         let id = removed_version_id(name, key, number);
-        let known = self.state.removed_versions.get(&id);
-        let known = known.ok_or(Rejection::NotFound)?.0.clone();
+        let known = self
+            .state
+            .removed_versions
+            .get(&id)
+            .ok_or(Rejection::NotFound)?
+            .0
+            .clone();
         if self.check_resealed(&known.sealed, expected, sealed)? {
             let sealed = sealed.clone();
             self.put(&id, RemovedVersion(VersionRecord { sealed, ..known }))?;
@@ -513,8 +535,9 @@ impl Batch<'_> {
         number: u32,
         version: &VersionRecord,
     ) -> Result<Outcome, Rejection> {
-        let deleted = self.state.removed_record(name, key);
-        deleted.ok_or(Rejection::NotFound)?;
+        self.state
+            .removed_record(name, key)
+            .ok_or(Rejection::NotFound)?;
         self.check_version(number, version)?;
 
         let id = removed_version_id(name, key, number);
@@ -538,8 +561,10 @@ impl Batch<'_> {
         name: &str,
         key: RequestId,
     ) -> Result<RemovedKey, Rejection> {
-        let deleted = self.state.removed_key(name, key);
-        let deleted = deleted.ok_or(Rejection::NotFound)?;
+        let deleted = self
+            .state
+            .removed_key(name, key)
+            .ok_or(Rejection::NotFound)?;
         match deleted.stage {
             RemovedStage::Kept { .. } => Ok(deleted),
             RemovedStage::Added { .. } | RemovedStage::AddedWithHmacOf { .. } => {
@@ -562,8 +587,9 @@ impl Batch<'_> {
 
 /// Checks that there is space for `count` more records of type `T`.
 fn check_capacity<T: Record>(state: &mut State, count: usize) -> Result<(), Rejection> {
-    match T::map(state).size() + count > T::COUNT_MAX {
-        true => Err(Rejection::TooMany),
-        false => Ok(()),
+    if T::map(state).size() + count > T::COUNT_MAX {
+        Err(Rejection::TooMany)
+    } else {
+        Ok(())
     }
 }

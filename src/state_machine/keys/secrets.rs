@@ -190,7 +190,11 @@ pub(crate) fn check_separation(op: &Op) -> Result<(), Rejection> {
         #[cfg(debug_assertions)]
         Op::Note { .. } => true,
     };
-    is_valid.then_some(()).ok_or(Rejection::InvalidName)
+    if is_valid {
+        Ok(())
+    } else {
+        Err(Rejection::InvalidName)
+    }
 }
 
 impl VersionChange {
@@ -215,9 +219,10 @@ impl Batch<'_> {
     /// Checks that the secrets can grow by `bytes`, if `name` belongs to a secret.
     pub(crate) fn check_secret_capacity(&self, name: &str, bytes: usize) -> Result<(), Rejection> {
         let total = self.state.secret_usage.bytes + bytes;
-        match StoredName::decode(name).is_secret() && total > CLUSTER_SECRET_BYTES_MAX {
-            true => Err(Rejection::TooMany),
-            false => Ok(()),
+        if StoredName::decode(name).is_secret() && total > CLUSTER_SECRET_BYTES_MAX {
+            Err(Rejection::TooMany)
+        } else {
+            Ok(())
         }
     }
 }

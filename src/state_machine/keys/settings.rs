@@ -111,9 +111,10 @@ impl Batch<'_> {
             return self.put(name, settings);
         }
 
-        match self.state.settings.contains_key(name) {
-            true => self.remove::<KeySettings>(name),
-            false => Ok(()),
+        if self.state.settings.contains_key(name) {
+            self.remove::<KeySettings>(name)
+        } else {
+            Ok(())
         }
     }
 
@@ -127,11 +128,12 @@ impl Batch<'_> {
 
         let now = self.state.hours();
         let next =
-            match self.state.level() >= PUNCTUAL_ROTATIONS_LEVEL && settings.is_rotation_due(now) {
+            if self.state.level() >= PUNCTUAL_ROTATIONS_LEVEL && settings.is_rotation_due(now) {
                 // A scheduled rotation happens at the beginning of an hour, so that hour counts in
                 // full.
-                true => now.saturating_add(every.into()),
-                false => self.state.hour_after(every),
+                now.saturating_add(every.into())
+            } else {
+                self.state.hour_after(every)
             };
 
         let schedule = Some(Schedule { every, next });

@@ -75,8 +75,9 @@ impl State {
     pub(crate) fn uses_of(&self, name: &str) -> impl Iterator<Item = (u32, LastUse)> + use<'_> {
         let first = Bound::Included(version_id(name, FIRST_VERSION));
         let last = Bound::Excluded(version_id(name, RECORDING_START));
-        let found = self.uses.range::<String, _>((first, last));
-        found.filter_map(|(id, last)| Some((parse_version_id(id)?.1, *last)))
+        self.uses
+            .range::<String, _>((first, last))
+            .filter_map(|(id, last)| Some((parse_version_id(id)?.1, *last)))
     }
 }
 

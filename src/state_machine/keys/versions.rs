@@ -71,8 +71,12 @@ impl VersionChanges {
     /// Returns the names of the keys whose versions changed after `revision`, or `None` if any key
     /// may have changed.
     pub fn keys_changed_since(&self, revision: u64) -> Option<BTreeSet<&str>> {
-        let changed = self.since(revision)?.into_iter();
-        Some(changed.filter_map(RecordId::key_name).collect())
+        Some(
+            self.since(revision)?
+                .into_iter()
+                .filter_map(RecordId::key_name)
+                .collect(),
+        )
     }
 }
 
@@ -101,8 +105,9 @@ impl State {
     ) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> + use<'_> {
         let first = Bound::Included(version_id(name, first));
         let last = Bound::Included(version_id(name, u32::MAX));
-        let found = self.versions.range::<String, _>((first, last));
-        found.filter_map(|(id, version)| Some((parse_version_id(id)?.1, version)))
+        self.versions
+            .range::<String, _>((first, last))
+            .filter_map(|(id, version)| Some((parse_version_id(id)?.1, version)))
     }
 
     /// Returns the lifecycle stage of a key version, or `None` if the version doesn't exist.
@@ -116,9 +121,10 @@ impl State {
 
     /// Returns the version number that the key `name` currently uses for encryption.
     pub fn encrypting_version(&self, name: &str) -> u32 {
-        let later = self.versions_of(name).rev();
-        let mut used = later.filter(|(_, version)| version.stage == VersionStage::Used);
-        used.next().map_or(FIRST_VERSION, |(number, _)| number)
+        self.versions_of(name)
+            .rev()
+            .find(|(_, version)| version.stage == VersionStage::Used)
+            .map_or(FIRST_VERSION, |(number, _)| number)
     }
 
     /// Looks up the record for a key version. The first version only has a record if it is
@@ -134,11 +140,12 @@ impl State {
         start: &'a str,
     ) -> impl Iterator<Item = (&'a str, u32, &'a VersionRecord)> {
         let range = (Bound::Included(start), Bound::Unbounded);
-        let found = self.versions.range::<str, _>(range);
-        found.filter_map(|(id, version)| {
-            let (name, number) = parse_version_id(id)?;
-            Some((name, number, version))
-        })
+        self.versions
+            .range::<str, _>(range)
+            .filter_map(|(id, version)| {
+                let (name, number) = parse_version_id(id)?;
+                Some((name, number, version))
+            })
     }
 
     /// Returns the next version number for the key `name`, or `None` if there is no such key.
@@ -148,9 +155,11 @@ impl State {
     /// number.
     pub fn next_version(&self, name: &str) -> Option<u32> {
         let key = self.key(name)?.request_id;
-        let added = self.added_keys(name, key);
-        let added = added.flat_map(|(id, _)| self.removed_versions_of(name, id));
-        let added = added.map(|(number, _)| number).max();
+        let added = self
+            .added_keys(name, key)
+            .flat_map(|(id, _)| self.removed_versions_of(name, id))
+            .map(|(number, _)| number)
+            .max();
         let latest = self.latest_version(name)?.max(added.unwrap_or_default());
         Some(latest.saturating_add(1))
     }
@@ -158,8 +167,11 @@ impl State {
     /// Returns the highest version number of the key `name`, or `None` if there is no such key.
     pub fn latest_version(&self, name: &str) -> Option<u32> {
         let first = self.key(name)?.latest().map_or(1, |first| first.version);
-        let later = self.versions_of(name).next_back();
-        Some(later.map_or(first, |(number, _)| number))
+        Some(
+            self.versions_of(name)
+                .next_back()
+                .map_or(first, |(number, _)| number),
+        )
     }
 }
 
@@ -183,9 +195,10 @@ impl Batch<'_> {
 
         self.check_key(name, key)?;
         if let Some(known) = self.state.version(name, number) {
-            return match known.request_id == request_id {
-                true => Ok(Outcome::Done),
-                false => Err(Rejection::Changed),
+            return if known.request_id == request_id {
+                Ok(Outcome::Done)
+            } else {
+                Err(Rejection::Changed)
             };
         }
 
@@ -223,8 +236,11 @@ impl Batch<'_> {
         number: u32,
     ) -> Result<Outcome, Rejection> {
         self.check_key(name, key)?;
-        let known = self.state.version(name, number);
-        let known = known.ok_or(Rejection::NotFound)?.clone();
+        let known = self
+            .state
+            .version(name, number)
+            .ok_or(Rejection::NotFound)?
+            .clone();
 
         // This operation may arrive late. Don't reactivate a version that was disabled or removed
         // in the meantime.
@@ -328,12 +344,16 @@ impl Batch<'_> {
             self.put(name, record)?;
         }
 
-        let known = self.state.version(name, number);
-        let erased = known.ok_or(Rejection::NotFound)?.erased();
+        let erased = self
+            .state
+            .version(name, number)
+            .ok_or(Rejection::NotFound)?
+            .erased();
         self.put(&version_id(name, number), erased)?;
-        match wipes {
-            true => self.erase_now(),
-            false => self.schedule_erasure(),
+        if wipes {
+            self.erase_now();
+        } else {
+            self.schedule_erasure();
         }
         Ok(Outcome::Done)
     }
@@ -381,13 +401,16 @@ impl Batch<'_> {
             return self.remove::<VersionRecord>(&id);
         }
 
-        let known = self.state.version(name, number).cloned();
-        let known = known.unwrap_or(VersionRecord {
-            request_id: 0,
-            stage,
-            sealed: Sealed::default(),
-            created_at: Timestamp::ZERO,
-        });
+        let known = self
+            .state
+            .version(name, number)
+            .cloned()
+            .unwrap_or(VersionRecord {
+                request_id: 0,
+                stage,
+                sealed: Sealed::default(),
+                created_at: Timestamp::ZERO,
+            });
         self.put(&id, VersionRecord { stage, ..known })
     }
 
@@ -413,8 +436,11 @@ impl Batch<'_> {
         expected: &Digest32,
         sealed: &Sealed,
     ) -> Result<Outcome, Rejection> {
-        let known = self.state.version(name, number);
-        let known = known.ok_or(Rejection::NotFound)?.clone();
+        let known = self
+            .state
+            .version(name, number)
+            .ok_or(Rejection::NotFound)?
+            .clone();
 
         if self.check_resealed(&known.sealed, expected, sealed)? {
             let sealed = sealed.clone();
@@ -438,9 +464,10 @@ impl Batch<'_> {
     /// Checks that the key `name` exists and was created by the request `key`.
     pub(crate) fn check_key(&self, name: &str, key: RequestId) -> Result<(), Rejection> {
         let known = self.state.key(name).ok_or(Rejection::NotFound)?;
-        match known.request_id == key {
-            true => Ok(()),
-            false => Err(Rejection::Changed),
+        if known.request_id == key {
+            Ok(())
+        } else {
+            Err(Rejection::Changed)
         }
     }
 }

@@ -67,8 +67,16 @@ impl WholeKey {
     /// Looks up the record for a version. The first version only has a record if it is disabled,
     /// removed or erased.
     pub fn version(&self, number: u32) -> Option<&VersionRecord> {
-        let found = self.versions.binary_search_by_key(&number, |(own, _)| *own);
-        Some(&self.versions.get(found.ok()?)?.1)
+        Some(
+            &self
+                .versions
+                .get(
+                    self.versions
+                        .binary_search_by_key(&number, |(own, _)| *own)
+                        .ok()?,
+                )?
+                .1,
+        )
     }
 
     /// Iterates over the version numbers and their encrypted material, in ascending order. Skips
@@ -84,16 +92,20 @@ impl WholeKey {
 
         let first = record.versions.iter_mut();
         let first = first.map(|first| (first.version, &mut first.sealed));
-        let later = versions.iter_mut();
-        let later = later.map(|(number, version)| (*number, &mut version.sealed));
-        first.chain(later.filter(|(_, sealed)| !sealed.is_empty()))
+        first.chain(
+            versions
+                .iter_mut()
+                .map(|(number, version)| (*number, &mut version.sealed))
+                .filter(|(_, sealed)| !sealed.is_empty()),
+        )
     }
 
     /// Returns the version number that is currently used for encryption.
     pub fn encrypting_version(&self) -> u32 {
-        let mut versions = self.versions.iter();
-        let used = versions.rfind(|(_, version)| version.stage == VersionStage::Used);
-        used.map_or(FIRST_VERSION, |(number, _)| *number)
+        self.versions
+            .iter()
+            .rfind(|(_, version)| version.stage == VersionStage::Used)
+            .map_or(FIRST_VERSION, |(number, _)| *number)
     }
 
     /// Returns the number of the version that encrypts, or of the highest version of a KV secret.
@@ -145,8 +157,9 @@ impl NamedKeys {
 impl State {
     /// Returns the current key and all removed keys named `name`.
     pub fn named_keys(&self, name: &str) -> NamedKeys {
-        let removed = self.removed_keys_of(name);
-        let removed = removed.filter_map(|(id, _)| self.removed_key(name, id));
+        let removed = self
+            .removed_keys_of(name)
+            .filter_map(|(id, _)| self.removed_key(name, id));
         NamedKeys {
             current: self.whole_key(name),
             removed: removed.collect(),
@@ -233,13 +246,14 @@ impl State {
             admins: _,
         } = self;
 
-        let ids = versions
+        versions
             .keys()
             .chain(deleted.keys())
             .chain(removed_versions.keys())
-            .chain(attributes.keys());
-        let names = ids.filter_map(|id| Some(split_id(id)?.0));
-        names.chain(settings.keys().map(String::as_str)).collect()
+            .chain(attributes.keys())
+            .filter_map(|id| Some(split_id(id)?.0))
+            .chain(settings.keys().map(String::as_str))
+            .collect()
     }
 }
 
@@ -322,6 +336,7 @@ impl RemovedKey {
 fn clone_versions<'a>(
     versions: impl Iterator<Item = (u32, &'a VersionRecord)>,
 ) -> Vec<(u32, VersionRecord)> {
-    let versions = versions.map(|(number, version)| (number, version.clone()));
-    versions.collect()
+    versions
+        .map(|(number, version)| (number, version.clone()))
+        .collect()
 }

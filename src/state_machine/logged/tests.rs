@@ -5,8 +5,9 @@ use super::*;
 use crate::test_samples::{claim_record, key, sealed};
 
 fn command(ops: Vec<Op>) -> Command {
-    let proposals = (7..).zip(ops);
-    let proposals = proposals.map(|(request_id, op)| Proposal { request_id, op });
+    let proposals = (7..)
+        .zip(ops)
+        .map(|(request_id, op)| Proposal { request_id, op });
     Command {
         proposals: proposals.collect(),
     }
@@ -110,8 +111,9 @@ fn a_command_reports_its_oldest_root_key_epoch() {
 
 #[test]
 fn a_corrupted_command_is_an_error() {
-    let encoded = command(vec![Op::RaiseLevel { level: 1 }]).encode();
-    let encoded = encoded.expect("bytes");
+    let encoded = command(vec![Op::RaiseLevel { level: 1 }])
+        .encode()
+        .expect("bytes");
     assert!(LoggedCommand::decode(&[]).is_err());
     for end in 1..encoded.len() {
         assert!(LoggedCommand::decode(&encoded[..end]).is_err(), "{end}");

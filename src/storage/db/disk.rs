@@ -228,8 +228,9 @@ impl Disk {
     pub(crate) fn raise_level_blocking(&self, required: &MinimumRelease) -> Result<(), DbError> {
         let action = "record which release the data directory requires";
         let written = self.with_db(action, |db| {
-            let written = db.dir().raise_level(required);
-            written.map_err(|error| DbError::io(action)(io::Error::other(error)))
+            db.dir()
+                .raise_level(required)
+                .map_err(|error| DbError::io(action)(io::Error::other(error)))
         });
         written.inspect_err(|error| self.fail(error))
     }
@@ -270,8 +271,8 @@ impl Disk {
             .unwrap_or_else(PoisonError::into_inner);
         let db = place.take().ok_or(DbError::Closed)?;
 
-        let replaced = catch_panic(action, || work(db));
-        let (db, outcome) = replaced.inspect_err(|error| self.fail(error))?;
+        let (db, outcome) =
+            catch_panic(action, || work(db)).inspect_err(|error| self.fail(error))?;
         *place = Some(db);
         Ok(outcome)
     }
@@ -282,8 +283,10 @@ impl Disk {
         self.ensure_healthy()?;
         let action = "write to a new database";
         self.with_db(action, |_| {
-            let allowed = self.shared.hooks.before_write(DiskFile::Database);
-            allowed.map_err(DbError::io(action))
+            self.shared
+                .hooks
+                .before_write(DiskFile::Database)
+                .map_err(DbError::io(action))
         })
     }
 
@@ -420,8 +423,9 @@ impl Shared {
     ) -> Result<T, DbError> {
         self.ensure_healthy()?;
         let outcome = self.with_db(action, |db| {
-            let allowed = self.hooks.before_write(DiskFile::Database);
-            allowed.map_err(DbError::io(action))?;
+            self.hooks
+                .before_write(DiskFile::Database)
+                .map_err(DbError::io(action))?;
             work(db.tables())
         });
         outcome.inspect_err(|error| self.fail(error))
@@ -432,8 +436,9 @@ impl Shared {
 
         let started = Instant::now();
         let outcome = self.with_db("sync the database", |db| {
-            let allowed = self.hooks.before_fsync(DiskFile::Database);
-            allowed.map_err(DbError::io("sync the database"))?;
+            self.hooks
+                .before_fsync(DiskFile::Database)
+                .map_err(DbError::io("sync the database"))?;
             db.barrier()?;
             // An fsync also succeeds for a deleted file.
             self.space.check_directory(db)

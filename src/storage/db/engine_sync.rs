@@ -160,8 +160,14 @@ mod tests {
     /// Registers a descriptor of the file at `path` on which every sync fails.
     fn register_failing(path: &Path) -> Arc<DataFile> {
         let flags = OFlags::PATH.bits().cast_signed();
-        let file = File::options().read(true).custom_flags(flags).open(path);
-        DataFile::register(file.expect("a descriptor")).expect("registered")
+        DataFile::register(
+            File::options()
+                .read(true)
+                .custom_flags(flags)
+                .open(path)
+                .expect("a descriptor"),
+        )
+        .expect("registered")
     }
 
     #[test]

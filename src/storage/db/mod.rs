@@ -96,11 +96,11 @@ impl DurableDb {
 
         // sled's recovery may have written data. Sync it, so that nothing that is read from now on
         // can be lost.
-        let synced = opened
+        opened
             .check_engine_sync()
             .and_then(|()| opened.barrier())
-            .and_then(|()| sync_files(&path).map_err(DbError::io("sync the database")));
-        synced.map_err(|error| OpenError::io(opened.dir.path(), &error))?;
+            .and_then(|()| sync_files(&path).map_err(DbError::io("sync the database")))
+            .map_err(|error| OpenError::io(opened.dir.path(), &error))?;
         dir::sync_directory(&path)?;
         dir::sync_directory(opened.dir.path())?;
 
@@ -118,12 +118,13 @@ impl DurableDb {
             self.barrier()?;
         }
 
-        match self.engine.syncs_before_overwriting() {
-            true => Ok(()),
-            false => Err(DbError::Engine(Arc::new(io::Error::other(
+        if self.engine.syncs_before_overwriting() {
+            Ok(())
+        } else {
+            Err(DbError::Engine(Arc::new(io::Error::other(
                 "the database engine doesn't call this program's own 'sync_file_range', so a power \
                  cut could destroy the database; use a released program for Linux",
-            )))),
+            ))))
         }
     }
 
@@ -171,8 +172,9 @@ impl DurableDb {
         } = self;
         drop(tables);
 
-        let released = wait_for_engine(&file).and_then(|()| file.sync_data());
-        let released = released.map_err(DbError::io("close the database"));
+        let released = wait_for_engine(&file)
+            .and_then(|()| file.sync_data())
+            .map_err(DbError::io("close the database"));
         (dir, released)
     }
 }
@@ -206,8 +208,9 @@ impl Tables {
 
     /// Returns the generation numbers of all existing state tables.
     pub(crate) fn state_generations(&self) -> Vec<u64> {
-        let names = self.db.tree_names().into_iter();
-        names
+        self.db
+            .tree_names()
+            .into_iter()
             .filter_map(|name| name.strip_prefix(STATE_TABLE_PREFIX)?.parse().ok())
             .collect()
     }

@@ -24,8 +24,9 @@ impl ReplacementDb {
     /// Opens or creates a replacement database in the directory `path`. Blocks.
     pub(crate) fn open(engine: Arc<dyn Engine>, path: PathBuf) -> Result<Self, DbError> {
         let failed = DbError::io("open a new database");
-        let opened = dir::create_directory(&path).map_err(io::Error::other);
-        let opened = opened.and_then(|()| wait_until_unlocked(&path));
+        let opened = dir::create_directory(&path)
+            .map_err(io::Error::other)
+            .and_then(|()| wait_until_unlocked(&path));
         let opened = opened.and_then(|()| {
             engine.open(&path).map_err(|failure| match failure {
                 EngineOpenFailure::Io(error) => error,
@@ -64,12 +65,12 @@ impl ReplacementDb {
         } = self;
         drop(tables);
 
-        let closed = wait_for_engine(&file).and_then(|()| file.sync_data());
-        let closed = closed.and_then(|()| sync_files(&path));
-        let closed = closed
+        wait_for_engine(&file)
+            .and_then(|()| file.sync_data())
+            .and_then(|()| sync_files(&path))
             .and_then(|()| dir::sync_directory(&path).map_err(io::Error::other))
-            .map_err(DbError::io("close a new database"));
-        closed.map(|()| path)
+            .map_err(DbError::io("close a new database"))
+            .map(|()| path)
     }
 
     /// Closes the database and opens it again, with an empty cache. Blocks.
@@ -105,8 +106,9 @@ impl DurableDb {
         if outcome.is_ok() {
             exchanged();
             // Make the swap durable, because later writes go only to the new database.
-            let synced = dir::sync_directory(dir.path()).map_err(io::Error::other);
-            synced.map_err(DbError::io(action))?;
+            dir::sync_directory(dir.path())
+                .map_err(io::Error::other)
+                .map_err(DbError::io(action))?;
         }
 
         let opened = Self::open(engine, dir).map_err(|error| io::Error::other(error.to_string()));

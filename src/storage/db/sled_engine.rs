@@ -52,23 +52,24 @@ impl Engine for SledEngine {
             .flush_every_ms(Some(every));
 
         // sled panics on some kinds of corruption.
-        let opened = catch_unwind(AssertUnwindSafe(|| config.open()))
-            .map_err(|_| EngineOpenFailure::Damage("the database panicked".to_owned()))?;
-        let db = opened.map_err(|error| match &error {
-            sled::Error::Io(source) => match source.kind() {
-                io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
-                    EngineOpenFailure::Damage(error.to_string())
+        let db = catch_unwind(AssertUnwindSafe(|| config.open()))
+            .map_err(|_| EngineOpenFailure::Damage("the database panicked".to_owned()))?
+            .map_err(|error| match &error {
+                sled::Error::Io(source) => match source.kind() {
+                    io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
+                        EngineOpenFailure::Damage(error.to_string())
+                    }
+                    _ => EngineOpenFailure::Io(to_io_error(error)),
+                },
+                sled::Error::Unsupported(reason) if reason.contains(OTHER_SLED_VERSION_MESSAGE) => {
+                    EngineOpenFailure::OtherEngine(reason.clone())
                 }
-                _ => EngineOpenFailure::Io(to_io_error(error)),
-            },
-            sled::Error::Unsupported(reason) if reason.contains(OTHER_SLED_VERSION_MESSAGE) => {
-                EngineOpenFailure::OtherEngine(reason.clone())
-            }
-            _ => EngineOpenFailure::Damage(error.to_string()),
-        })?;
+                _ => EngineOpenFailure::Damage(error.to_string()),
+            })?;
 
-        let file = File::open(path.join(DATA_FILE)).and_then(DataFile::register);
-        let file = file.map_err(EngineOpenFailure::Io)?;
+        let file = File::open(path.join(DATA_FILE))
+            .and_then(DataFile::register)
+            .map_err(EngineOpenFailure::Io)?;
         Ok(Box::new(SledDatabase { db, file }))
     }
 
@@ -99,9 +100,11 @@ impl Database for SledDatabase {
     }
 
     fn tree_names(&self) -> Vec<String> {
-        let names = self.db.tree_names().into_iter();
-        let names = names.map(|name| String::from_utf8_lossy(&name).into_owned());
-        names.collect()
+        self.db
+            .tree_names()
+            .into_iter()
+            .map(|name| String::from_utf8_lossy(&name).into_owned())
+            .collect()
     }
 
     fn sync(&self) -> Result<(), DbError> {

@@ -99,8 +99,10 @@ impl Table {
     /// Applies the changes of `batch` one by one, so a crash may leave only some of them. An atomic
     /// batch would hold a sled lock that blocks all databases of the process.
     pub(crate) fn apply_non_atomically(&self, batch: Batch) -> Result<(), DbError> {
-        let mut changes = batch.changes.into_iter();
-        changes.try_for_each(|change| self.tree.apply(change))
+        batch
+            .changes
+            .into_iter()
+            .try_for_each(|change| self.tree.apply(change))
     }
 
     /// Sets many values, in batches of a limited size. A crash may leave only some of them.
@@ -259,12 +261,14 @@ fn stored_key(key: &[u8], part: u16) -> Result<Vec<u8>, DbError> {
 }
 
 fn parse_key<'a>(table: &str, stored: &'a [u8]) -> Result<(&'a [u8], u16), DbError> {
-    let parsed = stored.split_first_chunk().and_then(|(length, rest)| {
-        let (key, part) = rest.split_last_chunk()?;
-        let length = usize::from(u16::from_be_bytes(*length));
-        (key.len() == length).then_some((key, u16::from_be_bytes(*part)))
-    });
-    parsed.ok_or_else(|| damaged(table, "a key is malformed"))
+    stored
+        .split_first_chunk()
+        .and_then(|(length, rest)| {
+            let (key, part) = rest.split_last_chunk()?;
+            let length = usize::from(u16::from_be_bytes(*length));
+            (key.len() == length).then_some((key, u16::from_be_bytes(*part)))
+        })
+        .ok_or_else(|| damaged(table, "a key is malformed"))
 }
 
 fn parse_part<'a>(table: &str, part: &'a [u8]) -> Result<(u16, &'a [u8]), DbError> {

@@ -46,8 +46,10 @@ pub(crate) fn read_copy<T>(
     let (path, opened) = match &copy {
         Ok(copy) => {
             let remove = |files: &[PathBuf], _: &str| {
-                let removed = files.iter().try_for_each(std::fs::remove_file);
-                removed.map_err(|error| OpenError::io(dir.path(), &error))
+                files
+                    .iter()
+                    .try_for_each(std::fs::remove_file)
+                    .map_err(|error| OpenError::io(dir.path(), &error))
             };
             let path = copy.path().to_owned();
             let opened = open_or_repair(engine, dir, &path, remove);
@@ -57,8 +59,10 @@ pub(crate) fn read_copy<T>(
     };
 
     let result = opened.and_then(|db| {
-        let tables = catch_panic("open the tables", || Tables::open(db));
-        read(&tables.map_err(|error| OpenError::from_read_error(dir.path(), &error))?)
+        read(
+            &catch_panic("open the tables", || Tables::open(db))
+                .map_err(|error| OpenError::from_read_error(dir.path(), &error))?,
+        )
     });
 
     // Wait for sled's threads only if it has worked: after a panic, they may never release the

@@ -89,10 +89,7 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
     let mut gone = 0_u64;
     for (name, record) in own.keys_from("") {
         let is_kept = later.key(name).map(|later| later.request_id) == Some(record.request_id);
-        match is_kept {
-            true => kept += 1,
-            false => gone += 1,
-        }
+        if is_kept { kept += 1 } else { gone += 1 }
     }
     gone += count_keys_with_lost_versions(own, later);
 
@@ -108,11 +105,12 @@ fn count_keys_with_lost_versions(own: &State, later: &State) -> u64 {
     let later_versions = own.versions_from("");
     // Skip each key's first version. Its record only stores whether the version is usable, and is
     // removed when it is enabled again.
-    let later_versions = later_versions.filter(|(_, number, _)| *number > FIRST_VERSION);
-    let lacking = later_versions.filter(|(name, number, version)| {
-        let known = later.version(name, *number).map(|known| known.request_id);
-        known != Some(version.request_id) && id_of(own, name) == id_of(later, name)
-    });
+    let lacking = later_versions
+        .filter(|(_, number, _)| *number > FIRST_VERSION)
+        .filter(|(name, number, version)| {
+            let known = later.version(name, *number).map(|known| known.request_id);
+            known != Some(version.request_id) && id_of(own, name) == id_of(later, name)
+        });
 
     let mut names: Vec<&str> = lacking.map(|(name, _, _)| name).collect();
     names.dedup();
@@ -230,8 +228,11 @@ impl LogHistory {
         }
 
         let start = (place + 1).saturating_sub(HISTORY_FINGERPRINTS_SENT);
-        let marks = known.marks.range(start..=place);
-        marks.map(|(_, mark)| *mark).collect()
+        known
+            .marks
+            .range(start..=place)
+            .map(|(_, mark)| *mark)
+            .collect()
     }
 
     /// Checks an append request from the leader for conflicts with this node's log. `before` is the
@@ -260,8 +261,7 @@ impl LogHistory {
 
         if let Some(before) = before {
             known.compare(before, marks.last().copied())?;
-            let indexes = (0..before.index).rev();
-            for (index, mark) in indexes.zip(marks.iter().rev().skip(1)) {
+            for (index, mark) in (0..before.index).rev().zip(marks.iter().rev().skip(1)) {
                 known.compare_fingerprint(index, *mark, before)?;
             }
         }
@@ -368,9 +368,10 @@ impl HistoryState {
         let is_same = *own == theirs && mark.is_none_or(|mark| mark == *own_mark);
         // An uncommitted entry may be replaced, but only by an entry with another log ID.
         let is_free = *own != theirs && next_index(self.committed) <= own.index;
-        match is_same || is_free {
-            true => Ok(()),
-            false => Err(Contradiction { own: *own, theirs }),
+        if is_same || is_free {
+            Ok(())
+        } else {
+            Err(Contradiction { own: *own, theirs })
         }
     }
 

@@ -91,10 +91,9 @@ impl LeaderHistory {
     }
 
     fn position_of(&self, leader: CommittedLeaderId<NodeId>) -> Option<usize> {
-        let found = self
-            .0
-            .binary_search_by_key(&leader, |first| first.leader_id);
-        found.ok()
+        self.0
+            .binary_search_by_key(&leader, |first| first.leader_id)
+            .ok()
     }
 }
 

@@ -224,8 +224,9 @@ impl LogMirror {
     }
 
     fn remove_files(&self) -> io::Result<()> {
-        let mut numbers = file_numbers(&self.directory)?.into_iter();
-        numbers.try_for_each(|number| std::fs::remove_file(file_path(&self.directory, number)))
+        file_numbers(&self.directory)?
+            .into_iter()
+            .try_for_each(|number| std::fs::remove_file(file_path(&self.directory, number)))
     }
 
     fn files(&self) -> MutexGuard<'_, Option<MirrorFiles>> {

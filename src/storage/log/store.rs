@@ -146,8 +146,9 @@ impl LogStore {
 
             // Update the mirror first, so that it has everything that the witness file demands.
             update_mirror(disk.mirror());
-            let raised = witness.advance(&heads.witness_record());
-            raised.inspect_err(|error| disk.fail(error))
+            witness
+                .advance(&heads.witness_record())
+                .inspect_err(|error| disk.fail(error))
         }
     }
 
@@ -443,8 +444,9 @@ impl RaftLogReader<TypeConfig> for LogReader {
         range: RB,
     ) -> Result<Vec<Entry>, StorageError> {
         let (start, end) = bounds(&range);
-        let entries = self.entries(start, end, usize::MAX).await;
-        entries.map_err(RaftOperation::ReadLog.error_mapper())
+        self.entries(start, end, usize::MAX)
+            .await
+            .map_err(RaftOperation::ReadLog.error_mapper())
     }
 
     async fn limited_get_log_entries(
@@ -452,8 +454,9 @@ impl RaftLogReader<TypeConfig> for LogReader {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, StorageError> {
-        let entries = self.entries(start, end, APPEND_BYTES_MAX).await;
-        entries.map_err(RaftOperation::ReadLog.error_mapper())
+        self.entries(start, end, APPEND_BYTES_MAX)
+            .await
+            .map_err(RaftOperation::ReadLog.error_mapper())
     }
 }
 
@@ -515,10 +518,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 self.witness.record_committed(&committed)
             })
         };
-        let noted = self
-            .disk
-            .run_or_fail_storage("note what is committed", note);
-        noted.map_err(RaftOperation::WriteLog.error_mapper())?;
+        self.disk
+            .run_or_fail_storage("note what is committed", note)
+            .map_err(RaftOperation::WriteLog.error_mapper())?;
 
         self.heads.committed = committed;
         self.history.record_committed(committed);
@@ -539,18 +541,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().collect();
-        let appended = self.append_entries(entries, callback).await;
-        appended.map_err(RaftOperation::WriteLog.error_mapper())
+        self.append_entries(entries, callback)
+            .await
+            .map_err(RaftOperation::WriteLog.error_mapper())
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let removed = self.remove_from(log_id).await;
-        removed.map_err(RaftOperation::WriteLog.error_mapper())
+        self.remove_from(log_id)
+            .await
+            .map_err(RaftOperation::WriteLog.error_mapper())
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let removed = self.remove_up_to(log_id).await;
-        removed.map_err(RaftOperation::WriteLog.error_mapper())
+        self.remove_up_to(log_id)
+            .await
+            .map_err(RaftOperation::WriteLog.error_mapper())
     }
 }
 

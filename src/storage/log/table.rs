@@ -120,8 +120,8 @@ pub(crate) fn load(
         )));
     }
 
-    let committed = get::<Option<LogId>>(&tables.meta, COMMITTED, "the committed position")?;
-    let committed = committed.flatten();
+    let committed =
+        get::<Option<LogId>>(&tables.meta, COMMITTED, "the committed position")?.flatten();
     if next_index(committed) > next_index(last).max(next_index(applied)) {
         return Err(DbError::Damaged(format!(
             "committed entry {} is missing from the log",
@@ -267,8 +267,9 @@ pub fn next_index(log_id: Option<LogId>) -> u64 {
 }
 
 pub(crate) fn parse_index(key: &[u8]) -> Result<u64, DbError> {
-    let index = key.try_into().map(u64::from_be_bytes);
-    index.map_err(|_| DbError::Damaged("an entry of the log has no index".to_owned()))
+    key.try_into()
+        .map(u64::from_be_bytes)
+        .map_err(|_| DbError::Damaged("an entry of the log has no index".to_owned()))
 }
 
 /// Encodes a log entry for the database. Entries that only need feature level 0 stay readable by
@@ -295,12 +296,13 @@ fn decode_entry(value: &[u8]) -> Result<Entry, CodecError> {
 
 pub(crate) fn parse_entry(key: &[u8], value: &[u8]) -> Result<Entry, DbError> {
     let entry = decode_entry(value).map_err(DbError::codec("a log entry"))?;
-    match entry.log_id.index == parse_index(key)? {
-        true => Ok(entry),
-        false => Err(DbError::Damaged(format!(
+    if entry.log_id.index == parse_index(key)? {
+        Ok(entry)
+    } else {
+        Err(DbError::Damaged(format!(
             "entry {} is stored under another index",
             entry.log_id
-        ))),
+        )))
     }
 }
 
@@ -313,9 +315,11 @@ pub(crate) fn get<T: DeserializeOwned>(
     key: &[u8],
     what: &'static str,
 ) -> Result<Option<T>, DbError> {
-    let stored = table.get(key)?;
-    let value = stored.map(|value| codec::decode(&value)).transpose();
-    value.map_err(DbError::codec(what))
+    table
+        .get(key)?
+        .map(|value| codec::decode(&value))
+        .transpose()
+        .map_err(DbError::codec(what))
 }
 
 pub(crate) fn put(table: &Table, key: &[u8], value: &[u8]) -> Result<(), DbError> {

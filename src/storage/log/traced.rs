@@ -76,11 +76,12 @@ impl TracedProposals {
         }
 
         let table = self.table();
-        let places = request_ids(entries).filter_map(|id| {
-            let traced = table.proposals.get(&id)?;
-            Some((id, traced.place))
-        });
-        places.collect()
+        request_ids(entries)
+            .filter_map(|id| {
+                let traced = table.proposals.get(&id)?;
+                Some((id, traced.place))
+            })
+            .collect()
     }
 
     /// Starts a log append span for each traced proposal in `entries`. The spans end when the
@@ -97,12 +98,13 @@ impl TracedProposals {
     /// Ends the commit span and starts an apply span for each traced proposal in `entries`.
     /// Dropping the result ends the apply spans.
     pub(crate) fn start_apply_spans(&self, entries: &[Entry]) -> Vec<Span> {
-        let requests = self.contexts_of(entries).into_iter();
-        let spans = requests.map(|(id, place)| {
-            drop(self.replace_commit_span(id, Span::none()));
-            resume(Some(place), || entry_span!("raft.apply"))
-        });
-        spans.collect()
+        self.contexts_of(entries)
+            .into_iter()
+            .map(|(id, place)| {
+                drop(self.replace_commit_span(id, Span::none()));
+                resume(Some(place), || entry_span!("raft.apply"))
+            })
+            .collect()
     }
 
     /// Replaces the commit span of request `id`. Returns the previous span, or `None` if the

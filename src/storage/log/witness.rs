@@ -144,8 +144,9 @@ impl WitnessFile {
         bytes.extend_from_slice(&digest);
         bytes.resize(PART_BYTES, 0);
 
-        let written = self.file.write_all_at(&bytes, offset as u64);
-        written.map_err(DbError::io("write the integrity file 'witness'"))
+        self.file
+            .write_all_at(&bytes, offset as u64)
+            .map_err(DbError::io("write the integrity file 'witness'"))
     }
 
     /// Writes and syncs a vote and last log ID that may be older than the current ones. Call this

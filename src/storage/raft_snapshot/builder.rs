@@ -78,8 +78,9 @@ impl SnapshotBuilder {
         let applied = Arc::clone(&self.applied);
         let jobs = self.disk.blocking();
         let started = Instant::now();
-        let built = jobs.run_as(JobKind::LowPriority, ACTION, move || images.build(&applied));
-        let built = built.await?;
+        let built = jobs
+            .run_as(JobKind::LowPriority, ACTION, move || images.build(&applied))
+            .await?;
 
         let times = self.disk.figures().snapshot_times();
         times.observe_time(started.elapsed());
@@ -89,7 +90,8 @@ impl SnapshotBuilder {
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
-        let built = self.build_with_retries().await;
-        built.map_err(RaftOperation::WriteSnapshot.error_mapper())
+        self.build_with_retries()
+            .await
+            .map_err(RaftOperation::WriteSnapshot.error_mapper())
     }
 }

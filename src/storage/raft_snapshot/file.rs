@@ -174,8 +174,10 @@ impl RaftSnapshotFile {
     pub(crate) fn check_digests(&self) -> Result<SnapshotMeta, DbError> {
         let mut reader = self.reader();
         let (meta, head_bytes) = read_meta(&mut reader)?;
-        let content = self.bytes().checked_sub((head_bytes + DIGEST_BYTES) as u64);
-        let content = content.ok_or_else(|| rejection_error("the file is incomplete"))?;
+        let content = self
+            .bytes()
+            .checked_sub((head_bytes + DIGEST_BYTES) as u64)
+            .ok_or_else(|| rejection_error("the file is incomplete"))?;
 
         let mut hash = HashWriter(Sha256::new());
         let mut digest = [0; DIGEST_BYTES];
@@ -183,9 +185,10 @@ impl RaftSnapshotFile {
             .and_then(|_| reader.read_exact(&mut digest))
             .map_err(DbError::io("read a snapshot"))?;
 
-        match hash.0.finalize().as_slice() == digest {
-            true => Ok(meta),
-            false => Err(rejection_error("the state image is corrupted")),
+        if hash.0.finalize().as_slice() == digest {
+            Ok(meta)
+        } else {
+            Err(rejection_error("the state image is corrupted"))
         }
     }
 
@@ -346,17 +349,18 @@ fn read_meta(reader: &mut impl Read) -> Result<(SnapshotMeta, usize), DbError> {
         return Err(rejection_error("the description is corrupted"));
     }
 
-    let meta = codec::decode(&head[HEADER_BYTES..]);
-    let meta = meta.map_err(DbError::codec("the description of a snapshot"))?;
+    let meta = codec::decode(&head[HEADER_BYTES..])
+        .map_err(DbError::codec("the description of a snapshot"))?;
     Ok((meta, head.len() + DIGEST_BYTES))
 }
 
 fn expect_meta(found: &SnapshotMeta, expected: &SnapshotMeta) -> Result<(), DbError> {
-    match found == expected {
-        true => Ok(()),
-        false => Err(DbError::SnapshotRefused(format!(
+    if found == expected {
+        Ok(())
+    } else {
+        Err(DbError::SnapshotRefused(format!(
             "found {found}, but {expected} was announced"
-        ))),
+        )))
     }
 }
 

@@ -129,10 +129,7 @@ impl RaftSnapshotStore {
         meta: &SnapshotMeta,
     ) -> Result<UninstalledSnapshot, DbError> {
         let own = file.path().parent() == Some(&self.path);
-        let received = match own {
-            true => file.clone(),
-            false => self.copy(file)?,
-        };
+        let received = if own { file.clone() } else { self.copy(file)? };
         self.hooks.reached(Step::SnapshotWritten);
 
         Ok(UninstalledSnapshot(
@@ -148,11 +145,10 @@ impl RaftSnapshotStore {
 
     /// Returns the total size of the files in the snapshot directory.
     pub(crate) fn bytes(&self) -> u64 {
-        let entries = std::fs::read_dir(&self.path)
+        std::fs::read_dir(&self.path)
             .into_iter()
             .flatten()
-            .flatten();
-        entries
+            .flatten()
             .filter_map(|entry| Some(entry.metadata().ok()?.len()))
             .sum()
     }
@@ -166,8 +162,9 @@ impl RaftSnapshotStore {
     }
 
     fn before_write(&self) -> Result<(), DbError> {
-        let allowed = self.hooks.before_write(DiskFile::Snapshot);
-        allowed.map_err(DbError::io("write a snapshot"))
+        self.hooks
+            .before_write(DiskFile::Snapshot)
+            .map_err(DbError::io("write a snapshot"))
     }
 
     fn create_temporary(&self) -> Result<RaftSnapshotFile, DbError> {
@@ -179,8 +176,9 @@ impl RaftSnapshotStore {
     fn copy(&self, source: &RaftSnapshotFile) -> Result<RaftSnapshotFile, DbError> {
         self.before_write()?;
         let target = self.create_temporary()?;
-        let copied = target.copy_from(source);
-        copied.map_err(DbError::io("copy a snapshot"))?;
+        target
+            .copy_from(source)
+            .map_err(DbError::io("copy a snapshot"))?;
         Ok(target)
     }
 

@@ -85,8 +85,10 @@ impl IntactData {
             self.base = state.applied;
         }
 
-        let newest = readable(|| log::table::newest_entry(&tables.log));
-        self.required.last = self.required.last.max(newest.flatten());
+        self.required.last = self
+            .required
+            .last
+            .max(readable(|| log::table::newest_entry(&tables.log)).flatten());
 
         // Read each entry separately, because a scan ends at the first unreadable page.
         for index in next_index(self.base.last_applied).. {
@@ -123,8 +125,10 @@ impl IntactData {
 
     /// Returns the ID of the last usable log entry, or `None` if nothing is usable.
     pub(crate) fn last(&self) -> Option<LogId> {
-        let last = self.log().last().map(|(log_id, _)| *log_id);
-        last.or(self.base.last_applied)
+        self.log()
+            .last()
+            .map(|(log_id, _)| *log_id)
+            .or(self.base.last_applied)
     }
 
     /// Describes what is or may be missing, or returns `None` if the data has everything that the
@@ -165,8 +169,9 @@ impl IntactData {
         if self.last() < witness.record().last {
             let vote = self.vote;
             let last = self.last();
-            let lowered = witness.accept_loss(WitnessRecord { vote, last });
-            lowered.map_err(failed)?;
+            witness
+                .accept_loss(WitnessRecord { vote, last })
+                .map_err(failed)?;
         }
 
         Ok(replaced)

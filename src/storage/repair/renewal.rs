@@ -143,15 +143,16 @@ impl StorageHandle {
         let jobs = self.blocking();
         let kind = JobKind::LongDatabaseAccess;
         let copied = jobs.run_as(kind, "copy the state", move || {
-            let copied = StateCopy::create(&storage, generation, &applied);
-            Ok(copied.map(|copy| Renewal {
-                begun_at: applied.last_applied,
-                purges: erases.then(|| applied.state.purge_count()),
-                storage,
-                root,
-                copy,
-                changes,
-            }))
+            Ok(
+                StateCopy::create(&storage, generation, &applied).map(|copy| Renewal {
+                    begun_at: applied.last_applied,
+                    purges: erases.then(|| applied.state.purge_count()),
+                    storage,
+                    root,
+                    copy,
+                    changes,
+                }),
+            )
         });
         copied.await?
     }
@@ -164,8 +165,7 @@ impl StorageHandle {
     pub fn remove_unfinished_renewal(&self) -> Result<(), DbError> {
         let action = "remove the old copy of the database";
         self.disk.with_db(action, |db| {
-            let removed = remove_leftover(db.dir());
-            removed
+            remove_leftover(db.dir())
                 .and_then(|()| sync_directory(db.dir().path()))
                 .map_err(|error| DbError::io(action)(io::Error::other(error)))
         })
@@ -199,8 +199,9 @@ impl Renewal {
         let storage = self.storage.clone();
         let jobs = storage.blocking().clone();
 
-        let copied = jobs.run(action, move || Ok(self.copy_recorded_changes()));
-        let (renewal, is_ready) = copied.await??;
+        let (renewal, is_ready) = jobs
+            .run(action, move || Ok(self.copy_recorded_changes()))
+            .await??;
         if !is_ready {
             return Ok(Some(renewal));
         }
@@ -365,8 +366,8 @@ impl StateCopy {
 
         let action = "create a new database";
         let (engine, path) = storage.disk.with_db(action, |db| {
-            let checked = check_exchange(db.dir());
-            checked.map_err(|error| DbError::io(action)(io::Error::other(error)))?;
+            check_exchange(db.dir())
+                .map_err(|error| DbError::io(action)(io::Error::other(error)))?;
             Ok((db.engine(), db.dir().path().join(COPY_DIR)))
         })?;
         let mut copy = Self {
@@ -430,9 +431,10 @@ impl StateCopy {
             found.add(&id, &value);
         }
 
-        match found == self.tally {
-            true => Ok(Self { db, ..self }),
-            false => Err(incomplete_copy_error()),
+        if found == self.tally {
+            Ok(Self { db, ..self })
+        } else {
+            Err(incomplete_copy_error())
         }
     }
 
@@ -454,9 +456,10 @@ impl StateCopy {
         let db = copy.db.reopen()?;
         let is_complete = position(&db.tables().state(generation)?)?.tally == tally
             && db.tables().log.last_key()? == last;
-        match is_complete {
-            true => db.close(),
-            false => Err(incomplete_copy_error()),
+        if is_complete {
+            db.close()
+        } else {
+            Err(incomplete_copy_error())
         }
     }
 }
@@ -500,6 +503,7 @@ fn names_in(directory: &Path) -> io::Result<Vec<String>> {
         entries => entries?,
     };
 
-    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-    names.collect()
+    entries
+        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+        .collect()
 }

@@ -96,8 +96,8 @@ pub(crate) fn open(
         stored.remove_other_tables(db.tables())?;
         log::table::finish_purge(db.tables(), heads, &witness)?;
         stored.load_up_to(heads.committed, db.tables())
-    });
-    let loaded = loaded.map_err(|error| OpenError::from_read_error(&path, &error))?;
+    })
+    .map_err(|error| OpenError::from_read_error(&path, &error))?;
 
     if has_other {
         // An interrupted database rewrite may have left a copy behind. It is safe to remove now
@@ -190,12 +190,13 @@ fn rebuild(
         }
     };
 
-    let replaced = data.rebuild(Arc::clone(engine), dir, witness);
-    let replaced = replaced.map_err(|failure| OpenError::Io {
-        path: dir.path().display().to_string(),
-        reason: format!("{reason}; rebuilding the database failed: {failure}"),
-        is_disk_full: failure.is_disk_full(),
-    })?;
+    let replaced = data
+        .rebuild(Arc::clone(engine), dir, witness)
+        .map_err(|failure| OpenError::Io {
+            path: dir.path().display().to_string(),
+            reason: format!("{reason}; rebuilding the database failed: {failure}"),
+            is_disk_full: failure.is_disk_full(),
+        })?;
 
     let damage = format!("the database is corrupted ({reason}); {effect}");
     tracing::error!(
@@ -216,10 +217,11 @@ fn check_same_content(
     let vote = log::table::get(&tables.meta, log::table::VOTE, "the vote")?;
     let newest = log::table::newest_entry(&tables.log)?;
     let has_last = heads.last == heads.purged || newest == heads.last;
-    match has_last && vote == heads.vote && stored.is_position_of(tables)? {
-        true => Ok(()),
-        false => Err(DbError::Damaged(
+    if has_last && vote == heads.vote && stored.is_position_of(tables)? {
+        Ok(())
+    } else {
+        Err(DbError::Damaged(
             "the database differs from the copy that was just verified".to_owned(),
-        )),
+        ))
     }
 }

@@ -84,9 +84,10 @@ impl DataDirCopy {
         let lock = dir::lock(path)?;
         check()?;
 
-        let copy = match has_renewal_database(path) {
-            true => path.join(COPY_DIR).join(NESTED_COPY_DIR),
-            false => path.join(COPY_DIR),
+        let copy = if has_renewal_database(path) {
+            path.join(COPY_DIR).join(NESTED_COPY_DIR)
+        } else {
+            path.join(COPY_DIR)
         };
         remove_directory(&copy)?;
 
@@ -193,8 +194,8 @@ impl ScratchDir {
     pub(crate) fn create(dir: &DataDir, name: &str) -> Result<Self, DirError> {
         let path = dir.path().join(COPY_DIR).join(name);
         remove_directory(&path)?;
-        let created = system::create_private_directories(&path);
-        created.map_err(to_dir_error("create directory", &path))?;
+        system::create_private_directories(&path)
+            .map_err(to_dir_error("create directory", &path))?;
         Ok(Self(path))
     }
 
@@ -286,8 +287,8 @@ fn chown_like(model: &Path, path: &Path) -> Result<(), DirError> {
     let owner = look(model)?;
     let own = look(path)?;
 
-    let given = system::copy_owner_as_root(&owner, &own, path);
-    given.map_err(to_dir_error("change the owner of", path))?;
+    system::copy_owner_as_root(&owner, &own, path)
+        .map_err(to_dir_error("change the owner of", path))?;
 
     if own.is_dir() {
         for entry in std::fs::read_dir(path).map_err(to_dir_error("list", path))? {
@@ -333,13 +334,14 @@ fn copy_directory(from: &Path, to: &Path) -> Result<(), DirError> {
         let entry = entry.map_err(to_dir_error("list", from))?;
         let source = entry.path();
         let target = to.join(entry.file_name());
-        match entry
+        if entry
             .file_type()
             .map_err(to_dir_error("read", &source))?
             .is_dir()
         {
-            true => copy_directory(&source, &target)?,
-            false => copy_file(&source, &target)?,
+            copy_directory(&source, &target)?;
+        } else {
+            copy_file(&source, &target)?;
         }
     }
 
@@ -348,18 +350,19 @@ fn copy_directory(from: &Path, to: &Path) -> Result<(), DirError> {
 
 fn copy_file(from: &Path, to: &Path) -> Result<(), DirError> {
     std::fs::copy(from, to).map_err(to_dir_error("copy", from))?;
-    let synced = File::open(to).and_then(|file| file.sync_all());
-    synced.map_err(to_dir_error("write", to))
+    File::open(to)
+        .and_then(|file| file.sync_all())
+        .map_err(to_dir_error("write", to))
 }
 
 /// Returns the latest modification time of the files below `path`.
 fn latest_modified_time(path: &Path) -> Option<SystemTime> {
-    let entries = std::fs::read_dir(path).ok()?;
-    let written = entries.filter_map(|entry| {
+    let written = std::fs::read_dir(path).ok()?.filter_map(|entry| {
         let entry = entry.ok()?;
-        match entry.file_type().ok()?.is_dir() {
-            true => latest_modified_time(&entry.path()),
-            false => entry.metadata().ok()?.modified().ok(),
+        if entry.file_type().ok()?.is_dir() {
+            latest_modified_time(&entry.path())
+        } else {
+            entry.metadata().ok()?.modified().ok()
         }
     });
     written.max()

@@ -85,15 +85,12 @@ impl AppliedState {
                 let is_hidden = self.state.restore_in_progress().is_some();
 
                 let revision = next_index(self.last_applied);
-                match was_hidden == is_hidden {
-                    true => {
-                        self.policies.record_changes(revision, &changed);
-                        self.versions.record_changes(revision, &changed);
-                    }
-                    false => {
-                        self.policies = PolicyChanges::unknown_until(revision);
-                        self.versions = VersionChanges::unknown_until(revision);
-                    }
+                if was_hidden == is_hidden {
+                    self.policies.record_changes(revision, &changed);
+                    self.versions.record_changes(revision, &changed);
+                } else {
+                    self.policies = PolicyChanges::unknown_until(revision);
+                    self.versions = VersionChanges::unknown_until(revision);
                 }
 
                 for Change { id, value } in changed {

@@ -67,9 +67,12 @@ mod tests {
         }
 
         let mut expected = records.into_iter();
-        let compare = |id: &[u8], value: &[u8]| match expected.next() == Some((id, value)) {
-            true => Ok(()),
-            false => Err(id.to_vec()),
+        let compare = |id: &[u8], value: &[u8]| {
+            if expected.next() == Some((id, value)) {
+                Ok(())
+            } else {
+                Err(id.to_vec())
+            }
         };
         assert_eq!(packed.consume(compare), Ok(()));
         assert_eq!(expected.len(), 0);

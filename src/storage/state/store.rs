@@ -295,8 +295,9 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().collect();
-        let replies = self.apply_or_halt(entries).await;
-        replies.map_err(RaftOperation::WriteState.error_mapper())
+        self.apply_or_halt(entries)
+            .await
+            .map_err(RaftOperation::WriteState.error_mapper())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -324,8 +325,9 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         meta: &SnapshotMeta,
         snapshot: Box<RaftSnapshotFile>,
     ) -> Result<(), StorageError> {
-        let installed = self.install(meta.clone(), *snapshot).await;
-        installed.map_err(RaftOperation::WriteSnapshot.error_mapper())
+        self.install(meta.clone(), *snapshot)
+            .await
+            .map_err(RaftOperation::WriteSnapshot.error_mapper())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {

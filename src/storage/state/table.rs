@@ -67,8 +67,8 @@ pub(crate) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
     for stored in table.scan_all() {
         let (id, value) = stored?;
         if id == POSITION {
-            let decoded = keswick_state_machine::codec::decode(&value);
-            position = decoded.map_err(DbError::codec("the position of the state"))?;
+            position = keswick_state_machine::codec::decode(&value)
+                .map_err(DbError::codec("the position of the state"))?;
         } else {
             tally.add(&id, &value);
             records.push(&id, &value);
@@ -109,8 +109,9 @@ impl UndecodedState {
     pub(crate) fn remove_other_tables(&self, tables: &Tables) -> Result<(), DbError> {
         let mut others = tables.state_generations();
         others.retain(|other| *other != self.generation);
-        let mut others = others.into_iter();
-        others.try_for_each(|other| tables.drop_state(other))
+        others
+            .into_iter()
+            .try_for_each(|other| tables.drop_state(other))
     }
 
     /// Decodes the stored state and replays the log up to `committed`.
@@ -145,10 +146,9 @@ impl UndecodedState {
     /// Decodes the records.
     pub(crate) fn load(self) -> Result<LoadedState, DbError> {
         let mut state = State::default();
-        let loaded = self
-            .records
-            .consume(|id, value| state.load(id, value).map(drop));
-        loaded.map_err(DbError::codec("a record of the state"))?;
+        self.records
+            .consume(|id, value| state.load(id, value).map(drop))
+            .map_err(DbError::codec("a record of the state"))?;
 
         let applied = AppliedState {
             state,

@@ -51,9 +51,10 @@ enum QueueFill {
 
 impl QueueFill {
     fn of(changes: &RecordChanges) -> Self {
-        match changes.is_full_batch() {
-            true => Self::FullBatch,
-            false => Self::Partial,
+        if changes.is_full_batch() {
+            Self::FullBatch
+        } else {
+            Self::Partial
         }
     }
 }
@@ -133,9 +134,10 @@ impl StateWriter {
     /// Raft blocks on this call, so it avoids waiting behind other disk work where possible.
     pub(crate) async fn store_up_to(&self, index: u64) -> Result<(), DbError> {
         let is_stored = next_index(self.0.stored().applied.last_applied) > index;
-        match is_stored {
-            true => Ok(()),
-            false => self.store().await,
+        if is_stored {
+            Ok(())
+        } else {
+            self.store().await
         }
     }
 

@@ -32,8 +32,11 @@ async fn filled_storage(path: &Path) -> Storage {
     let appended = storage.log.blocking_append(entries(1, 120..130)).await;
     appended.expect("append");
     storage.log.save_vote(&Vote::new(2, 4)).await.expect("vote");
-    let truncated = storage.log.truncate(log_id(1, 120)).await;
-    truncated.expect("truncate");
+    storage
+        .log
+        .truncate(log_id(1, 120))
+        .await
+        .expect("truncate");
     for start in (120..200).step_by(20) {
         commit(&mut storage, entries(2, start..start + 20)).await;
     }
@@ -50,16 +53,19 @@ async fn fill_and_close(path: &Path) -> Content {
 
 /// Returns the content of each file directly in `directory`.
 fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let entries = std::fs::read_dir(directory).expect("a directory");
-    let paths = entries.map(|entry| entry.expect("an entry").path());
+    let paths = std::fs::read_dir(directory)
+        .expect("a directory")
+        .map(|entry| entry.expect("an entry").path());
     let read = |path: PathBuf| Some((path.file_name()?.into(), std::fs::read(&path).ok()?));
     paths.filter_map(read).collect()
 }
 
 fn mirror_files(path: &Path) -> Vec<PathBuf> {
-    let names = files_in(&path.join("db")).into_keys();
-    let names = names.filter(|name| is_mirror_file(name));
-    names.map(|name| path.join("db").join(name)).collect()
+    files_in(&path.join("db"))
+        .into_keys()
+        .filter(|name| is_mirror_file(name))
+        .map(|name| path.join("db").join(name))
+        .collect()
 }
 
 /// Removes the log mirror, which older releases don't write.
@@ -153,8 +159,12 @@ async fn corruption_in_the_purged_part_of_the_log_leads_to_a_rebuild() {
     let before = content(&mut storage).await;
     // A key that is too short for an index sorts before all entries.
     let write = |tables: &Tables| put(&tables.log, b"x", b"");
-    let written = storage.handle.disk.write_durably(write).await;
-    written.expect("written");
+    storage
+        .handle
+        .disk
+        .write_durably(write)
+        .await
+        .expect("written");
     storage.handle.close().await.expect("close");
     assert_complete(open(folder.path()), &before).await;
     assert!(folder.path().join("before-recovery").exists());
@@ -186,12 +196,14 @@ async fn after_a_power_cut_only_a_recovery_rebuilds_the_database() {
         empty_data_file(path);
     }
     assert_complete(open(&killed), &before).await;
-    let refused = Storage::open(&cut, Arc::new(AfterReboot)).err();
-    let refused = refused.expect("a refusal").to_string();
+    let refused = Storage::open(&cut, Arc::new(AfterReboot))
+        .err()
+        .expect("a refusal")
+        .to_string();
     assert!(refused.contains("the latest vote"), "{refused}");
     let environment = DiskEnvironment::of_server(Arc::new(AfterReboot));
-    let opened = Storage::open_with(&cut, environment, OnDataLoss::Continue);
-    let (storage, damage) = opened.expect("a storage");
+    let (storage, damage) =
+        Storage::open_with(&cut, environment, OnDataLoss::Continue).expect("a storage");
     assert!(damage.expect("damage").contains("may be missing"));
     assert_complete(storage, &before).await;
 }
@@ -222,11 +234,15 @@ async fn a_recovery_uses_the_readable_part_of_a_database_without_a_mirror() {
     let path = folder.path();
     let mut storage = filled_storage(path).await;
     let before = content(&mut storage).await;
-    let damaged = storage.handle.disk.write_durably(|tables| {
-        let key = 150_u64.to_be_bytes();
-        put(&tables.log, &key, &encode_entry(&entry(2, 151))?)
-    });
-    damaged.await.expect("written");
+    storage
+        .handle
+        .disk
+        .write_durably(|tables| {
+            let key = 150_u64.to_be_bytes();
+            put(&tables.log, &key, &encode_entry(&entry(2, 151))?)
+        })
+        .await
+        .expect("written");
     storage.handle.close().await.expect("close");
     remove_mirror(path);
     assert!(open_error_message(path).contains("no second copy"));
@@ -245,11 +261,15 @@ async fn a_log_entry_with_wrong_content_is_detected_and_replaced() {
         let folder = tempfile::tempdir().expect("folder");
         let mut storage = filled_storage(folder.path()).await;
         let before = content(&mut storage).await;
-        let damaged = storage.handle.disk.write_durably(move |tables| {
-            let key = wrong.log_id.index.to_be_bytes();
-            put(&tables.log, &key, &encode_entry(&wrong)?)
-        });
-        damaged.await.expect("written");
+        storage
+            .handle
+            .disk
+            .write_durably(move |tables| {
+                let key = wrong.log_id.index.to_be_bytes();
+                put(&tables.log, &key, &encode_entry(&wrong)?)
+            })
+            .await
+            .expect("written");
         storage.handle.close().await.expect("close");
         assert_complete(open(folder.path()), &before).await;
     }
@@ -264,8 +284,12 @@ async fn an_undecodable_log_entry_is_replaced_whatever_release_it_seems_to_be_fr
         let mut storage = filled_storage(folder.path()).await;
         let before = content(&mut storage).await;
         let write = move |tables: &Tables| put(&tables.log, &150_u64.to_be_bytes(), &wrong);
-        let written = storage.handle.disk.write_durably(write).await;
-        written.expect("written");
+        storage
+            .handle
+            .disk
+            .write_durably(write)
+            .await
+            .expect("written");
         storage.handle.close().await.expect("close");
         assert_complete(open(folder.path()), &before).await;
     }
@@ -281,8 +305,11 @@ async fn an_outdated_or_corrupted_mirror_is_replaced() {
     appended.expect("append");
     let read = |file: PathBuf| (std::fs::read(&file).expect("a file"), file);
     let outdated: Vec<_> = mirror_files(path).into_iter().map(read).collect();
-    let truncated = storage.log.truncate(log_id(2, 202)).await;
-    truncated.expect("truncate");
+    storage
+        .log
+        .truncate(log_id(2, 202))
+        .await
+        .expect("truncate");
     commit(&mut storage, entries(3, 202..210)).await;
     let before = content(&mut storage).await;
     storage.handle.close().await.expect("close");
@@ -310,8 +337,11 @@ async fn the_mirror_shrinks_with_the_log_and_survives_a_renewal() {
     for start in (200..250).step_by(10) {
         commit(&mut storage, entries(2, start..start + 10)).await;
         build_snapshot(&mut storage).await;
-        let purged = storage.log.purge(log_id(2, start + 5)).await;
-        purged.expect("purge");
+        storage
+            .log
+            .purge(log_id(2, start + 5))
+            .await
+            .expect("purge");
         assert_eq!(mirror_files(path).len(), 3);
     }
     assert!(renewal.finish().await.expect("renewed").is_none());

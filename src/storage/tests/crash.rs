@@ -229,10 +229,11 @@ async fn check(path: &Path, acknowledged: &AcknowledgedWrites, states: &BTreeMap
         next(found.last.max(found.applied)) >= acknowledged.applied,
         "{context}"
     );
-    let initial = StorageHelper::new(&mut storage.log, &mut storage.state)
+    StorageHelper::new(&mut storage.log, &mut storage.state)
         .get_initial_state()
-        .await;
-    initial.map(drop).expect(&context);
+        .await
+        .map(drop)
+        .expect(&context);
     let started = content(&mut storage).await;
     assert_eq!(&started.state, &states[&next(started.applied)], "{context}");
     assert!(next(started.snapshot.and_then(|meta| meta.last_log_id)) <= next(started.applied));
@@ -399,11 +400,11 @@ async fn crash_at_any_step_of_an_installation(own: Vec<Entry>, uncommitted: Vec<
     }
     // Entries that a later leader overwrites were never committed, so they may be lost.
     crashes.acknowledge(|acknowledged| acknowledged.last = None);
-    let installed = storage
+    storage
         .state
         .install_snapshot(&snapshot.meta, snapshot.snapshot.clone())
-        .await;
-    installed.expect("install");
+        .await
+        .expect("install");
     storage.log.purge(log_id(2, 99)).await.expect("purge");
     crashes.acknowledge(|acknowledged| {
         acknowledged.last = Some(log_id(2, 99));
@@ -446,8 +447,7 @@ async fn commit_only(storage: &mut Storage, entries: Vec<Entry>) {
     let last = entries.last().map(|entry| entry.log_id);
     let appended = storage.log.blocking_append(entries.clone()).await;
     appended.expect("append");
-    let committed = storage.log.save_committed(last).await;
-    committed.expect("committed");
+    storage.log.save_committed(last).await.expect("committed");
     storage.state.apply(entries).await.expect("apply");
 }
 

@@ -123,10 +123,13 @@ async fn a_subscriber_receives_no_changes_that_failed_to_be_stored() {
         log_id: log_id(1, 4),
         payload: EntryPayload::Membership(membership),
     };
-    let applied = storage.state.apply([entry(1, 3), too_large]).await;
-    applied.map(drop).expect("applied");
-    let stored = storage.state.writer().store().await;
-    stored.expect_err("stored");
+    storage
+        .state
+        .apply([entry(1, 3), too_large])
+        .await
+        .map(drop)
+        .expect("applied");
+    storage.state.writer().store().await.expect_err("stored");
     assert!(copy.take().is_empty());
 }
 

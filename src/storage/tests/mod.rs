@@ -295,8 +295,12 @@ async fn a_log_with_a_gap_is_rejected() {
         .expect("append");
     storage.state.apply(entries(2, 0..2)).await.expect("apply");
     for wrong in [entry(2, 1), entry(2, 3)] {
-        let refused = storage.state.apply([wrong]).await;
-        let refused = refused.expect_err("a hole").to_string();
+        let refused = storage
+            .state
+            .apply([wrong])
+            .await
+            .expect_err("a hole")
+            .to_string();
         assert!(refused.contains("the next index is 2"), "{refused}");
     }
     storage.state.apply([entry(2, 2)]).await.expect("apply");

@@ -16,8 +16,9 @@ async fn start(storage: Storage) -> Raft<TypeConfig> {
     let id = storage.handle.node_id();
     // The network is never used: the cluster has one member.
     let (_, other) = FakeVoter::new(false);
-    let raft = Raft::new(id, config, other, storage.log, storage.state).await;
-    raft.expect("raft")
+    Raft::new(id, config, other, storage.log, storage.state)
+        .await
+        .expect("raft")
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -250,16 +250,18 @@ struct FaultyDisk {
 
 impl DiskHooks for FaultyDisk {
     fn before_write(&self, _file: DiskFile) -> io::Result<()> {
-        match self.is_broken.load(Ordering::Relaxed) {
-            true => Err(io::ErrorKind::StorageFull.into()),
-            false => Ok(()),
+        if self.is_broken.load(Ordering::Relaxed) {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
         }
     }
 
     fn free_bytes(&self, actual: u64) -> u64 {
-        match self.is_full.load(Ordering::Relaxed) {
-            true => 0,
-            false => actual,
+        if self.is_full.load(Ordering::Relaxed) {
+            0
+        } else {
+            actual
         }
     }
 }
@@ -327,8 +329,9 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
         release.send(()).expect("test");
     };
     let all = async { tokio::join!(state.apply([late]), renewal.finish(), voting) };
-    let all = tokio::time::timeout(Duration::from_secs(60), all).await;
-    let (applied, renewed, ()) = all.expect("votes wait for the state");
+    let (applied, renewed, ()) = tokio::time::timeout(Duration::from_secs(60), all)
+        .await
+        .expect("votes wait for the state");
     applied.expect("applied");
     assert!(renewed.expect("renewed").is_none());
     reopen_and_compare(folder.path(), storage).await;

@@ -65,11 +65,11 @@ async fn an_installed_snapshot_replaces_everything_before_it() {
     received.verify(&snapshot.meta).expect("whole");
     let mut policies = follower.handle.watch_policies();
     policies.mark_unchanged();
-    let installed = follower
+    follower
         .state
         .install_snapshot(&snapshot.meta, Box::new(received))
-        .await;
-    installed.expect("install");
+        .await
+        .expect("install");
     assert!(policies.has_changed().expect("open"), "any may be another");
     let changed = follower.handle.applied().load_full();
     assert_eq!(changed.policies.since(10), None);
@@ -119,11 +119,11 @@ async fn corrupted_and_mismatched_snapshots_are_rejected_and_change_nothing() {
         let mut received = follower.handle.receive_snapshot().expect("file");
         received.append(&bytes).expect("append");
         received.verify(&snapshot.meta).expect_err("damaged");
-        let refused = follower
+        follower
             .state
             .install_snapshot(&snapshot.meta, Box::new(received))
-            .await;
-        refused.expect_err("damaged");
+            .await
+            .expect_err("damaged");
     }
     let mut other = snapshot.meta.clone();
     other.last_log_id = Some(log_id(2, 98));
@@ -149,8 +149,11 @@ async fn a_restart_discards_a_partial_snapshot_and_accepts_the_next() {
     let mut follower = open(&path);
     commit(&mut follower, entries(1, 0..10)).await;
     // The committed position becomes durable with the next durable write.
-    let vote = follower.log.save_vote(&Vote::new(1, 1)).await;
-    vote.expect("vote");
+    follower
+        .log
+        .save_vote(&Vote::new(1, 1))
+        .await
+        .expect("vote");
     let mut part = follower.handle.receive_snapshot().expect("file");
     let mut buffer = [0; 1000];
     snapshot.snapshot.read_at(0, &mut buffer).expect("read");
@@ -165,11 +168,11 @@ async fn a_restart_discards_a_partial_snapshot_and_accepts_the_next() {
     assert_eq!(content(&mut again).await, before);
     assert!(files(&killed).is_empty());
     let received = send(&snapshot, &again.handle);
-    let installed = again
+    again
         .state
         .install_snapshot(&snapshot.meta, Box::new(received))
-        .await;
-    installed.expect("install");
+        .await
+        .expect("install");
     again.log.purge(log_id(2, 99)).await.expect("purge");
     let mut again = reopen_and_compare(&killed, again).await;
     assert_eq!(content(&mut again).await.applied, Some(log_id(2, 99)));
@@ -240,11 +243,11 @@ async fn a_snapshot_older_than_the_log_is_built_again() {
     std::fs::write(newer.snapshot.path(), b"").expect("write");
     let mut storage = open(folder.path());
     assert_eq!(content(&mut storage).await.snapshot, None);
-    let helper = openraft::StorageHelper::new(&mut storage.log, &mut storage.state)
+    openraft::StorageHelper::new(&mut storage.log, &mut storage.state)
         .get_initial_state()
         .await
-        .map(drop);
-    helper.expect("openraft starts");
+        .map(drop)
+        .expect("openraft starts");
     assert_eq!(content(&mut storage).await.snapshot, Some(newer.meta));
 }
 
@@ -314,8 +317,10 @@ async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
     // A failed installation drops the state machine. The purge must not wait for it forever.
     let purge = log.purge(log_id(2, 200));
     drop(state);
-    let ended = tokio::time::timeout(Duration::from_secs(60), purge).await;
-    ended.expect("in time").expect_err("never applied");
+    tokio::time::timeout(Duration::from_secs(60), purge)
+        .await
+        .expect("in time")
+        .expect_err("never applied");
 }
 
 async fn poll_once<F: Future + OptionalSend + Unpin>(future: &mut F) -> Option<F::Output> {

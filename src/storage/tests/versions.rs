@@ -102,8 +102,11 @@ async fn a_snapshot_with_a_newer_format_version_is_rejected_and_kept() {
     let mut bytes = std::fs::read(path).expect("read");
     bytes[8] = NEWER;
     std::fs::write(path, &bytes).expect("write");
-    let refused = snapshot.snapshot.verify(&snapshot.meta);
-    let refused = refused.expect_err("newer").to_string();
+    let refused = snapshot
+        .snapshot
+        .verify(&snapshot.meta)
+        .expect_err("newer")
+        .to_string();
     assert!(
         refused.contains("unsupported snapshot version 99: this program supports only version 1"),
         "{refused}"
@@ -151,10 +154,11 @@ async fn the_version_file_is_updated_before_newer_data_is_written() {
     // A node that receives the new level in a Raft snapshot also updates its `VERSION`.
     let other = tempfile::tempdir().expect("folder");
     let mut receiver = open(other.path());
-    let installed = receiver
+    receiver
         .state
-        .install_snapshot(&snapshot.meta, snapshot.snapshot);
-    installed.await.expect("installed");
+        .install_snapshot(&snapshot.meta, snapshot.snapshot)
+        .await
+        .expect("installed");
     assert_eq!(
         version_first_line(other.path()),
         version_first_line(folder.path())

@@ -75,8 +75,11 @@ impl MemberCopies {
 
     pub(super) fn names(&self) -> BTreeSet<String> {
         let copies = self.recent();
-        let reported = copies.values().filter(|copy| copy.is_reported);
-        reported.map(|copy| copy.name.clone()).collect()
+        copies
+            .values()
+            .filter(|copy| copy.is_reported)
+            .map(|copy| copy.name.clone())
+            .collect()
     }
 
     fn recent(&self) -> MutexGuard<'_, BTreeMap<(NodeId, ProcessId), MemberCopy>> {

@@ -40,9 +40,10 @@ impl CampaignController {
             let current = metrics.borrow_and_update().clone();
             let members = current.membership_config.membership();
             let is_voter = members.voter_ids().any(|id| id == current.id);
-            let leader = current.current_leader;
-            let leader = leader.filter(|id| is_voter && *id != current.id);
-            let leader = leader.and_then(|id| Some((id, members.get_node(&id)?)));
+            let leader = current
+                .current_leader
+                .filter(|id| is_voter && *id != current.id)
+                .and_then(|id| Some((id, members.get_node(&id)?)));
 
             let watch = async {
                 let Some((id, member)) = leader else {
@@ -114,9 +115,10 @@ impl CampaignController {
     pub(super) async fn forget_exited_leader(&self) -> Result<(), ClusterError> {
         let vote = self.0.raft.metrics().borrow().vote;
         let has_lease = self.time_since_leader_contact() < self.0.timing.lease;
-        match has_lease && self.has_leader_exited(vote) {
-            true => self.forget_leader_of(vote.leader_id.term + 1).await,
-            false => Ok(()),
+        if has_lease && self.has_leader_exited(vote) {
+            self.forget_leader_of(vote.leader_id.term + 1).await
+        } else {
+            Ok(())
         }
     }
 }

@@ -317,8 +317,7 @@ impl CampaignController {
         }
         *led_since = None;
 
-        let electorate = Electorate::new(metrics);
-        let electorate = electorate.filter(|_| !self.is_retired());
+        let electorate = Electorate::new(metrics).filter(|_| !self.is_retired());
         let Some(electorate) = electorate else {
             return ElectionStep::Wait(lease);
         };
@@ -420,8 +419,12 @@ impl CampaignController {
         }
 
         self.pause_for_election();
-        let elected = self.0.raft.trigger().elect().await;
-        elected.map_err(ClusterError::raft_stopped)
+        self.0
+            .raft
+            .trigger()
+            .elect()
+            .await
+            .map_err(ClusterError::raft_stopped)
     }
 
     /// Starts an election.
@@ -456,8 +459,8 @@ impl CampaignController {
         let membership = metrics.membership_config.membership();
         let leader = metrics
             .current_leader
-            .filter(|leader| *leader != metrics.id);
-        let leader = leader.and_then(|id| Some((id, membership.get_node(&id)?)));
+            .filter(|leader| *leader != metrics.id)
+            .and_then(|id| Some((id, membership.get_node(&id)?)));
         let Some((id, member)) = leader else {
             return true;
         };
@@ -477,17 +480,21 @@ impl CampaignController {
         let is_alone = metrics.membership_config.membership().voter_ids().count() == 1;
         // openraft doesn't update this value while it waits for the disk, but it sends no
         // heartbeats then either.
-        let unanswered = metrics.millis_since_quorum_ack.map(Duration::from_millis);
-        let unanswered = unanswered.unwrap_or(Duration::MAX).min(since.elapsed());
+        let unanswered = metrics
+            .millis_since_quorum_ack
+            .map(Duration::from_millis)
+            .unwrap_or(Duration::MAX)
+            .min(since.elapsed());
         let limit = LEADER_QUORUM_TIMEOUT + self.0.write_delay.extra_timeout();
 
-        let reason = match self.is_retired() {
-            true => "this node does not serve",
-            false if is_alone || unanswered < limit => return,
-            false if !self.0.resumptions.within(limit).is_empty() => {
-                "this process did not run for a while"
-            }
-            false => "no response from a majority of the voters",
+        let reason = if self.is_retired() {
+            "this node does not serve"
+        } else if is_alone || unanswered < limit {
+            return;
+        } else if !self.0.resumptions.within(limit).is_empty() {
+            "this process did not run for a while"
+        } else {
+            "no response from a majority of the voters"
         };
 
         tracing::warn!("stepping down as leader: {reason}");
@@ -510,14 +517,17 @@ impl CampaignController {
             CommittedLeaderId::new(next_term, PLACEHOLDER_NODE_ID),
             u64::MAX / 2,
         );
-        let asked = self.0.raft.append_entries(AppendEntriesRequest {
-            vote: Vote::new(next_term, PLACEHOLDER_NODE_ID),
-            prev_log_id: Some(nowhere),
-            entries: Vec::new(),
-            leader_commit: None,
-        });
-        let answer = asked.await;
-        answer.map(drop).map_err(ClusterError::raft_stopped)
+        self.0
+            .raft
+            .append_entries(AppendEntriesRequest {
+                vote: Vote::new(next_term, PLACEHOLDER_NODE_ID),
+                prev_log_id: Some(nowhere),
+                entries: Vec::new(),
+                leader_commit: None,
+            })
+            .await
+            .map(drop)
+            .map_err(ClusterError::raft_stopped)
     }
 
     /// Calls [`Self::forget_leader`] so that this node can vote again. Fails if this node follows a
@@ -527,9 +537,10 @@ impl CampaignController {
         leader: NodeId,
     ) -> Result<(), ClusterError> {
         let known = self.0.raft.metrics().borrow().current_leader;
-        match known.is_none_or(|known| known == leader) {
-            true => self.forget_leader().await,
-            false => Err(ClusterError::NotLeader),
+        if known.is_none_or(|known| known == leader) {
+            self.forget_leader().await
+        } else {
+            Err(ClusterError::NotLeader)
         }
     }
 }

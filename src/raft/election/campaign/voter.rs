@@ -37,8 +37,12 @@ impl CampaignController {
         let _in_progress = self.begin_call().await;
         self.forget_exited_leader().await?;
 
-        let response = self.0.raft.vote(request).await;
-        let response = response.map_err(ClusterError::raft_stopped)?;
+        let response = self
+            .0
+            .raft
+            .vote(request)
+            .await
+            .map_err(ClusterError::raft_stopped)?;
         if response.vote_granted {
             // A node only campaigns after it has reached a majority, so a quorum is available.
             self.record_quorum();

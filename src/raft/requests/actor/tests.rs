@@ -51,8 +51,9 @@ async fn start_leader(
     other: FakeVoter,
 ) -> Raft {
     let id = storage.handle.node_id();
-    let raft = Raft::new(id, config(), other, storage.log, storage.state).await;
-    let raft = raft.expect("consensus");
+    let raft = Raft::new(id, config(), other, storage.log, storage.state)
+        .await
+        .expect("consensus");
     raft.initialize(members).await.expect("founded");
     until(&raft, |metrics| metrics.current_leader == Some(id)).await;
     raft
@@ -91,12 +92,16 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
     }
     other.trigger().snapshot().await.expect("consensus");
     until(&other, |metrics| metrics.snapshot.is_some()).await;
-    let snapshot = other.get_snapshot().await.expect("consensus");
-    let snapshot = snapshot.expect("a snapshot");
+    let snapshot = other
+        .get_snapshot()
+        .await
+        .expect("consensus")
+        .expect("a snapshot");
     let next_term = raft.metrics().borrow().current_term + 1;
     let vote = Vote::new_committed(next_term, other_id);
-    let installed = within_test_timeout(raft.install_full_snapshot(vote, snapshot)).await;
-    installed.expect("installed");
+    within_test_timeout(raft.install_full_snapshot(vote, snapshot))
+        .await
+        .expect("installed");
 
     let answer = within_test_timeout(lost).await.expect("an answer");
     let is_logged = matches!(answer, Err(ProposeError::Cluster(ClusterError::NotLeader)));
@@ -148,9 +153,12 @@ async fn clients_that_propose_again_immediately_share_an_entry() {
         async move {
             let mut number = client;
             while !all_share() {
-                let written = proposer.propose(proposals(number), 0, None, PROPOSE_TIMEOUT);
-                let written = written.expect("it is taken");
-                let written = written.await.expect("an answer").expect("written");
+                let written = proposer
+                    .propose(proposals(number), 0, None, PROPOSE_TIMEOUT)
+                    .expect("it is taken")
+                    .await
+                    .expect("an answer")
+                    .expect("written");
                 *by_entry
                     .borrow_mut()
                     .entry(written.log_id.index)
@@ -225,8 +233,12 @@ async fn queued_proposals_are_forwarded_in_one_call() {
     // another call.
     let unreachable = [propose(4, own), propose(5, own)];
     let (_, _, answer) = within_test_timeout(calls.recv()).await.expect("a call");
-    let error = ClusterError::LeaderUnreachable("away".to_owned().into());
-    answer.send(Err(error.into())).expect("it is waited for");
+    answer
+        .send(Err(ClusterError::LeaderUnreachable(
+            "away".to_owned().into(),
+        )
+        .into()))
+        .expect("it is waited for");
     for failed in unreachable {
         let failed = within_test_timeout(failed).await.expect("an answer");
         let is_logged = matches!(

@@ -101,9 +101,10 @@ impl Link {
         let deadline = Instant::now() + timeout;
         let (attempt, former) = self.connections();
         let wait_limit = former.as_ref().map_or(connect_timeout, |former| {
-            let left = former.successor_due_at;
-            let left = left.saturating_duration_since(Instant::now());
-            left.min(connect_timeout / 2)
+            former
+                .successor_due_at
+                .saturating_duration_since(Instant::now())
+                .min(connect_timeout / 2)
         });
         let opened = tokio::time::timeout(wait_limit, attempt).await;
 

@@ -40,8 +40,10 @@ impl PeerClient for Dialer {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>> {
         Box::pin(async move {
-            let asked = self.describe_address(address, timeout).await;
-            let (answer, proven) = asked.map_err(|error| cluster_error(&error))?;
+            let (answer, proven) = self
+                .describe_address(address, timeout)
+                .await
+                .map_err(|error| cluster_error(&error))?;
             description(answer, proven)
         })
     }
@@ -54,12 +56,14 @@ impl PeerClient for Dialer {
     ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>> {
         Box::pin(async move {
             let request = request_with_timeout(proto::DescribeRequest::default(), timeout);
-            let call = self.control(
-                NodeRef::new(node, member),
-                timeout,
-                |mut client| async move { client.describe(request).await },
-            );
-            let answer = call.await.map_err(|error| cluster_error(&error))?;
+            let answer = self
+                .control(
+                    NodeRef::new(node, member),
+                    timeout,
+                    |mut client| async move { client.describe(request).await },
+                )
+                .await
+                .map_err(|error| cluster_error(&error))?;
             description(answer, node)
         })
     }
@@ -107,16 +111,18 @@ impl PeerClient for Dialer {
             let mut request = request_with_timeout(request, timeout);
             inject_trace_context(&span, request.metadata_mut());
 
-            let call = self.control(
-                NodeRef::new(leader, member),
-                timeout,
-                |mut client| async move { client.propose(request).await },
-            );
-            let called = call.instrument(span.clone()).await;
-            let answer = called.map_err(|error| {
-                span.record("otel.status_code", "ERROR");
-                cluster_error(&error)
-            })?;
+            let answer = self
+                .control(
+                    NodeRef::new(leader, member),
+                    timeout,
+                    |mut client| async move { client.propose(request).await },
+                )
+                .instrument(span.clone())
+                .await
+                .map_err(|error| {
+                    span.record("otel.status_code", "ERROR");
+                    cluster_error(&error)
+                })?;
 
             let Reply(outcomes) = codec::decode(&answer.reply)?;
             let log_id = answer.log_id.map(convert::log_id_from);
@@ -137,12 +143,14 @@ impl PeerClient for Dialer {
     ) -> PeerFuture<'a, Result<Option<LogId>, ClusterError>> {
         Box::pin(async move {
             let request = request_with_timeout(proto::ReadBarrierRequest {}, timeout);
-            let call = self.control(
-                NodeRef::new(leader, member),
-                timeout,
-                |mut client| async move { client.read_barrier(request).await },
-            );
-            let answer = call.await.map_err(|error| cluster_error(&error))?;
+            let answer = self
+                .control(
+                    NodeRef::new(leader, member),
+                    timeout,
+                    |mut client| async move { client.read_barrier(request).await },
+                )
+                .await
+                .map_err(|error| cluster_error(&error))?;
             Ok(answer.log_id.map(convert::log_id_from))
         })
     }
@@ -365,8 +373,8 @@ fn description(
     let node = answer.node.ok_or_else(|| garbled("empty response"))?;
     let (id, member) = convert::member_from(node).map_err(|error| garbled(&error.to_string()))?;
 
-    match id == proven {
-        true => Ok(NodeDescription {
+    if id == proven {
+        Ok(NodeDescription {
             id,
             member,
             support: LevelSupport {
@@ -412,10 +420,11 @@ fn description(
                 keep_deleted_hours: answer.keep_deleted_hours.unwrap_or_default(),
                 rotate_every_hours: answer.rotate_every_hours.unwrap_or_default(),
             }),
-        }),
-        false => Err(garbled(
+        })
+    } else {
+        Err(garbled(
             "the node that answered is not the one named in its certificate",
-        )),
+        ))
     }
 }
 

@@ -24,8 +24,8 @@ impl DialAddressOverrides {
     /// unreachable addresses. Addresses are case-insensitive, like host names.
     pub(crate) fn new(routes: &[(String, String)], moved: &[(String, String)]) -> Self {
         let by_address = |pairs: &[(String, String)]| {
-            let pairs = pairs.iter();
             pairs
+                .iter()
                 .map(|(address, dialed)| (address.to_ascii_lowercase(), dialed.clone()))
                 .collect()
         };
@@ -44,8 +44,10 @@ impl DialAddressOverrides {
 
 impl DialAddressMapper for DialAddressOverrides {
     fn route(&self, address: &str) -> String {
-        let detour = self.routes.get(&address.to_ascii_lowercase());
-        detour.map_or(address, String::as_str).to_owned()
+        self.routes
+            .get(&address.to_ascii_lowercase())
+            .map_or(address, String::as_str)
+            .to_owned()
     }
 
     fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {

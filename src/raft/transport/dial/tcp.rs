@@ -82,8 +82,11 @@ async fn connect(
         is_open: watch::Sender::new(true),
     };
     let is_open = stream.is_open.subscribe();
-    let channel = channel_over(stream).await?;
-    let channel = Channel::new(channel.map_err(|error| Status::from_error(error.into())));
+    let channel = Channel::new(
+        channel_over(stream)
+            .await?
+            .map_err(|error| Status::from_error(error.into())),
+    );
     Ok(Connection::new(channel, peer, issued, is_open))
 }
 
@@ -92,8 +95,11 @@ async fn connect(
 async fn channel_over(stream: DialedStream) -> Result<transport::Channel, transport::Error> {
     let mut stream = Some(TokioIo::new(stream));
     let once = tower::service_fn(move |_: http::Uri| {
-        let stream = stream.take();
-        std::future::ready(stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
+        std::future::ready(
+            stream
+                .take()
+                .ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)),
+        )
     });
 
     Endpoint::from_static(ORIGIN)

@@ -29,8 +29,13 @@ pub(super) fn validate_append_response(
     answer: proto::AppendEntriesResponse,
 ) -> Result<AppendEntriesResponse<NodeId>, ConvertError> {
     let before = request.prev_log_id;
-    let last = request.entries.iter().take(sent).next_back();
-    let last = last.map(|entry| entry.log_id).or(before);
+    let last = request
+        .entries
+        .iter()
+        .take(sent)
+        .next_back()
+        .map(|entry| entry.log_id)
+        .or(before);
 
     match convert::append_response_from(answer)? {
         AppendEntriesResponse::Success if sent < request.entries.len() => {

@@ -108,8 +108,10 @@ fn a_higher_vote_response_must_exceed_the_request_vote() {
 #[test]
 fn the_backoff_starts_small_and_stays_short() {
     let pauses = [20, 40, 80, 160, 320, 500, 500];
-    let doubled = redial_pauses();
-    let millis: Vec<u128> = doubled.take(7).map(|pause| pause.as_millis()).collect();
+    let millis: Vec<u128> = redial_pauses()
+        .take(7)
+        .map(|pause| pause.as_millis())
+        .collect();
     assert_eq!(millis, pauses);
 }
 
@@ -151,8 +153,8 @@ fn check_consistency(
     )],
 ) -> Vec<bool> {
     let memory = Arc::default();
-    let heard = answers.iter();
-    heard
+    answers
+        .iter()
         .map(|(request, answer)| {
             let client = client(&memory);
             let known = client.peer_state().last_acknowledged(&request.vote);

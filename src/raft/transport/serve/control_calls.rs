@@ -41,9 +41,10 @@ impl ControlService for NodeServer {
 
         let description = self.control.describe().await;
         let settings = description.settings;
-        let state = match description.is_fresh {
-            true => State::Fresh,
-            false => State::Member,
+        let state = if description.is_fresh {
+            State::Fresh
+        } else {
+            State::Member
         };
 
         Ok(Response::new(proto::DescribeResponse {
@@ -191,11 +192,12 @@ impl ControlService for NodeServer {
             })
         };
 
-        let answer = with_time_limit(PROPOSE_TIMEOUT, answered);
-        let answer = answer.instrument(span.clone()).await;
-        answer.inspect_err(|_| {
-            span.record("otel.status_code", "ERROR");
-        })
+        with_time_limit(PROPOSE_TIMEOUT, answered)
+            .instrument(span.clone())
+            .await
+            .inspect_err(|_| {
+                span.record("otel.status_code", "ERROR");
+            })
     }
 
     async fn read_barrier(
@@ -397,8 +399,9 @@ impl ControlService for NodeServer {
                 .control
                 .root_key_for(node, request)
                 .await
-                .map_err(error_status)?;
-            let root_key = root_key.unwrap_or_default().into();
+                .map_err(error_status)?
+                .unwrap_or_default()
+                .into();
             Ok(proto::RequestRootKeyResponse { root_key })
         };
         with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await

@@ -54,8 +54,11 @@ impl RaftApi {
         unknown: &CodecError,
     ) -> Result<AppendEntriesResponse<NodeId>, Status> {
         self.log_outdated_release(unknown);
-        let last = request.entries.last().map(|entry| entry.log_id);
-        let last = last.or(request.prev_log_id);
+        let last = request
+            .entries
+            .last()
+            .map(|entry| entry.log_id)
+            .or(request.prev_log_id);
 
         match self.node.append(request).await? {
             AppendEntriesResponse::Success if last.is_none() => Err(unavailable_status(unknown)),
@@ -136,9 +139,10 @@ impl RaftService for RaftApi {
 
             // A node that rejects its leader doesn't campaign, so it must not keep other nodes from
             // being elected.
-            let committed = match self.node.refused.is_refused() {
-                true => None,
-                false => self.node.storage.history().last_committed(),
+            let committed = if self.node.refused.is_refused() {
+                None
+            } else {
+                self.node.storage.history().last_committed()
             };
             let unconfirmed = !self.node.contact.has_matched_leader();
             Ok(convert::vote_response_to(&response, committed, unconfirmed))
@@ -175,8 +179,11 @@ impl RaftService for RaftApi {
         let answered = async {
             let _in_progress = self.node.elections.begin_call().await;
             let vote = request.vote;
-            let last = request.entries.last().map(|entry| entry.log_id);
-            let last = last.or(request.prev_log_id);
+            let last = request
+                .entries
+                .last()
+                .map(|entry| entry.log_id)
+                .or(request.prev_log_id);
             let leader_commit = request.leader_commit;
             // A new leader doesn't know which entries are committed until it has committed an entry
             // itself.
@@ -226,8 +233,10 @@ impl RaftService for RaftApi {
         let peer = self.node.raft_peer(&request)?;
         self.node.ensure_may_change_policies(&peer, 0)?;
 
-        let place = self.receiving.try_acquire();
-        let _place = place.map_err(|_| error_status(ClusterError::Overloaded))?;
+        let _place = self
+            .receiving
+            .try_acquire()
+            .map_err(|_| error_status(ClusterError::Overloaded))?;
 
         let mut parts = request.into_inner();
         let header = snapshot::receive_header(&mut parts).await?;
@@ -262,12 +271,17 @@ impl RaftService for RaftApi {
             .map_err(error_status)?;
         if let Some(last) = snapshot.meta.last_log_id {
             let history = self.node.storage.history();
-            let compared = history.compare_snapshot(&vote, last, fits, leaders);
-            compared.map_err(|found| self.node.refuse(&vote, found))?;
+            history
+                .compare_snapshot(&vote, last, fits, leaders)
+                .map_err(|found| self.node.refuse(&vote, found))?;
         }
 
-        let installed = self.node.raft.install_full_snapshot(vote, snapshot).await;
-        let response = installed.map_err(unavailable_status)?;
+        let response = self
+            .node
+            .raft
+            .install_full_snapshot(vote, snapshot)
+            .await
+            .map_err(unavailable_status)?;
         Ok(Response::new(proto::InstallSnapshotResponse {
             vote: Some(convert::vote_to(&response.vote)),
         }))

@@ -297,8 +297,8 @@ fn entries_are_dropped_from_the_first_one_of_a_newer_release() {
             entry(position(1, 1), command(bytes)),
             blank(1, 2),
         ];
-        let known = convert::decodable_append_request_from(append(entries));
-        let known = known.map(|(request, unknown)| (request.entries.len(), unknown.is_some()));
+        let known = convert::decodable_append_request_from(append(entries))
+            .map(|(request, unknown)| (request.entries.len(), unknown.is_some()));
         assert_eq!(known.ok(), is_newer.then_some((1, true)), "{bytes:?}");
     }
 }

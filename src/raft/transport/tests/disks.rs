@@ -155,14 +155,16 @@ async fn a_new_leader_commits_its_blank_entry_although_all_disks_are_full() {
     let (nodes, disks) = start_three_voters(&config()).await;
     let written = nodes[0].write(0).await;
     for (node, disk) in nodes.iter().zip(&disks) {
-        let applied = within_test_timeout(node.storage.wait_applied(written)).await;
-        applied.expect("applied");
+        within_test_timeout(node.storage.wait_applied(written))
+            .await
+            .expect("applied");
         disk.fill(node, true);
     }
     nodes[0].raft.shutdown().await.expect("stopped");
     for node in &nodes[1..] {
-        let applied = within_test_timeout(node.storage.wait_applied(written + 1)).await;
-        applied.expect("applied");
+        within_test_timeout(node.storage.wait_applied(written + 1))
+            .await
+            .expect("applied");
     }
 }
 
@@ -193,8 +195,10 @@ fn default_timing() -> Arc<openraft::Config> {
 /// Writes an entry on the current leader. Returns `None` if there is no leader or it steps down,
 /// because a former leader may never report the outcome.
 async fn write_at_leader(nodes: &[Node], number: u32) -> Option<u64> {
-    let led = nodes.iter().map(|node| (node.raft.metrics(), node));
-    let led = led.filter(|(metrics, _)| metrics.borrow().state.is_leader());
+    let led = nodes
+        .iter()
+        .map(|node| (node.raft.metrics(), node))
+        .filter(|(metrics, _)| metrics.borrow().state.is_leader());
     let (_, leader) = led.max_by_key(|(metrics, _)| metrics.borrow().current_term)?;
     let deposed = leader.raft.wait(Some(PROPOSE_TIMEOUT));
     let deposed = deposed.metrics(|metrics| !metrics.state.is_leader(), "it leads no longer");
@@ -233,8 +237,9 @@ async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
                 polling::pause().await;
             }
         };
-        let written = tokio::time::timeout(3 * PROPOSE_TIMEOUT, written).await;
-        last = written.expect("an acknowledged write");
+        last = tokio::time::timeout(3 * PROPOSE_TIMEOUT, written)
+            .await
+            .expect("an acknowledged write");
         late_writes += usize::from(asked.elapsed() >= PROPOSE_TIMEOUT);
     }
     for node in &nodes {

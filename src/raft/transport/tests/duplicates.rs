@@ -174,11 +174,13 @@ async fn cluster(bag: &CallRecorder) -> Vec<Arc<Node>> {
             _ => Arc::new(NoopDiskHooks),
         };
         let bag = bag.clone();
-        let node = Node::start_with(name, hooks, config(), |network| DuplicatingNetwork {
-            network,
-            bag,
-        });
-        nodes.push(Arc::new(node.await));
+        nodes.push(Arc::new(
+            Node::start_with(name, hooks, config(), |network| DuplicatingNetwork {
+                network,
+                bag,
+            })
+            .await,
+        ));
     }
     nodes[0].bootstrap_cluster().await;
     for other in &nodes[1..] {
@@ -220,8 +222,11 @@ async fn propose(node: &Node, request_id: u128, op: Op) -> Option<Outcome> {
 /// leader or steps down.
 async fn propose_at(node: &Node, request_id: u128, op: Op) -> Option<(u64, Outcome)> {
     let proposals = vec![Proposal { request_id, op }];
-    let written = node.raft.client_write(Command { proposals }.into()).await;
-    let mut written = written.ok()?;
+    let mut written = node
+        .raft
+        .client_write(Command { proposals }.into())
+        .await
+        .ok()?;
     Some((written.log_id.index, written.data.0.pop()?))
 }
 
@@ -287,8 +292,11 @@ async fn transfer_leadership(nodes: &[Arc<Node>], wanted: &Node) {
             // at first refuse to replace a live leader.
             allow_elections(&|id| id == wanted.id);
             wanted.raft.trigger().elect().await.expect("asked");
-            let leads = wanted.raft.wait(Some(Duration::from_secs(5)));
-            let leads = leads.current_leader(wanted.id, "it leads").await;
+            let leads = wanted
+                .raft
+                .wait(Some(Duration::from_secs(5)))
+                .current_leader(wanted.id, "it leads")
+                .await;
             allow_elections(&|_| true);
             if leads.is_ok() {
                 return;

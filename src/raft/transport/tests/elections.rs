@@ -200,10 +200,10 @@ async fn start_voters_with_endless_lease() -> Vec<Node> {
                 .is_some_and(|id| id.index >= last)
         })
         .await;
-        let call = node
-            .dialer
-            .describe_member(first.id, &first.member, TEST_TIMEOUT);
-        call.await.expect("a response");
+        node.dialer
+            .describe_member(first.id, &first.member, TEST_TIMEOUT)
+            .await
+            .expect("a response");
     }
     nodes
 }

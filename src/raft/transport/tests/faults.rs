@@ -127,8 +127,11 @@ async fn unknown_clients_do_not_block_nodes() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let mut strangers = Vec::new();
     for _ in 0..CLUSTER_HANDSHAKES_MAX + 8 {
-        let stranger = TcpStream::connect(&two.member.cluster_address).await;
-        strangers.push(stranger.expect("a connection"));
+        strangers.push(
+            TcpStream::connect(&two.member.cluster_address)
+                .await
+                .expect("a connection"),
+        );
     }
     let asked = one.dialer.describe(&two.member.cluster_address, LONG).await;
     assert_eq!(asked.expect("a description").id, two.id);
@@ -149,9 +152,10 @@ async fn timed_hanging_calls_end_when_the_server_stops() {
         });
         within_test_timeout(two.proposed.notified()).await;
         let begun_at = tokio::time::Instant::now();
-        match kill {
-            true => two.serving.abort(),
-            false => drop(two.stop.take()),
+        if kill {
+            two.serving.abort();
+        } else {
+            drop(two.stop.take());
         }
         let ended = within_test_timeout(call).await.expect("a task");
         assert!(

@@ -291,8 +291,9 @@ impl Node {
             Arc::clone(&contact),
             Arc::default(),
         ));
-        let raft = Raft::new(id, Arc::clone(&config), network, log, state).await;
-        let raft = raft.expect("consensus");
+        let raft = Raft::new(id, Arc::clone(&config), network, log, state)
+            .await
+            .expect("consensus");
         let peers = Arc::new(dialer.clone());
         let timing = Timing {
             lease: Duration::from_millis(config.election_timeout_min),
@@ -366,13 +367,15 @@ impl Node {
     /// Founds a cluster with this node as the only member, and waits until it is the leader.
     pub(super) async fn bootstrap_cluster(&self) {
         let members = [(self.id, self.member.clone())];
-        let bootstrapped = self
-            .raft
-            .initialize(std::collections::BTreeMap::from(members));
-        bootstrapped.await.expect("founded");
+        self.raft
+            .initialize(std::collections::BTreeMap::from(members))
+            .await
+            .expect("founded");
         let leads = self.raft.wait(Some(TEST_TIMEOUT));
-        let leads = leads.current_leader(self.id, "it leads");
-        leads.await.expect("a leader");
+        leads
+            .current_leader(self.id, "it leads")
+            .await
+            .expect("a leader");
     }
 
     /// Writes an arbitrary entry, and returns its index.
@@ -392,8 +395,14 @@ impl Node {
         let command = Command {
             proposals: vec![proposal],
         };
-        let written = self.raft.client_write(command.into()).await;
-        Some(written.ok()?.log_id.index)
+        Some(
+            self.raft
+                .client_write(command.into())
+                .await
+                .ok()?
+                .log_id
+                .index,
+        )
     }
 }
 

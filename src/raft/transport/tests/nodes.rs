@@ -99,8 +99,11 @@ async fn a_call_in_the_name_of_another_node_is_refused() {
     let mut client = one.client_of(&two).await;
     for stranger in [two.id, one.id ^ 1] {
         let request = VoteRequest::new(Vote::new(5, stranger), None);
-        let refused = client.vote(request, option(10_000)).await;
-        let refused = refused.expect_err("refused").to_string();
+        let refused = client
+            .vote(request, option(10_000))
+            .await
+            .expect_err("refused")
+            .to_string();
         assert!(refused.contains("named in its certificate"), "{refused}");
         let request = heartbeat(Vote::new_committed(5, stranger));
         let refused = client.append_entries(request, option(10_000)).await;
@@ -119,8 +122,8 @@ async fn any_node_can_be_described_but_only_the_intended_one_is_called() {
     let found = one
         .dialer
         .describe(&two.member.cluster_address, SHORT)
-        .await;
-    let found = found.expect("a description");
+        .await
+        .expect("a description");
     assert_eq!(
         (found.id, found.member.clone()),
         (two.id, two.member.clone())
@@ -288,8 +291,9 @@ async fn a_connection_is_used_until_its_successor_is_open() {
     let address = &two.member.cluster_address;
     let ask = || one.dialer.read_index(two.id, &two.member, SHORT);
     let renew = |seeds| {
-        let replaced = one.tls.replace_authorities(authorities(seeds));
-        replaced.expect("replaced");
+        one.tls
+            .replace_authorities(authorities(seeds))
+            .expect("replaced");
     };
     assert!(matches!(ask().await, Err(ClusterError::NotLeader)));
     one.map.redirect(address, NOWHERE.to_owned());
@@ -302,8 +306,9 @@ async fn a_connection_is_used_until_its_successor_is_open() {
     // The open connection uses the old key, which the other node no longer trusts.
     one.map.redirect(address, address.clone());
     renew(&[8, 7]);
-    let replaced = two.tls.replace_authorities(authorities(&[8]));
-    replaced.expect("replaced");
+    two.tls
+        .replace_authorities(authorities(&[8]))
+        .expect("replaced");
     let is_replaced = async { while !matches!(ask().await, Err(ClusterError::NotLeader)) {} };
     within_test_timeout(is_replaced).await;
 
@@ -339,8 +344,10 @@ async fn a_connection_outlives_the_thread_that_needed_it_first() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let (dialer, id, member) = (one.dialer.clone(), two.id, two.member.clone());
     let elsewhere = std::thread::spawn(move || {
-        let runtime = Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.expect("a runtime");
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .expect("a runtime");
         runtime.block_on(async move { dialer.read_index(id, &member, SHORT).await })
     });
     let asked = task::spawn_blocking(|| elsewhere.join()).await;

@@ -43,8 +43,9 @@ async fn reads_on_a_restarted_leader_wait_for_its_whole_log() {
 
     // The other voter has not yet acknowledged any entries.
     let (_silent, other) = FakeVoter::new(false);
-    let raft = Raft::new(id, config(), other, log, state).await;
-    let raft = raft.expect("consensus");
+    let raft = Raft::new(id, config(), other, log, state)
+        .await
+        .expect("consensus");
     raft.trigger().elect().await.expect("consensus");
     let read = within_test_timeout(async {
         loop {
@@ -53,8 +54,8 @@ async fn reads_on_a_restarted_leader_wait_for_its_whole_log() {
             }
             polling::pause().await;
         }
-    });
-    let read = read.await;
+    })
+    .await;
     assert!(read >= last, "{read:?}");
     raft.shutdown().await.expect("a clean end");
 }

@@ -20,8 +20,9 @@ fn keyring(seed: u8) -> Keyring {
 }
 
 fn command(ops: impl IntoIterator<Item = Op>) -> Command {
-    let proposals = (1..).zip(ops);
-    let proposals = proposals.map(|(request_id, op)| Proposal { request_id, op });
+    let proposals = (1..)
+        .zip(ops)
+        .map(|(request_id, op)| Proposal { request_id, op });
     Command {
         proposals: proposals.collect(),
     }
@@ -46,10 +47,9 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
     leader.tls.prove_root_keys(&keyring(1)).expect("proven");
     form_cluster(&nodes).await;
     let level = ROOT_KEY_PROOFS_LEVEL;
-    let raise = command([bootstrap(), Op::RaiseLevel { level }]);
     leader
         .raft
-        .client_write(raise.into())
+        .client_write(command([bootstrap(), Op::RaiseLevel { level }]).into())
         .await
         .expect("raised");
     let change = command([Op::DeletePolicy {
@@ -108,8 +108,12 @@ async fn an_empty_node_takes_no_admin_from_a_node_without_the_root_key() {
         Op::RaiseLevel { level },
         Op::AddAdmin { identity, admin },
     ]);
-    let written = sender.raft.client_write(change.clone().into()).await;
-    let log_id = written.expect("written").log_id;
+    let log_id = sender
+        .raft
+        .client_write(change.clone().into())
+        .await
+        .expect("written")
+        .log_id;
     sender.raft.trigger().snapshot().await.expect("requested");
     within_test_timeout(sender.raft.wait(None).snapshot(log_id, "built"))
         .await

@@ -219,10 +219,17 @@ async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
     }
     old.raft.trigger().snapshot().await.expect("asked");
     let written = old.raft.wait(Some(LONG));
-    let written = written.metrics(|metrics| metrics.snapshot.is_some(), "a snapshot");
-    let vote = written.await.expect("a snapshot").vote;
-    let snapshot = old.raft.get_snapshot().await.expect("asked");
-    let snapshot = snapshot.expect("a snapshot");
+    let vote = written
+        .metrics(|metrics| metrics.snapshot.is_some(), "a snapshot")
+        .await
+        .expect("a snapshot")
+        .vote;
+    let snapshot = old
+        .raft
+        .get_snapshot()
+        .await
+        .expect("asked")
+        .expect("a snapshot");
     let mut client = old.client_of(newest).await;
     let sent = client.full_snapshot(vote, snapshot, std::future::pending(), option(10_000));
     let refused = within_test_timeout(sent)

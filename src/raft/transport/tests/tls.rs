@@ -251,8 +251,10 @@ async fn certificate_of(server: &ClusterTls) -> CertificateDer<'static> {
     let asking = async {
         let socket = TcpStream::connect(address).await.expect("a socket");
         let connector = TlsConnector::from(intruder(None));
-        let stream = connector.connect(placeholder_server_name(), socket).await;
-        let stream = stream.expect("a handshake, as the client sees it");
+        let stream = connector
+            .connect(placeholder_server_name(), socket)
+            .await
+            .expect("a handshake, as the client sees it");
         let shown = stream.get_ref().1.peer_certificates();
         shown.expect("a certificate")[0].clone().into_owned()
     };
@@ -320,8 +322,9 @@ async fn a_certificate_is_renewed_soon_after_the_clock_is_corrected() {
     let before = member.generation();
     for (now, renewals) in [(NOW - 30 * DAY, 0), (NOW, 1)] {
         clock.set(now);
-        let renewing = tokio::time::timeout(Duration::from_secs(5), &mut renewing);
-        renewing.await.expect_err("an endless task");
+        tokio::time::timeout(Duration::from_secs(5), &mut renewing)
+            .await
+            .expect_err("an endless task");
         assert_eq!(member.generation(), before + renewals);
     }
 }

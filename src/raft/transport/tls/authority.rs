@@ -148,8 +148,11 @@ impl Authority {
     ) -> Result<CertificateDer<'static>, TlsError> {
         let authority = authority_params(self.id);
         let issuer = Issuer::from_params(&authority, &self.signer);
-        let certificate = params.signed_by(&Ed25519Key(public_key), &issuer);
-        Ok(certificate.map_err(TlsError::Certificate)?.der().clone())
+        Ok(params
+            .signed_by(&Ed25519Key(public_key), &issuer)
+            .map_err(TlsError::Certificate)?
+            .der()
+            .clone())
     }
 }
 

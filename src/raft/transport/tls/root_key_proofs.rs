@@ -29,9 +29,13 @@ pub(super) struct ProofKeys(Vec<Key256>);
 
 impl ProofKeys {
     pub(super) fn of(keyring: &Keyring) -> Self {
-        let keys = keyring.keys().iter();
-        let keys = keys.map(|key| key.derive(b"kes cluster tls", b"kes/root-key-proof/1"));
-        Self(keys.collect())
+        Self(
+            keyring
+                .keys()
+                .iter()
+                .map(|key| key.derive(b"kes cluster tls", b"kes/root-key-proof/1"))
+                .collect(),
+        )
     }
 
     /// Returns the proofs for a certificate with `public_key`.
@@ -72,8 +76,9 @@ impl RootKeyProofs {
     /// Reads the proofs of `certificate`. Returns `None` if it has no valid extension.
     pub(super) fn read(certificate: &X509Certificate<'_>) -> Option<Self> {
         let public_key = &certificate.public_key().subject_public_key.data;
-        let mut extensions = certificate.extensions().iter();
-        let extension = extensions
+        let extension = certificate
+            .extensions()
+            .iter()
             .find(|extension| extension.oid.iter().is_some_and(|arcs| arcs.eq(EXTENSION)))?;
         let [OCTET_STRING, _length, proofs @ ..] = extension.value else {
             return None;

@@ -192,11 +192,11 @@ impl TrustedAuthorities {
         shown_by: PresentedBy,
         now: UnixTime,
     ) -> Result<Peer, PeerCertificateError> {
-        let authority = match others.is_empty() {
-            true => self
-                .issuer_of(certificate, shown_by, now)
-                .map_err(Into::into),
-            false => Err(PeerCertificateError::Chain),
+        let authority = if others.is_empty() {
+            self.issuer_of(certificate, shown_by, now)
+                .map_err(Into::into)
+        } else {
+            Err(PeerCertificateError::Chain)
         };
         let authority = authority.map_err(|error| match shown_by {
             PresentedBy::Server if names_no_node(certificate) => {

@@ -455,8 +455,10 @@ fn restore_proposals(of: &State, restore_id: u128) -> Vec<Proposal> {
         restore_id,
         digest: of.content_digest(),
     });
-    let requests = (1000 * restore_id..).zip(ops);
-    requests.map(|(id, op)| proposal(id, op)).collect()
+    (1000 * restore_id..)
+        .zip(ops)
+        .map(|(id, op)| proposal(id, op))
+        .collect()
 }
 
 /// Returns a cluster with keys, a policy, an identity and a claim, in the middle of a root key

@@ -90,15 +90,18 @@ impl Model {
         };
         assert_eq!(state.key_location(), place);
         assert!(state.keys_from("").eq(named(&self.keys)));
-        let versions = self.versions.iter();
-        let versions = versions.map(|((name, number), record)| (name.as_str(), *number, record));
+        let versions = self
+            .versions
+            .iter()
+            .map(|((name, number), record)| (name.as_str(), *number, record));
         assert!(state.versions_from("").eq(versions));
         assert_eq!(state.counts().versions, self.versions.len());
         assert!(state.policies().eq(named(&self.policies)));
         assert!(state.identities().eq(named(&self.identities)));
         for policy in self.policies.keys() {
-            let assigned = named(&self.identities).filter(|(_, record)| record.policy == *policy);
-            let assigned = assigned.map(|(identity, _)| identity);
+            let assigned = named(&self.identities)
+                .filter(|(_, record)| record.policy == *policy)
+                .map(|(identity, _)| identity);
             assert!(state.assignees(policy).eq(assigned), "{policy}");
         }
         assert!(state.claims().eq(named(&self.claims)));
@@ -181,9 +184,10 @@ impl Model {
             }
             (Op::CreateCopy { name, holder, .. } | Op::DeleteCopy { name, holder }, _) => {
                 let held = self.claims.get(name);
-                match held.is_some_and(|claim| claim.holder == *holder) {
-                    true => Ok(()),
-                    false => Err(Rejection::Changed),
+                if held.is_some_and(|claim| claim.holder == *holder) {
+                    Ok(())
+                } else {
+                    Err(Rejection::Changed)
                 }
             }
             _ => Ok(()),
@@ -309,8 +313,9 @@ impl Model {
                 assignment,
             } => self.assign(identity, assignment),
             Op::DeleteIdentity { identity } => {
-                let removed = self.identities.remove(&identity);
-                removed.ok_or(Rejection::NotFound)?;
+                self.identities
+                    .remove(&identity)
+                    .ok_or(Rejection::NotFound)?;
                 Ok(Outcome::Deleted)
             }
             Op::AcquireClaim { name, claim_record } => self.acquire_claim(id, name, claim_record),
@@ -342,9 +347,10 @@ impl Model {
     ) -> ApplyResult {
         self.check_created_by(&version.0, key)?;
         if let Some(known) = self.versions.get(&version) {
-            return match known.request_id == id {
-                true => Ok(Outcome::Done),
-                false => Err(Rejection::Changed),
+            return if known.request_id == id {
+                Ok(Outcome::Done)
+            } else {
+                Err(Rejection::Changed)
             };
         }
         let first = self.keys[&version.0].versions.iter().map(|one| one.version);
@@ -361,9 +367,10 @@ impl Model {
     }
 
     fn check_created_by(&self, name: &str, request: RequestId) -> Result<(), Rejection> {
-        match self.keys.get(name).ok_or(Rejection::NotFound)?.request_id == request {
-            true => Ok(()),
-            false => Err(Rejection::Changed),
+        if self.keys.get(name).ok_or(Rejection::NotFound)?.request_id == request {
+            Ok(())
+        } else {
+            Err(Rejection::Changed)
         }
     }
 
@@ -384,9 +391,10 @@ impl Model {
             return Ok(Outcome::Done);
         }
         self.claims.insert(name.clone(), claim);
-        match is_holder {
-            true => Ok(Outcome::Claimed { own: true }),
-            false => Err(Rejection::Changed),
+        if is_holder {
+            Ok(Outcome::Claimed { own: true })
+        } else {
+            Err(Rejection::Changed)
         }
     }
 
@@ -411,8 +419,10 @@ impl Model {
                 sealed,
             } => {
                 let key = self.keys.get_mut(&name).ok_or(Rejection::NotFound)?;
-                let mut versions = key.versions.iter_mut();
-                let first = versions.find(|known| known.version == version);
+                let first = key
+                    .versions
+                    .iter_mut()
+                    .find(|known| known.version == version);
                 let later = self.versions.get_mut(&(name, version));
                 let old = match (first, later) {
                     (Some(first), _) => &mut first.sealed,
@@ -456,8 +466,11 @@ impl Model {
                 if epoch != current {
                     return Err(Rejection::WrongEpoch);
                 }
-                let versions = self.keys.values().flat_map(|key| &key.versions);
-                let sealed = versions.map(|version| &version.sealed);
+                let sealed = self
+                    .keys
+                    .values()
+                    .flat_map(|key| &key.versions)
+                    .map(|version| &version.sealed);
                 let claimed = self.claims.values().filter_map(ClaimRecord::sealed);
                 let later = self.versions.values().map(|version| &version.sealed);
                 if sealed
@@ -603,32 +616,37 @@ impl Model {
             self.check_sealed(&version.sealed)?;
         }
         check_name(name)?;
-        let mut versions = record.versions.iter();
-        versions.try_for_each(|version| check_length(&version.sealed))
+        record
+            .versions
+            .iter()
+            .try_for_each(|version| check_length(&version.sealed))
     }
 
     fn check_sealed(&self, sealed: &Sealed) -> Result<(), Rejection> {
         let epoch = sealed.epoch().ok_or(Rejection::InvalidRecord)?;
-        match self.epochs.contains(&epoch) {
-            true => Ok(()),
-            false => Err(Rejection::WrongEpoch),
+        if self.epochs.contains(&epoch) {
+            Ok(())
+        } else {
+            Err(Rejection::WrongEpoch)
         }
     }
 }
 
 fn check_name(name: &str) -> Result<(), Rejection> {
-    match is_valid_name(name) {
-        true => Ok(()),
-        false => Err(Rejection::InvalidName),
+    if is_valid_name(name) {
+        Ok(())
+    } else {
+        Err(Rejection::InvalidName)
     }
 }
 
 /// Checks the size of a ciphertext. The threshold need not be exact, because all samples are far
 /// below or far above the real limit.
 fn check_length(sealed: &Sealed) -> Result<(), Rejection> {
-    match sealed.len() > 16_000 {
-        true => Err(Rejection::TooLarge),
-        false => Ok(()),
+    if sealed.len() > 16_000 {
+        Err(Rejection::TooLarge)
+    } else {
+        Ok(())
     }
 }
 

@@ -31,10 +31,10 @@ fn entry(term: u64, index: u64, request_id: u128) -> Entry {
 }
 
 fn fingerprints(entries: &[Entry]) -> Vec<(LogId, EntryFingerprint)> {
-    let marks = entries
+    entries
         .iter()
-        .map(|entry| (entry.log_id, fingerprint_of(entry)));
-    marks.collect()
+        .map(|entry| (entry.log_id, fingerprint_of(entry)))
+        .collect()
 }
 
 /// Returns a log with entries 0 to 9 of term 3, committed up to 6.

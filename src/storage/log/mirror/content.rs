@@ -56,9 +56,12 @@ impl MirrorContent {
         let mut end = FileEnd::Continued;
         let mut is_same_boot = false;
         for number in *first..=*last {
-            let file = File::open(file_path(directory, number)).ok();
-            let file = file.filter(|_| end == FileEnd::Continued);
-            let file = Rc::new(file.ok_or(CORRUPTED)?);
+            let file = Rc::new(
+                File::open(file_path(directory, number))
+                    .ok()
+                    .filter(|_| end == FileEnd::Continued)
+                    .ok_or(CORRUPTED)?,
+            );
 
             let mut input = BufReader::new(&*file);
             let mut buffer = Vec::new();
@@ -95,8 +98,8 @@ impl MirrorContent {
         let indexes = self.entries.range(start..).map(|(index, _)| *index);
         let read = indexes
             .clone()
-            .filter_map(|index| Some((index, self.read_entry(index)?)));
-        let read = Vec::from_iter(read);
+            .filter_map(|index| Some((index, self.read_entry(index)?)))
+            .collect::<Vec<_>>();
 
         if read.len() < indexes.count() {
             self.doubt = Some(CORRUPTED);
