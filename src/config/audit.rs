@@ -125,9 +125,10 @@ impl RawAuditConfig {
                 "give the path of a file, not the key itself".to_owned(),
             ));
         }
-        let key = match self.key.is_empty() {
-            true => format!("{}.key", self.path),
-            false => self.key,
+        let key = if self.key.is_empty() {
+            format!("{}.key", self.path)
+        } else {
+            self.key
         };
 
         let rotate_bytes = size(
@@ -205,9 +206,10 @@ impl RawSyslogConfig {
 
         Ok(SyslogSettings {
             target,
-            app_name: match self.app_name.is_empty() {
-                true => "kes".to_owned(),
-                false => self.app_name,
+            app_name: if self.app_name.is_empty() {
+                "kes".to_owned()
+            } else {
+                self.app_name
             },
         })
     }
@@ -259,11 +261,12 @@ fn size(key: &str, text: &str, default: u64) -> Result<u64, ConfigError> {
         _ => None,
     };
 
-    let bytes = shift.and_then(|shift| number.parse::<u64>().ok()?.checked_mul(1 << shift));
-    bytes.ok_or_else(|| {
-        let problem = format!("'{text}' is not a valid size, such as 100MiB");
-        invalid(key, problem)
-    })
+    shift
+        .and_then(|shift| number.parse::<u64>().ok()?.checked_mul(1 << shift))
+        .ok_or_else(|| {
+            let problem = format!("'{text}' is not a valid size, such as 100MiB");
+            invalid(key, problem)
+        })
 }
 
 fn invalid(key: &str, problem: String) -> ConfigError {

@@ -58,9 +58,10 @@ impl RawAwsKmsConfig {
 
     /// Validates the section and applies the defaults.
     pub(crate) fn resolve(self) -> Result<AwsKmsConfig, ConfigError> {
-        let clients_key = match self.clients_key.is_empty() {
-            true => CLIENTS_KEY_DEFAULT.to_owned(),
-            false => self.clients_key,
+        let clients_key = if self.clients_key.is_empty() {
+            CLIENTS_KEY_DEFAULT.to_owned()
+        } else {
+            self.clients_key
         };
 
         let is_invalid = |host: &&String| host.is_empty() || host.contains(['/', ' ', '*']);
@@ -68,8 +69,8 @@ impl RawAwsKmsConfig {
             return Err(ConfigError::AwsHost(host.clone()));
         }
 
-        match is_valid_name(&clients_key) {
-            true => Ok(AwsKmsConfig {
+        if is_valid_name(&clients_key) {
+            Ok(AwsKmsConfig {
                 is_enabled: self.enabled,
                 clients_key,
                 address: (!self.address.is_empty()).then_some(self.address),
@@ -77,19 +78,21 @@ impl RawAwsKmsConfig {
                 hosts: self.hosts,
                 region: arn_part("region", self.region)?,
                 account: arn_part("account", self.account)?,
-            }),
-            false => Err(ConfigError::AwsClientsKey(clients_key)),
+            })
+        } else {
+            Err(ConfigError::AwsClientsKey(clients_key))
         }
     }
 }
 
 /// Validates the setting `name`, whose value becomes part of ARNs. Returns `None` if it is not set.
 fn arn_part(name: &'static str, value: String) -> Result<Option<String>, ConfigError> {
-    match value
+    if value
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     {
-        true => Ok((!value.is_empty()).then_some(value)),
-        false => Err(ConfigError::AwsArnPart(name, value)),
+        Ok((!value.is_empty()).then_some(value))
+    } else {
+        Err(ConfigError::AwsArnPart(name, value))
     }
 }

@@ -33,8 +33,10 @@ pub enum EditError {
 /// Fails if `text` is not valid YAML.
 pub fn settings(text: &str, section: &[&str]) -> Result<Vec<(String, String)>, EditError> {
     let root = parse_document(text)?.root;
-    let scalars = find(&root, section).map_or(&[][..], entries).iter();
-    let scalars = scalars.filter(|(_, value)| !value.is_null());
+    let scalars = find(&root, section)
+        .map_or(&[][..], entries)
+        .iter()
+        .filter(|(_, value)| !value.is_null());
     let text = |node: &Node| Some(node.scalar()?.text.to_string());
     Ok(scalars
         .filter_map(|(key, value)| text(key).zip(text(value)))
@@ -60,8 +62,9 @@ pub fn list(text: &str, setting: &[&str]) -> Option<Vec<String>> {
 /// [`EditError`] if `text` is not valid YAML.
 pub fn keys(text: &str, section: &[&str]) -> Result<Vec<String>, EditError> {
     let root = parse_document(text)?.root;
-    let found = find(&root, section).map_or(&[][..], entries).iter();
-    Ok(found
+    Ok(find(&root, section)
+        .map_or(&[][..], entries)
+        .iter()
         .filter_map(|(key, _)| Some(key.scalar()?.text.to_string()))
         .collect())
 }
@@ -143,7 +146,7 @@ pub fn set(
     let last_scalar = siblings.iter().rfind(|(_, value)| value.scalar().is_some());
     let neighbour = existing.or(last_scalar).map_or(first, |(name, _)| name);
 
-    let mut lines = Vec::from_iter(text.split_inclusive('\n'));
+    let mut lines = text.split_inclusive('\n').collect::<Vec<_>>();
     let index = neighbour.at.line.saturating_sub(1);
     let line = lines.get(index).copied().unwrap_or_default();
     let indent = &line[..line.len() - line.trim_start_matches(' ').len()];
@@ -248,10 +251,11 @@ fn is_same_except(old: &Node, new: &Node, path: &[&str]) -> bool {
     };
 
     let others = |node| {
-        let others = entries(node)
+        entries(node)
             .iter()
-            .filter(|(name, _)| !is_named(name, key));
-        Vec::from_iter(others.map(|(name, value)| (name.fingerprint(), value.fingerprint())))
+            .filter(|(name, _)| !is_named(name, key))
+            .map(|(name, value)| (name.fingerprint(), value.fingerprint()))
+            .collect::<Vec<_>>()
     };
     others(old) == others(new)
         && match (old.first_value_of(key), new.first_value_of(key)) {
@@ -265,8 +269,7 @@ mod tests {
     use super::*;
 
     fn with_id(text: &str) -> Result<String, String> {
-        let changed = set(text, &["cluster"], "id", "01");
-        changed
+        set(text, &["cluster"], "id", "01")
             .map(|text| text.expose().to_owned())
             .map_err(|error| error.to_string())
     }

@@ -237,7 +237,11 @@ impl ConfigError {
     /// Returns the message up to the first quoted text that may be a secret, such as a password in
     /// the wrong place.
     pub fn without_values(&self) -> String {
-        let text = Vec::from_iter(self.to_string().split_whitespace()).join(" ");
+        let text = self
+            .to_string()
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ");
         let quotes_only_names = matches!(
             self,
             Self::Read { .. }
@@ -269,12 +273,13 @@ impl ConfigError {
 
     /// Attaches `hints` to the error, if there are any.
     pub(crate) fn with_hints(self, hints: Vec<String>) -> Self {
-        match hints.is_empty() {
-            true => self,
-            false => Self::Explained {
+        if hints.is_empty() {
+            self
+        } else {
+            Self::Explained {
                 error: Box::new(self),
                 hints,
-            },
+            }
         }
     }
 }

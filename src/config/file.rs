@@ -156,8 +156,8 @@ impl File {
             file.log_audit = reader.string(&mut log, "audit");
             file.log_format = reader.string(&mut log, "format");
             if let Some(levels) = reader.subsection(&mut log, "levels") {
-                let levels = levels.into_entries();
                 file.log_levels = levels
+                    .into_entries()
                     .map(|(name, node)| (name, reader.text(&node)))
                     .collect();
             }

@@ -28,9 +28,11 @@ pub(crate) struct IdentityReader {
 
 impl IdentityReader {
     pub(crate) fn new(file: &File) -> Self {
-        let policies = file.policies.iter().flat_map(|policy| &policy.identities);
-        let written = policies.chain(&file.tls.proxy_identities);
-        let written = written
+        let written = file
+            .policies
+            .iter()
+            .flat_map(|policy| &policy.identities)
+            .chain(&file.tls.proxy_identities)
             .chain([&file.admin])
             .map(|text| Identity::from(text.as_str()));
 
@@ -45,10 +47,10 @@ impl IdentityReader {
     pub(crate) fn admin(&mut self, text: &str) -> Identity {
         let admin = self.normalize_unless_duplicate(text);
         if !admin.is_key_hash() && !NO_ADMIN.contains(&user_input::trim_input(text)) {
-            let mistake = match Identity::from_user_input(text).is_key_hash() {
-                true => "also has a policy, or is a proxy".to_owned(),
-                false => describe_mistake(text)
-                    .unwrap_or_else(|| "is not the identity of a key".to_owned()),
+            let mistake = if Identity::from_user_input(text).is_key_hash() {
+                "also has a policy, or is a proxy".to_owned()
+            } else {
+                describe_mistake(text).unwrap_or_else(|| "is not the identity of a key".to_owned())
             };
             self.warn(format!(
                 "'admin.identity' {mistake}, so the server has no admin; {IDENTITY_FORMAT_HINT}, \
@@ -84,9 +86,10 @@ impl IdentityReader {
     /// Older releases ignored other spellings, so existing configurations may contain both.
     fn normalize_unless_duplicate(&self, text: &str) -> Identity {
         let identity = Identity::from_user_input(text);
-        match identity.as_str() != text && self.usual.contains(&identity) {
-            true => Identity::from(text),
-            false => identity,
+        if identity.as_str() != text && self.usual.contains(&identity) {
+            Identity::from(text)
+        } else {
+            identity
         }
     }
 

@@ -26,9 +26,13 @@ impl GivenSettings {
 
     /// Returns the warnings, given the `config` that has resulted from these settings.
     pub(crate) fn warnings(&self, config: &Config) -> Vec<String> {
-        let mut problems = Vec::from_iter(self.0.iter().filter_map(|(path, (line, value))| {
-            Some((line, path, self.problem(path, value, config)?))
-        }));
+        let mut problems = self
+            .0
+            .iter()
+            .filter_map(|(path, (line, value))| {
+                Some((line, path, self.problem(path, value, config)?))
+            })
+            .collect::<Vec<_>>();
         problems.sort();
 
         problems
@@ -45,7 +49,7 @@ impl GivenSettings {
         let mounts = config.transit.as_ref().map(|transit| &transit.login);
         let has_version_prefix = |all: &[String]| all.iter().any(|mount| mount.starts_with("v1/"));
 
-        Some(match Vec::from_iter(path.split('.'))[..] {
+        Some(match path.split('.').collect::<Vec<_>>()[..] {
             ["tls", "ca"] if !config.tls.verify_clients => {
                 "has no effect without 'tls.auth: on': the certificates of clients are not verified"
             }

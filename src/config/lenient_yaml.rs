@@ -26,8 +26,9 @@ pub(crate) fn unmask_control_chars(text: &str) -> Zeroizing<String> {
     map_chars(text, |char| {
         let code = u32::from(char).checked_sub(PLACEHOLDER_BASE);
         let replaced = code.and_then(char::from_u32);
-        let replaced = replaced.filter(|replaced| mask_control_char(*replaced) == char);
-        replaced.unwrap_or(char)
+        replaced
+            .filter(|replaced| mask_control_char(*replaced) == char)
+            .unwrap_or(char)
     })
 }
 

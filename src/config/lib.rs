@@ -228,8 +228,8 @@ pub fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigError> {
         }
     })?;
 
-    let parsed = file::File::parse(text, env);
-    let mut file = parsed.map_err(|error| error.with_hints(look_alikes::look_alike_hints(text)))?;
+    let mut file = file::File::parse(text, env)
+        .map_err(|error| error.with_hints(look_alikes::look_alike_hints(text)))?;
 
     let mut hints = std::mem::take(&mut file.hints);
     let given = std::mem::take(&mut file.given);

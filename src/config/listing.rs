@@ -58,17 +58,19 @@ impl SettingsListing {
     /// Adds a setting whose `text` may be secret.
     pub(crate) fn add_text(&mut self, path: &str, text: &str) {
         // In a URL, these characters indicate credentials or a query.
-        match is_public(path) && !text.contains(['@', '?', '#']) {
-            true => self.add_public(path, &text),
-            false => self.add_public(path, &"(hidden)"),
+        if is_public(path) && !text.contains(['@', '?', '#']) {
+            self.add_public(path, &text);
+        } else {
+            self.add_public(path, &"(hidden)");
         }
     }
 
     /// Adds a setting whose `value` can't be secret, such as a duration.
     pub(crate) fn add_public(&mut self, path: &str, value: &dyn Display) {
-        let part = match path.starts_with("policy.") {
-            true => &mut self.policies,
-            false => &mut self.others,
+        let part = if path.starts_with("policy.") {
+            &mut self.policies
+        } else {
+            &mut self.others
         };
         if part.len() >= PART_BYTES_MAX {
             return;

@@ -143,8 +143,7 @@ fn read_kubernetes(
             .get_or_insert(Path::new(POD_CREDENTIALS).join("token"));
     }
 
-    let address = address.filter(|_| access.token_file.is_some());
-    let address = address.ok_or(
+    let address = address.filter(|_| access.token_file.is_some()).ok_or(
         "'address' and 'token_file' are required outside of a pod, and for another cluster",
     )?;
     let address = parse_url(&address).map_err(|problem| format!("'address' {problem}"))?;
@@ -177,8 +176,8 @@ fn read_jwt(
             let url = parse_url(&format!(
                 "{}/.well-known/openid-configuration",
                 issuer.trim_end_matches('/')
-            ));
-            let url = url.map_err(|problem| {
+            ))
+            .map_err(|problem| {
                 format!("without 'public_keys' or 'jwks_url', 'issuer' {problem}")
             })?;
             KeyLocation::Discovery(url, access)
@@ -266,13 +265,14 @@ fn read_claims(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, S
     let restricts = |(name, patterns): (&String, &Patterns)| {
         !matches!(name.trim_start_matches('/'), "iss" | "aud") && !patterns.matches_all()
     };
-    match claims.iter().any(restricts) {
-        true => Ok(Binding::Claims(claims)),
-        false => Err(
+    if claims.iter().any(restricts) {
+        Ok(Binding::Claims(claims))
+    } else {
+        Err(
             "the role binds nothing; set 'subject' or 'claims' to values that only your clients \
              have"
                 .to_owned(),
-        ),
+        )
     }
 }
 

@@ -160,8 +160,10 @@ impl Node {
         };
 
         let is_key = |node: &Self| node.scalar().is_some_and(|scalar| *scalar.text == key);
-        let entry = entries.iter().find(|(node, _)| is_key(node));
-        entry.map(|(_, value)| value)
+        entries
+            .iter()
+            .find(|(node, _)| is_key(node))
+            .map(|(_, value)| value)
     }
 
     /// Returns a fingerprint of this subtree, or `None` if the subtree is too large. Formatting
@@ -336,11 +338,12 @@ impl Builder {
                 // The parser reports an omitted value as `~`. Use the empty string, as in the file.
                 let left_out = matches!(style, ScalarStyle::Plain { implicit: true, .. });
                 let text = if left_out { "" } else { &*value };
-                let tag = tag.and_then(|tag| Tag::of_explicit(&tag));
-                let tag = tag.unwrap_or_else(|| match style {
-                    ScalarStyle::Plain { .. } => Tag::of_plain(text),
-                    _ => Tag::Str,
-                });
+                let tag =
+                    tag.and_then(|tag| Tag::of_explicit(&tag))
+                        .unwrap_or_else(|| match style {
+                            ScalarStyle::Plain { .. } => Tag::of_plain(text),
+                            _ => Tag::Str,
+                        });
 
                 let text = lenient_yaml::unmask_control_chars(text);
                 let kind = Kind::Scalar(Scalar { text, tag });
@@ -595,7 +598,7 @@ mod tests {
         // The list ends with the deepest value, so that dropping it drops the whole chain.
         let chain = |length: usize| {
             let links = (1..length).map(|link| format!("- &a{link} {{b: *a{}}}\n", link - 1));
-            format!("- &a0 x\n{}", String::from_iter(links))
+            format!("- &a0 x\n{}", links.collect::<String>())
         };
 
         assert_eq!(

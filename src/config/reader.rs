@@ -240,9 +240,10 @@ impl<'a> Reader<'a> {
         }
 
         for IgnoredKey { at, text, is_hint } in section.unknown_key_warnings() {
-            match is_hint {
-                true => self.hint(at, text),
-                false => self.warn(at, text),
+            if is_hint {
+                self.hint(at, text);
+            } else {
+                self.warn(at, text);
             }
         }
     }
@@ -297,13 +298,17 @@ impl<'a> Reader<'a> {
         let is_list = section
             .peek(key)
             .is_some_and(|node| matches!(node.kind, Kind::Sequence(_)));
-        let texts = match is_list {
-            true => self.strings(section, key),
-            false => vec![self.string(section, key)],
+        let texts = if is_list {
+            self.strings(section, key)
+        } else {
+            vec![self.string(section, key)]
         };
 
-        let items = texts.iter().flat_map(|text| user_input::split_list(text));
-        items.map(str::to_owned).collect()
+        texts
+            .iter()
+            .flat_map(|text| user_input::split_list(text))
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Reads a list of strings with their positions, without resolving environment references.
@@ -507,8 +512,8 @@ fn mismatch_text(found: &str, kind: &str) -> String {
 
 fn sort_by_position(mut notes: Vec<(Position, String)>) -> Vec<String> {
     notes.sort();
-    let lines = notes.into_iter();
-    lines
+    notes
+        .into_iter()
         .map(|(at, text)| format!("line {}: {text}", at.line))
         .collect()
 }

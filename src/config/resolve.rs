@@ -250,12 +250,14 @@ fn resolve_level(key: &str, text: &str) -> Result<LogLevel, ConfigError> {
 }
 
 fn resolve_modules(levels: Vec<(String, String)>) -> Result<Vec<(Module, LogLevel)>, ConfigError> {
-    let levels = levels.into_iter().map(|(name, level)| {
-        let key = format!("log.levels.{name}");
-        let module = Module::parse(&name).ok_or(ConfigError::LogModule(name))?;
-        Ok((module, resolve_level(&key, &level)?))
-    });
-    levels.collect()
+    levels
+        .into_iter()
+        .map(|(name, level)| {
+            let key = format!("log.levels.{name}");
+            let module = Module::parse(&name).ok_or(ConfigError::LogModule(name))?;
+            Ok((module, resolve_level(&key, &level)?))
+        })
+        .collect()
 }
 
 fn resolve_format(text: &str) -> Result<LogFormat, ConfigError> {

@@ -145,8 +145,9 @@ impl Section {
     /// Returns a warning for each unknown key. Skips misplaced sections, which
     /// `misplaced_section_errors` reports.
     pub(crate) fn unknown_key_warnings(&self) -> impl Iterator<Item = IgnoredKey> {
-        let unknown = self.unknown_entries();
-        let others = unknown.filter(|(_, name, value)| placement_advice(name, value).is_none());
+        let others = self
+            .unknown_entries()
+            .filter(|(_, name, value)| placement_advice(name, value).is_none());
         others.map(|(key, name, _)| {
             let path = self.path_of(name);
             let advice = legacy_advice(&path);

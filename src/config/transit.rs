@@ -113,7 +113,9 @@ fn resolve_kv_mounts(
     transit: &BTreeSet<&str>,
 ) -> Result<Vec<String>, ConfigError> {
     let given = texts.iter().filter(|text| !text.is_empty());
-    let mounts = BTreeSet::from_iter(given.map(|text| text.trim_matches('/')));
+    let mounts = given
+        .map(|text| text.trim_matches('/'))
+        .collect::<BTreeSet<_>>();
 
     for &mount in &mounts {
         let overlaps = |other: &&str| is_below(mount, other) || is_below(other, mount);
@@ -161,7 +163,7 @@ mod tests {
     #[test]
     fn a_kv_mount_overlaps_with_no_other_path() {
         let resolve = |list: &str| {
-            let texts = Vec::from_iter(list.split(',').map(str::to_owned));
+            let texts = list.split(',').map(str::to_owned).collect::<Vec<_>>();
             let mounts = resolve_kv_mounts(&texts, &["a/transit"].into());
             mounts.ok().map(|mounts| mounts.join(","))
         };
@@ -188,8 +190,12 @@ mod tests {
             mounts: vec![mount.to_owned()],
             ..RawTransitConfig::default()
         };
-        let resolved = file.resolve().map_err(|error| error.to_string())?;
-        Ok(resolved.expect("enabled").mounts.concat())
+        Ok(file
+            .resolve()
+            .map_err(|error| error.to_string())?
+            .expect("enabled")
+            .mounts
+            .concat())
     }
 
     #[test]

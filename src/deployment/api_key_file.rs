@@ -12,8 +12,8 @@ use crate::DeploymentError;
 
 /// Reads the API key in the file at `path`, or on standard input if `path` is `-`.
 pub fn read_api_key(path: &Path) -> Result<ApiKey, DeploymentError> {
-    let key = parse_api_key_file(&files::read_input(path)?)?;
-    key.ok_or_else(|| DeploymentError::NoApiKey(path.to_owned()))
+    parse_api_key_file(&files::read_input(path)?)?
+        .ok_or_else(|| DeploymentError::NoApiKey(path.to_owned()))
 }
 
 /// Parses the contents of an API key file. Returns `None` if they don't start with the API key
@@ -21,8 +21,9 @@ pub fn read_api_key(path: &Path) -> Result<ApiKey, DeploymentError> {
 pub fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyError> {
     let content = decoding::utf8(content.expose());
     let text = user_input::trim_input(std::str::from_utf8(&content).unwrap_or_default());
-    match text.starts_with(API_KEY_PREFIX) {
-        true => ApiKey::parse(text).map(Some),
-        false => Ok(None),
+    if text.starts_with(API_KEY_PREFIX) {
+        ApiKey::parse(text).map(Some)
+    } else {
+        Ok(None)
     }
 }

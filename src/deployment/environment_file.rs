@@ -138,10 +138,17 @@ impl<'a> EnvironmentFile<'a> {
         };
         let values = || [Value::Text(self.servers.join(",")), trust(), Value::ApiKey];
 
-        let sets = self.sets.iter();
-        let connection = sets.flat_map(|set| set.names().into_iter().zip(values()));
-        let default_key = self.default_key.map(Value::DefaultKey);
-        Vec::from_iter(connection.chain(default_key.map(|key| (DEFAULT_KEY, key))))
+        let connection = self
+            .sets
+            .iter()
+            .flat_map(|set| set.names().into_iter().zip(values()));
+        connection
+            .chain(
+                self.default_key
+                    .map(Value::DefaultKey)
+                    .map(|key| (DEFAULT_KEY, key)),
+            )
+            .collect()
     }
 
     /// Returns the shell commands that set the variables.
@@ -152,8 +159,12 @@ impl<'a> EnvironmentFile<'a> {
             ..
         } = self;
         let directory = shell_word(self.directory);
-        let conflicts = self.sets.iter().flat_map(|set| set.conflicting_names());
-        let conflicts = Vec::from_iter(conflicts).join(" ");
+        let conflicts = self
+            .sets
+            .iter()
+            .flat_map(|set| set.conflicting_names())
+            .collect::<Vec<_>>()
+            .join(" ");
 
         let variables = self.variables();
         let (mut exports, mut default_key) = (String::new(), String::new());
@@ -194,8 +205,12 @@ unset {conflicts}
     pub fn for_powershell(&self) -> Vec<String> {
         let path =
             |name| powershell_string(&Path::new(self.directory).join(name).to_string_lossy());
-        let conflicts = self.sets.iter().flat_map(|set| set.conflicting_names());
-        let conflicts = String::from_iter(conflicts.map(|name| format!("$env:{name} = ")));
+        let conflicts = self
+            .sets
+            .iter()
+            .flat_map(|set| set.conflicting_names())
+            .map(|name| format!("$env:{name} = "))
+            .collect::<String>();
 
         let assignments = self.variables().into_iter().map(|(name, value)| {
             let value = match value {
@@ -208,7 +223,7 @@ unset {conflicts}
             format!("$env:{name} = {value}")
         });
         let removal = (!conflicts.is_empty()).then(|| format!("{conflicts}$null"));
-        Vec::from_iter(removal.into_iter().chain(assignments))
+        removal.into_iter().chain(assignments).collect()
     }
 
     /// Returns whether this or an earlier release may have written `line` among the generated
@@ -261,7 +276,10 @@ pub(crate) fn with_server(text: &str, url: &str, is_listed: bool) -> Option<Stri
         return None;
     }
 
-    let mut list = Vec::from_iter(servers.split(',').filter(|server| !server.is_empty()));
+    let mut list = servers
+        .split(',')
+        .filter(|server| !server.is_empty())
+        .collect::<Vec<_>>();
     match (list.contains(&url), is_listed) {
         (false, true) => list.push(url),
         (true, false) => list.retain(|server| *server != url),
@@ -282,10 +300,10 @@ pub fn absolute_directory(directory: &Path) -> Result<(PathBuf, String), Deploym
     let path = std::path::absolute(directory).map_err(files::failed("open", directory))?;
     let text = path
         .to_str()
-        .filter(|text| !text.contains(char::is_control));
-    let text = text.ok_or_else(|| {
-        DeploymentError::Refused("the path of the directory is not printable text".to_owned())
-    })?;
+        .filter(|text| !text.contains(char::is_control))
+        .ok_or_else(|| {
+            DeploymentError::Refused("the path of the directory is not printable text".to_owned())
+        })?;
     let text = text.trim_end_matches('/').to_owned();
     Ok((path, text))
 }

@@ -26,7 +26,7 @@ impl<'a> Assignment<'a> {
     /// Parses `line`. Returns `None` for a comment, an empty line or another command.
     pub fn parse(line: &'a str) -> Option<Self> {
         let (start, rest) = line.split_once('=')?;
-        let (is_exported, name) = match Vec::from_iter(start.split_whitespace())[..] {
+        let (is_exported, name) = match start.split_whitespace().collect::<Vec<_>>()[..] {
             ["export", name] => (true, name),
             [name] => (false, name),
             _ => return None,
@@ -115,8 +115,10 @@ impl WrittenEnvironment {
     /// Returns the URLs of the servers.
     pub fn servers(&self) -> Vec<String> {
         let list = self.value_for_minio_or_kes(VariableSet::servers);
-        let urls = list.into_iter().flat_map(|list| list.split(','));
-        urls.map(str::to_owned).collect()
+        list.into_iter()
+            .flat_map(|list| list.split(','))
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns the path of the trusted certificates as it is written, or `None` if those of the
@@ -126,8 +128,9 @@ impl WrittenEnvironment {
     }
 
     fn value_for_minio_or_kes(&self, variable: fn(VariableSet) -> &'static str) -> Option<&str> {
-        let sets = [VariableSet::Minio, VariableSet::Kes];
-        sets.into_iter().find_map(|set| self.value(variable(set)))
+        [VariableSet::Minio, VariableSet::Kes]
+            .into_iter()
+            .find_map(|set| self.value(variable(set)))
     }
 
     /// Returns MinIO's default key, or `None` if the file has no plain name for it.

@@ -30,17 +30,17 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     let truncated = observed
         .nodes
         .iter()
-        .filter(|(_, report)| report.more_clients > 0);
-    let truncated = truncated.map(|(node, report)| {
-        let message = format!("further clients with problems: {}", report.more_clients);
-        Finding::new(
-            Note,
-            "more_clients",
-            message,
-            "read the error log or the audit log",
-        )
-        .on([*node])
-    });
+        .filter(|(_, report)| report.more_clients > 0)
+        .map(|(node, report)| {
+            let message = format!("further clients with problems: {}", report.more_clients);
+            Finding::new(
+                Note,
+                "more_clients",
+                message,
+                "read the error log or the audit log",
+            )
+            .on([*node])
+        });
 
     by_client
         .values()

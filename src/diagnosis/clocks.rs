@@ -54,9 +54,10 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     // The caller's clock alone does not harm the cluster.
     let shared = offset(reference, observed.now).map(|offset| {
         let message = format!("the clocks of most nodes are {offset} that of {CALLER}");
-        let severity = match is_far_off(reference, observed.now) {
-            true => Warning,
-            false => Note,
+        let severity = if is_far_off(reference, observed.now) {
+            Warning
+        } else {
+            Note
         };
         Finding::new(severity, "clock", message, COMPARE_BOTH)
     });
@@ -80,8 +81,11 @@ pub(crate) fn put_before_certificates(observed: &Observations<'_>, findings: &mu
 
 /// Returns the Unix time and the name of each node that reports its time, the earliest first.
 fn sorted_clocks<'a>(observed: &Observations<'a>) -> Vec<(i64, &'a str)> {
-    let nodes = observed.nodes.iter();
-    let mut clocks = Vec::from_iter(nodes.filter_map(|(name, report)| Some((report.time?, *name))));
+    let mut clocks = observed
+        .nodes
+        .iter()
+        .filter_map(|(name, report)| Some((report.time?, *name)))
+        .collect::<Vec<_>>();
     clocks.sort_unstable();
     clocks
 }

@@ -49,13 +49,15 @@ fn difference<'a>(values: impl Iterator<Item = (&'a str, &'a str)>) -> Option<St
     let groups = nodes
         .iter()
         .map(|(value, nodes)| format!("{value} on {}", nodes.join(", ")));
-    (nodes.len() > 1).then(|| Vec::from_iter(groups).join("; "))
+    (nodes.len() > 1).then(|| groups.collect::<Vec<_>>().join("; "))
 }
 
 fn different_clusters(observed: &Observations<'_>) -> Option<Finding> {
-    let servers = observed.surveys.iter().map(|survey| &survey.server);
-    let ids =
-        servers.filter_map(|server| Some((&*server.name, &*server.cluster.as_ref()?.cluster_id)));
+    let ids = observed
+        .surveys
+        .iter()
+        .map(|survey| &survey.server)
+        .filter_map(|server| Some((&*server.name, &*server.cluster.as_ref()?.cluster_id)));
     let ids = difference(ids.filter(|(_, id)| !id.is_empty()))?;
 
     let message = format!("the servers belong to different clusters: {ids}");
@@ -72,11 +74,10 @@ fn different_clusters(observed: &Observations<'_>) -> Option<Finding> {
 /// out an election.
 fn two_leaders(observed: &Observations<'_>) -> Option<Finding> {
     let is_ready = |name: &str| observed.nodes[name].not_ready.is_empty();
-    let leaders = Vec::from_iter(
-        observed
-            .members()
-            .filter(|(name, facts)| facts.leader.as_deref() == Some(name) && is_ready(name)),
-    );
+    let leaders = observed
+        .members()
+        .filter(|(name, facts)| facts.leader.as_deref() == Some(name) && is_ready(name))
+        .collect::<Vec<_>>();
     let pair = leaders.iter().find_map(|(one, own)| {
         let other = leaders.iter().find(|(other, facts)| {
             other != one && facts.cluster_id == own.cluster_id && !own.lags.contains_key(*other)
@@ -94,14 +95,19 @@ fn two_leaders(observed: &Observations<'_>) -> Option<Finding> {
 /// Describes each setting that doesn't have the same value on all `nodes`, given their names and
 /// settings.
 pub fn differing_settings(nodes: &BTreeMap<&str, &BTreeMap<String, String>>) -> Vec<String> {
-    let names = BTreeSet::from_iter(nodes.values().flat_map(|settings| settings.keys()));
-    let messages = names.into_iter().filter_map(|setting| {
-        let values = nodes
-            .iter()
-            .filter_map(|(node, settings)| Some((*node, settings.get(setting)?.as_str())));
-        Some(format!("`{setting}` differs: {}", difference(values)?))
-    });
-    messages.collect()
+    let names = nodes
+        .values()
+        .flat_map(|settings| settings.keys())
+        .collect::<BTreeSet<_>>();
+    names
+        .into_iter()
+        .filter_map(|setting| {
+            let values = nodes
+                .iter()
+                .filter_map(|(node, settings)| Some((*node, settings.get(setting)?.as_str())));
+            Some(format!("`{setting}` differs: {}", difference(values)?))
+        })
+        .collect()
 }
 
 fn settings(observed: &Observations<'_>) -> Vec<Finding> {
@@ -112,24 +118,27 @@ fn settings(observed: &Observations<'_>) -> Vec<Finding> {
 
     let action = "give all members the same setting, and reload or restart them; see \
                   reference/configuration.md";
-    let messages = differing_settings(&nodes.collect()).into_iter();
-    messages
+    differing_settings(&nodes.collect())
+        .into_iter()
         .map(|message| Finding::new(Warning, "settings_differ", message, action))
         .collect()
 }
 
 fn lagging_members(observed: &Observations<'_>) -> Vec<Finding> {
-    let lags = observed.members().flat_map(|(_, facts)| &facts.lags);
-    let lagging = lags.filter(|(name, lag)| {
-        **lag > LAG_ENTRIES_MAX && observed.nodes.contains_key(name.as_str())
-    });
+    let lagging = observed
+        .members()
+        .flat_map(|(_, facts)| &facts.lags)
+        .filter(|(name, lag)| {
+            **lag > LAG_ENTRIES_MAX && observed.nodes.contains_key(name.as_str())
+        });
 
-    let findings = lagging.map(|(name, lag)| {
-        let message = format!("is {lag} log entries behind the leader");
-        let action = "if it does not catch up, see 'KesFollowerLagging' in repair/alerts.md";
-        Finding::new(Warning, "member_lags", message, action).on([name.as_str()])
-    });
-    findings.collect()
+    lagging
+        .map(|(name, lag)| {
+            let message = format!("is {lag} log entries behind the leader");
+            let action = "if it does not catch up, see 'KesFollowerLagging' in repair/alerts.md";
+            Finding::new(Warning, "member_lags", message, action).on([name.as_str()])
+        })
+        .collect()
 }
 
 fn no_essential_key(observed: &Observations<'_>) -> Option<Finding> {
@@ -156,25 +165,30 @@ fn unprotected_default_keys(observed: &Observations<'_>) -> Option<Finding> {
 
 fn slow_links(observed: &Observations<'_>) -> Vec<Finding> {
     let links = observed.members().flat_map(|(from, facts)| {
-        let slow = facts
+        facts
             .round_trips_ms
             .iter()
-            .filter(|(_, ms)| **ms >= SLOW_ROUND_TRIP_MS);
-        slow.map(move |(to, ms)| (BTreeSet::from([from, to.as_str()]), ms))
+            .filter(|(_, ms)| **ms >= SLOW_ROUND_TRIP_MS)
+            .map(move |(to, ms)| (BTreeSet::from([from, to.as_str()]), ms))
     });
 
-    let findings = BTreeMap::from_iter(links).into_iter().map(|(nodes, ms)| {
-        let message = format!("a round trip between these members takes at least {ms} ms");
-        let action = "check the network and the load of both; see 'Slow networks and disks' in \
+    let findings = links
+        .collect::<BTreeMap<_, _>>()
+        .into_iter()
+        .map(|(nodes, ms)| {
+            let message = format!("a round trip between these members takes at least {ms} ms");
+            let action = "check the network and the load of both; see 'Slow networks and disks' in \
                       deploy/cluster.md";
-        Finding::new(Warning, "slow_network", message, action).on(nodes)
-    });
+            Finding::new(Warning, "slow_network", message, action).on(nodes)
+        });
     findings.collect()
 }
 
 fn leader_changes(observed: &Observations<'_>) -> Option<Finding> {
-    let seen = observed.members().map(|(_, facts)| &facts.former_leaders);
-    let former = seen.max_by_key(|former| former.len())?;
+    let former = observed
+        .members()
+        .map(|(_, facts)| &facts.former_leaders)
+        .max_by_key(|former| former.len())?;
     let severity = match former.len() {
         0 => return None,
         1..FREQUENT_LEADER_CHANGES => Note,
@@ -219,16 +233,17 @@ fn memory_limit(observed: &Observations<'_>) -> Option<Finding> {
     let limits = observed
         .members()
         .flat_map(|(_, facts)| &facts.memory_limits)
-        .map(|(name, limit)| (name.as_str(), *limit));
-    let limits = BTreeSet::from_iter(limits);
+        .map(|(name, limit)| (name.as_str(), *limit))
+        .collect::<BTreeSet<_>>();
     let (needed, limit) = high_usage(&Usage {
         used: needed.max()?,
         limit: limits.iter().map(|(_, limit)| *limit).min(),
     })?;
 
-    let effect = match needed > limit {
-        true => "new keys, versions and secrets are refused",
-        false => "at the limit, new keys, versions and secrets will be refused",
+    let effect = if needed > limit {
+        "new keys, versions and secrets are refused"
+    } else {
+        "at the limit, new keys, versions and secrets will be refused"
     };
     let message = format!(
         "needs {} MiB of memory for a start or a snapshot, and may use {} MiB; {effect}",
@@ -299,15 +314,17 @@ fn feature_level(observed: &Observations<'_>) -> Option<Finding> {
 
     let older = observed
         .members()
-        .filter(|(_, facts)| facts.supported_level < newest);
-    let older = Vec::from_iter(older.map(|(name, _)| name));
+        .filter(|(_, facts)| facts.supported_level < newest)
+        .map(|(name, _)| name)
+        .collect::<Vec<_>>();
 
-    let (severity, action) = match older.is_empty() {
-        true => (
+    let (severity, action) = if older.is_empty() {
+        (
             Note,
             "when all members are updated and no downgrade is planned, run 'kes cluster upgrade'",
-        ),
-        false => (Warning, "update these members; see operate/upgrades.md"),
+        )
+    } else {
+        (Warning, "update these members; see operate/upgrades.md")
     };
     let message = format!(
         "the cluster has feature level {level}, and cannot use the features of level {newest} yet"

@@ -5,8 +5,11 @@ use crate::finding::Severity::Note;
 use crate::observations::Observations;
 
 pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let pending = scheduled(observed).into_iter().chain(unfinished(observed));
-    pending.chain(other_copies(observed)).collect()
+    scheduled(observed)
+        .into_iter()
+        .chain(unfinished(observed))
+        .chain(other_copies(observed))
+        .collect()
 }
 
 fn scheduled(observed: &Observations<'_>) -> Option<Finding> {
@@ -26,8 +29,10 @@ fn scheduled(observed: &Observations<'_>) -> Option<Finding> {
 fn unfinished(observed: &Observations<'_>) -> Option<Finding> {
     // With several root keys, the findings about the rotation cover the old records.
     let members = observed.members().filter(|(_, facts)| {
-        let secrets = facts.secrets.as_ref();
-        secrets.is_some_and(|own| own.has_old_records && own.root_keys.loaded.len() == 1)
+        facts
+            .secrets
+            .as_ref()
+            .is_some_and(|own| own.has_old_records && own.root_keys.loaded.len() == 1)
     });
 
     let finding = Finding::new(
@@ -41,16 +46,16 @@ fn unfinished(observed: &Observations<'_>) -> Option<Finding> {
 }
 
 fn other_copies(observed: &Observations<'_>) -> Vec<Finding> {
-    let members = observed
+    let findings = observed
         .members()
-        .filter(|(_, facts)| !facts.other_copies.is_empty());
-    let findings = members.map(|(name, facts)| {
-        let message = format!(
-            "keys that were deleted may still be in {}",
-            facts.other_copies.join(", ")
-        );
-        let action = "see 'Remove a key for good' in use/keys.md before you delete such a copy";
-        Finding::new(Note, "other_copies", message, action).on([name])
-    });
+        .filter(|(_, facts)| !facts.other_copies.is_empty())
+        .map(|(name, facts)| {
+            let message = format!(
+                "keys that were deleted may still be in {}",
+                facts.other_copies.join(", ")
+            );
+            let action = "see 'Remove a key for good' in use/keys.md before you delete such a copy";
+            Finding::new(Note, "other_copies", message, action).on([name])
+        });
     findings.collect()
 }

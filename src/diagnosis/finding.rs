@@ -20,9 +20,10 @@ pub enum Severity {
 impl Severity {
     /// Returns `Critical` if `is_critical` is set, and `Warning` otherwise.
     pub fn critical_if(is_critical: bool) -> Self {
-        match is_critical {
-            true => Self::Critical,
-            false => Self::Warning,
+        if is_critical {
+            Self::Critical
+        } else {
+            Self::Warning
         }
     }
 }

@@ -43,7 +43,10 @@ pub fn diagnose(observed: &Observations<'_>) -> Vec<Finding> {
         erasure::findings,
         clients::findings,
     ];
-    let mut findings = Vec::from_iter(rules.iter().flat_map(|rule| rule(observed)));
+    let mut findings = rules
+        .iter()
+        .flat_map(|rule| rule(observed))
+        .collect::<Vec<_>>();
 
     reachability::report_each_failed_voter_once(&mut findings);
     clocks::put_before_certificates(observed, &mut findings);

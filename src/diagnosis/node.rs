@@ -62,10 +62,14 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 }
 
 fn audit_reach(observed: &Observations<'_>) -> Option<Finding> {
-    let starts = Vec::from_iter(observed.nodes.iter().filter_map(|(name, report)| {
-        let time = report.audit.as_ref()?.oldest_record.as_ref()?;
-        Some(format!("{time} on {name}"))
-    }));
+    let starts = observed
+        .nodes
+        .iter()
+        .filter_map(|(name, report)| {
+            let time = report.audit.as_ref()?.oldest_record.as_ref()?;
+            Some(format!("{time} on {name}"))
+        })
+        .collect::<Vec<_>>();
 
     let message = format!("the audit log reaches back to {}", starts.join(", "));
     let action = "see 'How long records are kept' in operate/audit.md";

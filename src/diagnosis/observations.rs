@@ -83,15 +83,18 @@ impl<'a> Observations<'a> {
 
     /// Returns whether one of the queried servers is a ready node of a cluster.
     pub fn has_ready_member(&self) -> bool {
-        let mut servers = self.surveys.iter().map(|survey| &survey.server);
-        servers.any(|server| server.cluster.is_some() && server.not_ready.is_empty())
+        self.surveys
+            .iter()
+            .map(|survey| &survey.server)
+            .any(|server| server.cluster.is_some() && server.not_ready.is_empty())
     }
 
     /// Returns the names of the members that have reported to no server.
     pub fn silent_members(&self) -> BTreeSet<&'a str> {
-        let members = self.surveys.iter().flat_map(|survey| &survey.members);
-        let names = members.map(|member| member.name.as_str());
-        names
+        self.surveys
+            .iter()
+            .flat_map(|survey| &survey.members)
+            .map(|member| member.name.as_str())
             .filter(|name| !self.nodes.contains_key(name))
             .collect()
     }
@@ -111,7 +114,8 @@ impl<'a> Observations<'a> {
 
     /// Returns the name and facts of each running cluster node.
     pub(crate) fn members(&self) -> impl Iterator<Item = (&'a str, &'a MemberFacts)> {
-        let nodes = self.nodes.iter();
-        nodes.filter_map(|(name, report)| Some((*name, report.cluster.as_ref()?)))
+        self.nodes
+            .iter()
+            .filter_map(|(name, report)| Some((*name, report.cluster.as_ref()?)))
     }
 }

@@ -64,10 +64,11 @@ pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
         "removed",
     ];
 
-    let causes = findings
+    let explained = findings
         .iter()
-        .filter(|finding| CAUSES.contains(&finding.code));
-    let explained = BTreeSet::from_iter(causes.flat_map(|finding| finding.nodes.clone()));
+        .filter(|finding| CAUSES.contains(&finding.code))
+        .flat_map(|finding| finding.nodes.clone())
+        .collect::<BTreeSet<_>>();
 
     let tolerance = findings
         .iter_mut()
@@ -95,7 +96,7 @@ fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<F
     }
     let is_silent =
         |finding: &&mut Finding| finding.nodes.iter().all(|name| names.contains(&**name));
-    let silent = Vec::from_iter(members.iter_mut().filter(is_silent));
+    let silent = members.iter_mut().filter(is_silent).collect::<Vec<_>>();
 
     let unreachable = observed
         .failures
@@ -103,8 +104,8 @@ fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<F
         .filter_map(|(address, failure)| match failure {
             SurveyFailure::Unreachable(error) => Some(format!("{address} ({error})")),
             _ => None,
-        });
-    let unreachable = Vec::from_iter(unreachable);
+        })
+        .collect::<Vec<_>>();
 
     let is_explained = (1..=silent.len()).contains(&unreachable.len());
     if is_explained {
@@ -116,8 +117,9 @@ fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<F
         }
     }
 
-    let failures = observed.failures.iter();
-    failures
+    observed
+        .failures
+        .iter()
         .filter(|(_, failure)| !(is_explained && matches!(failure, SurveyFailure::Unreachable(_))))
         .map(|(address, failure)| failed_server(failure, observed).on([*address]))
         .collect()
@@ -137,29 +139,27 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
             severity,
             "server_rejects_diagnosis",
             format!("rejects the request: {error}"),
-            match lacks_policies(error) {
-                true => {
-                    "the node may lack its data, or may have been removed: check its volume and \
+            if lacks_policies(error) {
+                "the node may lack its data, or may have been removed: check its volume and \
                      its log, or repeat this command as the configured admin"
-                }
-                false => "use the configured admin, or credentials with the preset 'monitor'",
+            } else {
+                "use the configured admin, or credentials with the preset 'monitor'"
             },
         ),
         SurveyFailure::Unreachable(error) => Finding::new(
             severity,
             "server_unreachable",
             format!("does not respond to this command: {error}"),
-            match observed.members().any(|(_, facts)| !facts.site.is_empty()) {
-                _ if error.cause == AbsenceCause::Clock => CHECK_DATES,
-                true => {
-                    "if a takeover has excluded it, run 'kes cluster site rejoin' before you start \
+            if error.cause == AbsenceCause::Clock {
+                CHECK_DATES
+            } else if observed.members().any(|(_, facts)| !facts.site.is_empty()) {
+                "if a takeover has excluded it, run 'kes cluster site rejoin' before you start \
                      it; otherwise see 'KesDown' in repair/alerts.md"
-                }
-                false if error.cause == AbsenceCause::Lookup => CHECK_NAME_SERVERS,
-                false => {
-                    "check that the server runs, and the network and TLS settings; see 'KesDown' \
+            } else if error.cause == AbsenceCause::Lookup {
+                CHECK_NAME_SERVERS
+            } else {
+                "check that the server runs, and the network and TLS settings; see 'KesDown' \
                      in repair/alerts.md"
-                }
             },
         ),
     }
@@ -222,21 +222,25 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
 /// can connect to them.
 fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
     // A node with a hung disk rejects the calls that test the links.
-    let surveys = current_surveys(observed).filter(|survey| !has_hung_disk(&survey.server));
-    let findings = surveys.filter_map(|survey| {
-        let failed = survey
-            .members
-            .iter()
-            .filter(|member| !member.call_back_error.is_empty());
-        let error = &failed.clone().next()?.call_back_error;
-        let callers = Vec::from_iter(failed.map(|member| &*member.name)).join(", ");
+    let findings = current_surveys(observed)
+        .filter(|survey| !has_hung_disk(&survey.server))
+        .filter_map(|survey| {
+            let failed = survey
+                .members
+                .iter()
+                .filter(|member| !member.call_back_error.is_empty());
+            let error = &failed.clone().next()?.call_back_error;
+            let callers = failed
+                .map(|member| &*member.name)
+                .collect::<Vec<_>>()
+                .join(", ");
 
-        let message =
-            format!("connects to {callers}, but accepts no connection from there: {error}");
-        let action =
-            "check its firewall and its address; see 'Size and ports' in deploy/cluster.md";
-        Some(Finding::new(Warning, "one_way_link", message, action).on([&*survey.server.name]))
-    });
+            let message =
+                format!("connects to {callers}, but accepts no connection from there: {error}");
+            let action =
+                "check its firewall and its address; see 'Size and ports' in deploy/cluster.md";
+            Some(Finding::new(Warning, "one_way_link", message, action).on([&*survey.server.name]))
+        });
     findings.collect()
 }
 
@@ -244,13 +248,15 @@ fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
 fn lookups(observed: &Observations<'_>) -> Option<Finding> {
     let is_reported =
         |problem| surveyed_members(observed).any(|member| member.error.contains(problem));
-    let problems = observed.nodes.iter().flat_map(|(name, report)| {
-        report
-            .lookup_problems
-            .iter()
-            .map(|problem| (*name, problem.as_str()))
-    });
-    let (nodes, problems): (BTreeSet<_>, BTreeSet<_>) = problems
+    let (nodes, problems): (BTreeSet<_>, BTreeSet<_>) = observed
+        .nodes
+        .iter()
+        .flat_map(|(name, report)| {
+            report
+                .lookup_problems
+                .iter()
+                .map(|problem| (*name, problem.as_str()))
+        })
         .filter(|(_, problem)| !is_reported(*problem))
         .unzip();
 
@@ -291,24 +297,30 @@ fn stopped_member(member: &SurveyedMember) -> Finding {
 
 /// Reports the recent pauses of the members that don't respond now, and so can't report them.
 fn paused_members(observed: &Observations<'_>) -> Vec<Finding> {
-    let members = observed.surveys.iter().flat_map(|survey| &survey.members);
-    let silent = members.filter(|member| {
-        !observed.nodes.contains_key(&*member.name)
-            && member.absence_cause() != AbsenceCause::Stopped
-    });
+    let silent = observed
+        .surveys
+        .iter()
+        .flat_map(|survey| &survey.members)
+        .filter(|member| {
+            !observed.nodes.contains_key(&*member.name)
+                && member.absence_cause() != AbsenceCause::Stopped
+        });
 
-    let findings = silent.filter_map(|member| {
-        let finding = super::node::pauses(member.paused_seconds)?;
-        Some((&member.name, finding.on([&*member.name])))
-    });
-    BTreeMap::from_iter(findings).into_values().collect()
+    silent
+        .filter_map(|member| {
+            let finding = super::node::pauses(member.paused_seconds)?;
+            Some((&member.name, finding.on([&*member.name])))
+        })
+        .collect::<BTreeMap<_, _>>()
+        .into_values()
+        .collect()
 }
 
 /// Reports how many more voters may fail, as seen by the server that reaches the most.
 fn quorum(observed: &Observations<'_>) -> Option<Finding> {
-    let views = current_surveys(observed).map(voters);
-    let (available, missing) =
-        views.max_by_key(|(available, missing)| (*available, missing.len()))?;
+    let (available, missing) = current_surveys(observed)
+        .map(voters)
+        .max_by_key(|(available, missing)| (*available, missing.len()))?;
     let total = Some(available + missing.len()).filter(|total| *total > 0)?;
     let count = format!("{available} of {total} voters can accept changes");
 
@@ -318,12 +330,13 @@ fn quorum(observed: &Observations<'_>) -> Option<Finding> {
         return Some(Finding::new(Critical, "no_quorum", message, action).on(missing));
     };
 
-    let (severity, action) = match missing.is_empty() {
-        true => (Note, "see 'Size and ports' in deploy/cluster.md"),
-        false => (
+    let (severity, action) = if missing.is_empty() {
+        (Note, "see 'Size and ports' in deploy/cluster.md")
+    } else {
+        (
             Warning,
             "repair the failed members before you stop another one",
-        ),
+        )
     };
     let message = match spare {
         0 => format!("{count}; the cluster survives no further failure"),

@@ -19,8 +19,7 @@ pub(crate) const CHECK_DISK: &str =
 
 pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     let of_nodes = observed.nodes.iter().flat_map(|(name, report)| {
-        let phases = report.not_ready.iter();
-        phases.filter_map(|(phase, details)| {
+        report.not_ready.iter().filter_map(|(phase, details)| {
             let finding = not_ready(report, phase, details)?.on([*name]);
             let disks = disks_to_free(observed, report);
             Some(match Phase::parse(phase) {
@@ -49,9 +48,11 @@ fn disks_to_free<'a>(observed: &Observations<'a>, report: &NodeReport) -> Vec<&'
     }
 
     let is_voter = |report: &NodeReport| report.cluster.as_ref().is_some_and(|facts| facts.voter);
-    let voters = observed.nodes.values().filter(|report| is_voter(report));
-    let (full, with_space): (Vec<&&NodeReport>, Vec<_>) =
-        voters.partition(|voter| has_full_disk(voter));
+    let (full, with_space): (Vec<&&NodeReport>, Vec<_>) = observed
+        .nodes
+        .values()
+        .filter(|report| is_voter(report))
+        .partition(|voter| has_full_disk(voter));
     let blocks_commits = full.len() >= with_space.len();
 
     let to_free = observed.nodes.iter().filter(|(_, other)| {
@@ -186,9 +187,10 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
             Some(Phase::NoQuorum | Phase::DiskFull | Phase::DiskHung)
         )
     {
-        let effect = match facts.is_some_and(|facts| facts.decrypts_without_quorum) {
-            true => "will only decrypt",
-            false => "stops serving keys",
+        let effect = if facts.is_some_and(|facts| facts.decrypts_without_quorum) {
+            "will only decrypt"
+        } else {
+            "stops serving keys"
         };
         parts.push(format!("{effect} in {}", display_seconds(left)));
     }

@@ -128,11 +128,10 @@ const VERSIONS_ACTION: &str =
     "rotate less often with 'kes key rotate --every'; see 'Keys' in reference/limits.md";
 
 fn versions_of_keys(observed: &Observations<'_>) -> Option<Finding> {
-    let keys = BTreeSet::from_iter(
-        observed
-            .members()
-            .flat_map(|(_, facts)| facts.keys_near_version_limit.clone()),
-    );
+    let keys = observed
+        .members()
+        .flat_map(|(_, facts)| facts.keys_near_version_limit.clone())
+        .collect::<BTreeSet<_>>();
 
     let message = format!(
         "scheduled rotations end within 30 days, at the limit of {KEY_VERSIONS_MAX} versions, or \

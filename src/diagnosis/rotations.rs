@@ -55,13 +55,16 @@ impl<'a> Lists<'a> {
 }
 
 pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let members = Vec::from_iter(observed.members().filter_map(|(name, facts)| {
-        Some(Member {
-            name,
-            facts: facts.secrets.as_ref()?,
-            files: observed.nodes[name].config.secrets.as_ref(),
+    let members = observed
+        .members()
+        .filter_map(|(name, facts)| {
+            Some(Member {
+                name,
+                facts: facts.secrets.as_ref()?,
+                files: observed.nodes[name].config.secrets.as_ref(),
+            })
         })
-    }));
+        .collect::<Vec<_>>();
     let is_complete = members.len() == observed.nodes.len() && observed.silent_members().is_empty();
 
     let root_key = not_loaded(&members, ROOT_KEY, "root_key", |files, facts| {
@@ -74,7 +77,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     })
     .or_else(|| join_secret_files(&members, is_complete));
 
-    let mut findings = Vec::from_iter(root_key.into_iter().chain(join_secret));
+    let mut findings = root_key.into_iter().chain(join_secret).collect::<Vec<_>>();
     for finding in findings.iter_mut().filter(|_| !is_complete) {
         finding.message +=
             "; not all members report their secrets, and each step must be done on all of them";
@@ -161,34 +164,38 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
             .any(|id| id == ROOT_KEY_AS_JOIN_SECRET)
     });
 
-    let (severity, kind, action) = match lists.is_former(other) {
-        false if lists.is_everywhere(other) => (
+    let is_former = lists.is_former(other);
+    let (severity, kind, action) = if !is_former && lists.is_everywhere(other) {
+        (
             Note,
             "unused",
             "if that key is the newer one, put it first on all nodes, and reload; otherwise keep \
              a copy of its line for older snapshots, and remove it; see step 3 of \
              'Rotate the root key' in operate/root-key.md",
-        ),
-        false => (
+        )
+    } else if !is_former {
+        (
             Note,
             "unused",
             "if that key is the newer one, add it on the other nodes too, and reload; otherwise \
              keep a copy of its line for older snapshots, and remove it; see step 2 of \
              'Rotate the root key' in operate/root-key.md",
-        ),
-        true if !is_complete || members.iter().any(|member| member.facts.has_old_records) => (
+        )
+    } else if !is_complete || members.iter().any(|member| member.facts.has_old_records) {
+        (
             Note,
             "former",
             "wait until 'kes cluster status' names no members with older records; \
              see step 5 of 'Rotate the root key' in operate/root-key.md",
-        ),
+        )
+    } else {
         // Without a join secret, a holder of the former key can still pose as a node.
-        true => (
+        (
             if authenticates { Warning } else { Note },
             "former",
             "keep a copy of its line for older snapshots, leave only the first key in the files, \
              and reload; see step 6 of 'Rotate the root key' in operate/root-key.md",
-        ),
+        )
     };
 
     let message =

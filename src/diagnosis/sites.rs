@@ -33,7 +33,10 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 }
 
 fn lagging_sites(observed: &Observations<'_>) -> Vec<Finding> {
-    let mut lags = Vec::from_iter(observed.members().flat_map(|(_, facts)| &facts.site_lags));
+    let mut lags = observed
+        .members()
+        .flat_map(|(_, facts)| &facts.site_lags)
+        .collect::<Vec<_>>();
     // A later item replaces an earlier one in the map, so each site keeps its longest lag.
     lags.sort_by_key(|(_, lag)| lag.seconds);
     let lagging = BTreeMap::from_iter(lags)
@@ -41,9 +44,10 @@ fn lagging_sites(observed: &Observations<'_>) -> Vec<Finding> {
         .filter(|(_, lag)| lag.seconds > 0);
 
     let findings = lagging.map(|(site, lag)| {
-        let severity = match lag.seconds > SITE_LAG_SECONDS_MAX {
-            true => Warning,
-            false => Note,
+        let severity = if lag.seconds > SITE_LAG_SECONDS_MAX {
+            Warning
+        } else {
+            Note
         };
         let message = format!("site {site} is {}", lag.describe());
         let action =
@@ -69,7 +73,11 @@ fn takeover(observed: &Observations<'_>) -> Option<Finding> {
 /// Describes the risk of voters at exactly two sites, given the site of each voter. With three
 /// sites, one may fail.
 pub fn risk_of_voter_sites<'a>(sites: impl Iterator<Item = &'a str>) -> Option<String> {
-    let sites = Vec::from_iter(BTreeSet::from_iter(sites.filter(|site| !site.is_empty())));
+    let sites = Vec::from_iter(
+        sites
+            .filter(|site| !site.is_empty())
+            .collect::<BTreeSet<_>>(),
+    );
     (sites.len() == 2).then(|| {
         format!(
             "the sites {} both have voters, so changes may wait for the link, and stop if it fails",
@@ -82,11 +90,10 @@ fn voters_at_two_sites(observed: &Observations<'_>) -> Option<Finding> {
     let voters = observed
         .members()
         .filter(|(name, facts)| facts.voter && observed.nodes[name].not_ready.is_empty());
-    let leaders = BTreeSet::from_iter(
-        observed
-            .members()
-            .filter_map(|(_, facts)| facts.leader.as_ref()),
-    );
+    let leaders = observed
+        .members()
+        .filter_map(|(_, facts)| facts.leader.as_ref())
+        .collect::<BTreeSet<_>>();
 
     let message = risk_of_voter_sites(voters.map(|(_, facts)| facts.site.as_str()))?;
     let action = "run 'kes cluster site switch SITE' with the site that should have all voters";

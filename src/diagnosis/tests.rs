@@ -380,10 +380,11 @@ fn unreachable_addresses_are_findings_only_if_silent_members_do_not_explain_them
     let warnings = |addresses: &[&str]| {
         let seen = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
         let failure = SurveyFailure::Unreachable("refused".to_owned().into());
-        let failures = addresses
+        let responses = addresses
             .iter()
-            .map(|address| ((*address).to_owned(), Err(failure.clone())));
-        let responses = Vec::from_iter(failures.chain([("a:1".to_owned(), Ok(seen))]));
+            .map(|address| ((*address).to_owned(), Err(failure.clone())))
+            .chain([("a:1".to_owned(), Ok(seen))])
+            .collect::<Vec<_>>();
         let mut findings = diagnose(&Observations::new(&responses, NOW));
         findings.retain(|finding| finding.severity != Note);
         findings
@@ -391,7 +392,10 @@ fn unreachable_addresses_are_findings_only_if_silent_members_do_not_explain_them
     let explained = warnings(&["b:1"]);
     assert_eq!(codes(&explained), [(Warning, "member_unreachable")]);
     assert!(explained[0].message.contains("b:1 (refused)"));
-    let codes = Vec::from_iter(warnings(&["b:1", "c:1"]).iter().map(|finding| finding.code));
+    let codes = warnings(&["b:1", "c:1"])
+        .iter()
+        .map(|finding| finding.code)
+        .collect::<Vec<_>>();
     assert_eq!(
         codes,
         [
@@ -619,10 +623,11 @@ fn stopped_reads_name_the_disks_to_free() {
         };
         assert_eq!(findings.iter().any(frees_space), full.len() == 2);
 
-        let stopped = findings
+        findings
             .into_iter()
-            .filter(|finding| finding.code == "reads_stopped");
-        Vec::from_iter(stopped.map(|finding| finding.message))
+            .filter(|finding| finding.code == "reads_stopped")
+            .map(|finding| finding.message)
+            .collect::<Vec<_>>()
     };
 
     let blocked = messages(&["b", "c"]);

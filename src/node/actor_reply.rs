@@ -87,8 +87,12 @@ mod tests {
         let ask = |dies| send_with_reply(&actor, "slow", |reply| Take { reply, dies });
         let answer = ask(false).expect("it is taken").wait().await;
         assert!(answer.is_ok(), "{answer:?}");
-        let death = ask(true).expect("it is taken").wait().await;
-        let death = death.expect_err("nobody answers").to_string();
+        let death = ask(true)
+            .expect("it is taken")
+            .wait()
+            .await
+            .expect_err("nobody answers")
+            .to_string();
         assert_eq!(death, "the slow actor does not respond");
     }
 }

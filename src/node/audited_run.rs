@@ -28,12 +28,15 @@ pub(crate) fn has_worked(data: &Path, path: &Path) -> bool {
 pub(crate) async fn record_working_path(data: &Path, path: &Path) {
     let data = data.to_owned();
     let path = path.to_owned();
-    let write = task::spawn_blocking(move || match has_worked(&data, &path) {
-        true => Ok(()),
-        false => replace_file(
-            &data.join(WORKING_PATH_FILE),
-            path.as_os_str().as_encoded_bytes(),
-        ),
+    let write = task::spawn_blocking(move || {
+        if has_worked(&data, &path) {
+            Ok(())
+        } else {
+            replace_file(
+                &data.join(WORKING_PATH_FILE),
+                path.as_os_str().as_encoded_bytes(),
+            )
+        }
     });
 
     // Ignore the error of a full or failing disk: the next start then needs the log's folder.

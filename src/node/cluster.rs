@@ -77,13 +77,16 @@ async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
         Ok::<_, OpenError>((storage, level_age))
     });
 
-    let opened = opened
+    opened
         .await
-        .map_err(|error| NodeError::ClusterComponent(error.into()))?;
-    opened.map_err(|error| match error.is_disk_full() {
-        true => NodeError::DiskFull(Box::new(error)),
-        false => NodeError::ClusterComponent(error.into()),
-    })
+        .map_err(|error| NodeError::ClusterComponent(error.into()))?
+        .map_err(|error| {
+            if error.is_disk_full() {
+                NodeError::DiskFull(Box::new(error))
+            } else {
+                NodeError::ClusterComponent(error.into())
+            }
+        })
 }
 
 /// Opens the data directory like [`open_storage`], but waits while its disk is full.
@@ -103,8 +106,11 @@ async fn unseal(
     key_holders: &KeyShareCollector,
     handed_back: impl Future<Output = Infallible>,
 ) -> Result<Arc<RecordSealer>, NodeError> {
-    let used = state.roots().iter().map(|root| RootKeyId(root.key_id));
-    let used: Vec<_> = used.collect();
+    let used: Vec<_> = state
+        .roots()
+        .iter()
+        .map(|root| RootKeyId(root.key_id))
+        .collect();
 
     let _notice = SlowStepNotice::new("the root key");
     let keyring = given.keyring(None, &used, key_holders, UnwrapRetry::UntilSuccess);

@@ -17,15 +17,17 @@ type Settings = Vec<(&'static str, String)>;
 /// Returns the summary of `config`, for a node that starts with it.
 pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
     let cluster = config.cluster.as_ref();
-    let shared = cluster.map(|cluster| {
-        [
-            access_settings(config),
-            login_settings(logins),
-            startup_settings(cluster),
-        ]
-        .concat()
-    });
-    let shared = shared.into_iter().flatten();
+    let shared = cluster
+        .map(|cluster| {
+            [
+                access_settings(config),
+                login_settings(logins),
+                startup_settings(cluster),
+            ]
+            .concat()
+        })
+        .into_iter()
+        .flatten();
 
     ConfigSummary {
         node: cluster
@@ -43,9 +45,13 @@ pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
 /// Returns the summary of a node that has reloaded its configuration. Settings that need a restart
 /// keep their values.
 pub(crate) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> ConfigSummary {
-    let kept = running.shared.clone().into_iter();
-    next.shared
-        .extend(kept.filter(|(name, _)| name.starts_with("cluster.") || name == "audit"));
+    next.shared.extend(
+        running
+            .shared
+            .clone()
+            .into_iter()
+            .filter(|(name, _)| name.starts_with("cluster.") || name == "audit"),
+    );
 
     let is_audit = |folder: &Folder| folder.kind == FolderFacts::AUDIT;
     next.resources.folders.retain(|folder| !is_audit(folder));
@@ -88,7 +94,11 @@ pub(crate) fn access_settings(config: &Config) -> Settings {
 
 /// Returns the settings that decide whether a node accepts the login tokens of another node.
 pub(crate) fn login_settings(logins: &Logins) -> Settings {
-    let ids = Vec::from_iter(logins.secret_ids().iter().map(ToString::to_string));
+    let ids = logins
+        .secret_ids()
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>();
     let roles = match logins.mounts() {
         [] => "off".to_owned(),
         _ => format!("digest {:016x}", logins.roles_digest()),

@@ -34,13 +34,15 @@ impl FolderCheck {
 
     /// Returns a check for each of `folders`. Reuses the `former` ones, which may still be running.
     pub(crate) fn for_folders(folders: &[Folder], mut former: Vec<Self>) -> Vec<Self> {
-        let checks = folders.iter().map(|folder| {
-            match former.iter().position(|check| check.folder == *folder) {
-                Some(index) => former.swap_remove(index),
-                None => Self::new(folder.clone()),
-            }
-        });
-        checks.collect()
+        folders
+            .iter()
+            .map(
+                |folder| match former.iter().position(|check| check.folder == *folder) {
+                    Some(index) => former.swap_remove(index),
+                    None => Self::new(folder.clone()),
+                },
+            )
+            .collect()
     }
 
     /// Starts a measurement, unless one is running. In the audit folder, it also finds the oldest

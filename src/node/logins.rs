@@ -69,13 +69,16 @@ pub(crate) fn files(config: &Config) -> impl Iterator<Item = PathBuf> {
 
 /// Returns the mount, the name and the policy of each role.
 pub(crate) fn roles(config: &Config) -> impl Iterator<Item = (&str, &str, &str)> {
-    let mounts = config.transit.iter().flat_map(|transit| &transit.login);
-    mounts.flat_map(|(mount, settings)| {
-        settings
-            .roles
-            .iter()
-            .map(move |(name, role)| (&**mount, &**name, &*role.policy))
-    })
+    config
+        .transit
+        .iter()
+        .flat_map(|transit| &transit.login)
+        .flat_map(|(mount, settings)| {
+            settings
+                .roles
+                .iter()
+                .map(move |(name, role)| (&**mount, &**name, &*role.policy))
+        })
 }
 
 /// Contacts the issuers of the current configuration periodically, and logs each new problem.
@@ -84,7 +87,7 @@ pub(crate) async fn monitor_issuers(routes: Published<RouteSettingsTable>) {
     loop {
         routes.load_full().logins.probe().await;
 
-        let problems = Vec::from_iter(routes.load().logins.issuer_problems());
+        let problems = routes.load().logins.issuer_problems().collect::<Vec<_>>();
         for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
             tracing::warn!("{problem}");
         }

@@ -100,11 +100,10 @@ fn serving_nodes(raft: &RaftHandle) -> Option<BTreeMap<String, String>> {
     });
 
     let former = former.into_iter().map(|record| (record.node, record.name));
-    let current = view
+    let nodes = view
         .members
         .iter()
-        .map(|one| (one.id, one.member.name.clone()));
-    let nodes = current
+        .map(|one| (one.id, one.member.name.clone()))
         .chain(former)
         .map(|(id, name)| (format!("{id:016x}"), name));
     view.is_member().then(|| nodes.collect())

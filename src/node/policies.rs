@@ -39,8 +39,8 @@ pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<Poli
             policy.identities.clone(),
         )
     });
-    let policies = PolicySet::new(config.admin.clone(), started_at, policies)?;
-    let policies = policies.with_login_roles(logins::roles(config));
+    let policies = PolicySet::new(config.admin.clone(), started_at, policies)?
+        .with_login_roles(logins::roles(config));
 
     if let (None, Some(policy)) = (&config.cluster, policies.missing_login_policies().next()) {
         return Err(NodeError::Login(format!(
@@ -48,23 +48,27 @@ pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<Poli
         )));
     }
 
-    Ok(match config.admin.is_key_hash() {
-        true => policies,
-        false => policies.without_admin(),
+    Ok(if config.admin.is_key_hash() {
+        policies
+    } else {
+        policies.without_admin()
     })
 }
 
 /// Returns whether a configured policy has a rule that can match requests for keys or KV secrets.
 pub(crate) fn grant_key_access(config: &Config) -> bool {
-    let mut rules = config.policies.iter().flat_map(|policy| &policy.allow);
-    rules.any(|rule| {
-        [routes::KEY_PREFIX, SECRET_RIGHTS_PATH].iter().any(|path| {
-            rule.starts_with(path)
-                || rule
-                    .strip_suffix('*')
-                    .is_some_and(|start| path.starts_with(start))
+    config
+        .policies
+        .iter()
+        .flat_map(|policy| &policy.allow)
+        .any(|rule| {
+            [routes::KEY_PREFIX, SECRET_RIGHTS_PATH].iter().any(|path| {
+                rule.starts_with(path)
+                    || rule
+                        .strip_suffix('*')
+                        .is_some_and(|start| path.starts_with(start))
+            })
         })
-    })
 }
 
 /// Returns a warning for each permission that the policies grant implicitly in a cluster, but not
@@ -72,32 +76,38 @@ pub(crate) fn grant_key_access(config: &Config) -> bool {
 pub(crate) fn implied_rights_warnings<'a>(
     policies: impl Iterator<Item = (&'a str, &'a Policy)>,
 ) -> Vec<String> {
-    let implied = policies.flat_map(|(name, policy)| {
-        let rights = implied_permissions(policy).into_iter();
-        rights.map(move |right| format!("policy '{name}': {right}"))
-    });
-    implied.collect()
+    policies
+        .flat_map(|(name, policy)| {
+            implied_permissions(policy)
+                .into_iter()
+                .map(move |right| format!("policy '{name}': {right}"))
+        })
+        .collect()
 }
 
 /// Returns a warning for each configured rule that matches no route. Skips rules that look like
 /// glob patterns from older releases, because loading the configuration already warns about those.
 pub(crate) fn unmatched_rule_warnings(policies: &PolicySet) -> Vec<String> {
-    let void = policies.configured_policies().flat_map(|(name, policy)| {
-        let rules = ineffective_rules(policy).into_iter();
-        rules
-            .filter(|rule| !rule.pattern.looks_like_glob())
-            .map(move |rule| format!("policy '{name}': {rule}"))
-    });
-    void.collect()
+    policies
+        .configured_policies()
+        .flat_map(|(name, policy)| {
+            ineffective_rules(policy)
+                .into_iter()
+                .filter(|rule| !rule.pattern.looks_like_glob())
+                .map(move |rule| format!("policy '{name}': {rule}"))
+        })
+        .collect()
 }
 
 /// Logs the permissions that the cluster's policies grant implicitly. Operators may be unaware of
 /// them, because neither older releases nor a restore warn about them.
 fn log_implied_rights(raft: &RaftHandle) {
     let replicated = replicated_policies(&raft.local().state());
-    let policies = replicated.policies();
-    let mut implied =
-        implied_rights_warnings(policies.map(|(name, defined)| (&**name, &*defined.policy)));
+    let mut implied = implied_rights_warnings(
+        replicated
+            .policies()
+            .map(|(name, defined)| (&**name, &*defined.policy)),
+    );
     implied.sort_unstable();
 
     for text in implied {

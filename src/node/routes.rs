@@ -125,16 +125,20 @@ pub(crate) fn lost_access_warnings(
 /// Returns a warning for each path in the `api` section that matches no route. The usual cause is a
 /// missing or extra trailing slash.
 pub(crate) fn unmatched_path_warnings(config: &Config) -> Vec<String> {
-    let paths = config.api.iter().map(|api| api.path.as_str());
-    let unknown = paths.filter(|path| !RouteSettingsTable::has(path));
+    let unknown = config
+        .api
+        .iter()
+        .map(|api| api.path.as_str())
+        .filter(|path| !RouteSettingsTable::has(path));
     let told = unknown.map(|path| {
         let meant = match path.strip_suffix('/') {
             Some(shorter) => shorter.to_owned(),
             None => format!("{path}/"),
         };
-        let hint = match RouteSettingsTable::has(&meant) {
-            true => format!("; did you mean '{meant}'?"),
-            false => String::new(),
+        let hint = if RouteSettingsTable::has(&meant) {
+            format!("; did you mean '{meant}'?")
+        } else {
+            String::new()
         };
         format!("'api.{path}' matches no path of the API and has no effect{hint}")
     });

@@ -297,9 +297,10 @@ impl Node {
         chains: &[CertificateChain],
     ) -> Result<(), NodeError> {
         let is_accepted = |chain: &CertificateChain| prepared.tls.accepts(chain);
-        match self.tls.load().verifies_clients() || chains.iter().all(is_accepted) {
-            true => Ok(()),
-            false => Err(NodeError::AdminLockedOut),
+        if self.tls.load().verifies_clients() || chains.iter().all(is_accepted) {
+            Ok(())
+        } else {
+            Err(NodeError::AdminLockedOut)
         }
     }
 
@@ -373,11 +374,10 @@ impl Node {
 
         // Prefer reporting a storage failure, because it makes several components die in no fixed
         // order.
-        let storage = self
-            .cluster
+        self.cluster
             .as_ref()
-            .and_then(RunningCluster::storage_failure);
-        storage.map_or(failure, FatalFailure::Storage)
+            .and_then(RunningCluster::storage_failure)
+            .map_or(failure, FatalFailure::Storage)
     }
 
     /// Shuts the node down: stops accepting connections, gives active requests time to finish,

@@ -157,8 +157,8 @@ fn read_addresses(
     let Some(section) = reader.subsection(cluster, key) else {
         return Vec::new();
     };
-    let entries = section.into_entries();
-    entries
+    section
+        .into_entries()
         .map(|(name, node)| (name, reader.text(&node)))
         .collect()
 }

@@ -51,9 +51,10 @@ impl KeySource {
             }
         };
 
-        match keys.is_empty() {
-            true => Err(self.invalid(format!("no {} found", self.kind.name()))),
-            false => Ok(keys),
+        if keys.is_empty() {
+            Err(self.invalid(format!("no {} found", self.kind.name())))
+        } else {
+            Ok(keys)
         }
     }
 
@@ -116,21 +117,24 @@ fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
         .read_to_end(&mut content)
         .map_err(words)?;
 
-    match content.len() > FILE_BYTES_MAX {
-        true => Err(format!("more than {FILE_BYTES_MAX} bytes")),
-        false => Ok(content),
+    if content.len() > FILE_BYTES_MAX {
+        Err(format!("more than {FILE_BYTES_MAX} bytes"))
+    } else {
+        Ok(content)
     }
 }
 
 /// Parses one key per line. `#` starts a comment, which may be in any encoding.
 fn parse_key_lines(content: &[u8]) -> Result<Vec<SecretString>, Utf8Error> {
-    let lines = content.split(|byte| matches!(byte, b'\n' | b'\r'));
-    let keys = lines.map(|line| {
-        let key = line.split(|byte| *byte == b'#').next();
-        std::str::from_utf8(key.unwrap_or_default()).map(user_input::trim_input)
-    });
-    let keys = keys.filter(|key| !matches!(key, Ok("")));
-    keys.map(|key| key.map(secret)).collect()
+    content
+        .split(|byte| matches!(byte, b'\n' | b'\r'))
+        .map(|line| {
+            std::str::from_utf8(line.split(|byte| *byte == b'#').next().unwrap_or_default())
+                .map(user_input::trim_input)
+        })
+        .filter(|key| !matches!(key, Ok("")))
+        .map(|key| key.map(secret))
+        .collect()
 }
 
 fn secret(text: &str) -> SecretString {
@@ -159,8 +163,11 @@ mod tests {
         assert_eq!(read(&source), Ok(expected.to_vec()));
 
         let text = "# von Jörg\r\n\"kes:root:v1:b\"\r\nkes:root:v1:a\r\n";
-        let utf16 = "\u{feff}".encode_utf16().chain(text.encode_utf16());
-        let utf16: Vec<u8> = utf16.flat_map(u16::to_le_bytes).collect();
+        let utf16: Vec<u8> = "\u{feff}"
+            .encode_utf16()
+            .chain(text.encode_utf16())
+            .flat_map(u16::to_le_bytes)
+            .collect();
         std::fs::write(&path, utf16).expect("written");
         assert_eq!(read(&source), Ok(expected.to_vec()));
 

@@ -326,15 +326,17 @@ fn resolve_unseal(
     services: Vec<(String, RawWrappingKeyConfig)>,
 ) -> Result<Vec<(String, WrappingKeyConfig)>, ConfigError> {
     const KEY: &str = "cluster.root_key.unseal";
-    let services = services.into_iter().map(|(name, service)| {
-        if !is_valid_name(&name) {
-            let problem = format!("'{name}' is empty, too long or contains invalid characters");
-            return Err(invalid(KEY, &problem));
-        }
-        let service = service.resolve(&format!("{KEY}.{name}"))?;
-        Ok((name, service))
-    });
-    services.collect()
+    services
+        .into_iter()
+        .map(|(name, service)| {
+            if !is_valid_name(&name) {
+                let problem = format!("'{name}' is empty, too long or contains invalid characters");
+                return Err(invalid(KEY, &problem));
+            }
+            let service = service.resolve(&format!("{KEY}.{name}"))?;
+            Ok((name, service))
+        })
+        .collect()
 }
 
 fn resolve_timing(
@@ -368,9 +370,10 @@ pub(super) fn duration(key: &str, value: GoDuration) -> Result<Duration, ConfigE
 }
 
 fn or_default(text: String, default: &str) -> String {
-    match text.is_empty() {
-        true => default.to_owned(),
-        false => text,
+    if text.is_empty() {
+        default.to_owned()
+    } else {
+        text
     }
 }
 

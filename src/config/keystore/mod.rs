@@ -99,12 +99,13 @@ impl KeystoreConfig {
     }
 
     fn require_feature(&self, feature: &'static str, is_there: bool) -> Result<(), ConfigError> {
-        match is_there {
-            true => Ok(()),
-            false => Err(ConfigError::KeystoreNotCompiledIn {
+        if is_there {
+            Ok(())
+        } else {
+            Err(ConfigError::KeystoreNotCompiledIn {
                 section: self.section(),
                 feature,
-            }),
+            })
         }
     }
 }

@@ -35,19 +35,20 @@ impl IgnoredVariables {
         variables: &[Variable],
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Option<T> {
-        let mut variables = variables.iter();
-        variables.find_map(|(name, value)| match parse(value.expose().trim()) {
-            Ok(parsed) => Some(parsed),
-            Err(problem) => {
-                // Never log the value, which may be a password.
-                let warning = format!("{name} ignored: value {problem}");
-                // Avoid duplicates: some variables apply to both traces and metrics.
-                if !self.0.contains(&warning) {
-                    self.0.push(warning);
+        variables
+            .iter()
+            .find_map(|(name, value)| match parse(value.expose().trim()) {
+                Ok(parsed) => Some(parsed),
+                Err(problem) => {
+                    // Never log the value, which may be a password.
+                    let warning = format!("{name} ignored: value {problem}");
+                    // Avoid duplicates: some variables apply to both traces and metrics.
+                    if !self.0.contains(&warning) {
+                        self.0.push(warning);
+                    }
+                    None
                 }
-                None
-            }
-        })
+            })
     }
 
     pub(super) fn into_warnings(self) -> Vec<String> {
@@ -119,8 +120,8 @@ impl ExportEnvironment {
         let has_other =
             exporter.is_some_and(|list| !list.split(',').any(|one| one.trim() == "otlp"));
 
-        let is_off = get(env, "OTEL_SDK_DISABLED");
-        let is_off = is_off.is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let is_off =
+            get(env, "OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
 
         let certificate = get(env, names.certificate);
         Self {
@@ -140,8 +141,8 @@ fn get(env: Lookup<'_>, name: &str) -> Option<String> {
 }
 
 fn variables<const N: usize>(env: Lookup<'_>, names: [&'static str; N]) -> Vec<Variable> {
-    let names = names.into_iter();
     names
+        .into_iter()
         .filter_map(|name| Some((name, SecretString::new(get(env, name)?))))
         .collect()
 }

@@ -81,8 +81,10 @@ impl RawTelemetryConfig {
 
         if let Some(mut metrics) = reader.subsection(&mut section, "metrics") {
             let keys = read_with(reader, &mut metrics, METRICS, "keys", |text| {
-                let number = text.parse().ok().filter(|keys| *keys <= METRIC_KEYS_MAX);
-                number.ok_or_else(|| format!("must be a number between 0 and {METRIC_KEYS_MAX}"))
+                text.parse()
+                    .ok()
+                    .filter(|keys| *keys <= METRIC_KEYS_MAX)
+                    .ok_or_else(|| format!("must be a number between 0 and {METRIC_KEYS_MAX}"))
             });
             file.metric_keys = keys.unwrap_or_default();
             file.metrics = RawMetricsConfig::read(reader, &mut metrics);
@@ -129,13 +131,14 @@ impl RawExportConfig {
             parse_endpoint(text, protocol).map(|_| text.to_owned())
         });
 
-        let headers = read_string_map(reader, section, "headers").into_iter();
-        let headers = headers.map(|(name, mut value)| {
-            // Strip a trailing line break, as for other secrets.
-            value.truncate(value.trim_end().len());
-            (name, SecretString::new(value))
-        });
-        let headers = headers.collect();
+        let headers = read_string_map(reader, section, "headers")
+            .into_iter()
+            .map(|(name, mut value)| {
+                // Strip a trailing line break, as for other secrets.
+                value.truncate(value.trim_end().len());
+                (name, SecretString::new(value))
+            })
+            .collect();
 
         let timeout = read_duration(reader, section, path, "timeout", Duration::from_nanos(1));
         let mut file = Self {
@@ -193,8 +196,7 @@ fn read_with<T>(
     }
 
     reader.given.add(&format!("{path}.{key}"), node.at, &text);
-    let parsed = parse(&text);
-    parsed
+    parse(&text)
         .inspect_err(|problem| reader.record_error(node.at, format!("'{path}.{key}' {problem}")))
         .ok()
 }
@@ -209,8 +211,8 @@ fn read_string_map(
         return Vec::new();
     };
 
-    let entries = section.into_entries();
-    entries
+    section
+        .into_entries()
         .map(|(name, node)| (name, reader.text(&node)))
         .collect()
 }

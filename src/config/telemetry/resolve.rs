@@ -68,14 +68,19 @@ impl RawTelemetryConfig {
         let environment = self.environment;
         let mut ignored = IgnoredVariables::default();
 
-        let traces = self.traces.export;
-        let traces = traces.resolve(&environment.traces, &TRACES, &mut ignored)?;
-        let metrics = self.metrics.export;
-        let metrics = metrics.resolve(&environment.metrics, &METRICS, &mut ignored)?;
+        let traces = self
+            .traces
+            .export
+            .resolve(&environment.traces, &TRACES, &mut ignored)?;
+        let metrics = self
+            .metrics
+            .export
+            .resolve(&environment.metrics, &METRICS, &mut ignored)?;
 
-        let resource = match traces.is_some() || metrics.is_some() {
-            true => resource(self.service, self.attributes, &environment, &mut ignored),
-            false => Vec::new(),
+        let resource = if traces.is_some() || metrics.is_some() {
+            resource(self.service, self.attributes, &environment, &mut ignored)
+        } else {
+            Vec::new()
         };
 
         Ok(TelemetryConfig {
@@ -238,8 +243,8 @@ fn full_endpoint(
 }
 
 fn parse_headers(text: &str) -> Result<Vec<(String, SecretString)>, String> {
-    let pairs = parse_key_value_pairs(text)?.into_iter();
-    Ok(pairs
+    Ok(parse_key_value_pairs(text)?
+        .into_iter()
         .map(|(name, value)| (name.to_ascii_lowercase(), SecretString::new(value)))
         .collect())
 }
@@ -259,9 +264,10 @@ fn interval(
 ) -> Duration {
     let parse = |text: &str| {
         let interval = parse_millis(text)?;
-        match interval < METRIC_EXPORT_INTERVAL_MIN {
-            true => Err("must be at least 1000 ms".to_owned()),
-            false => Ok(interval),
+        if interval < METRIC_EXPORT_INTERVAL_MIN {
+            Err("must be at least 1000 ms".to_owned())
+        } else {
+            Ok(interval)
         }
     };
     file.or_else(|| ignored.first_valid(&environment.interval, parse))
@@ -271,8 +277,9 @@ fn interval(
 /// Parses a sampling ratio between 0 and 1.
 pub(super) fn parse_ratio(text: &str) -> Result<f64, String> {
     let ratio = text.parse().ok();
-    let ratio = ratio.filter(|ratio| (0.0..=1.0).contains(ratio));
-    ratio.ok_or_else(|| "must be a number between 0 and 1".to_owned())
+    ratio
+        .filter(|ratio| (0.0..=1.0).contains(ratio))
+        .ok_or_else(|| "must be a number between 0 and 1".to_owned())
 }
 
 /// Parses an OpenTelemetry sampler name. Returns the sampling ratio and whether the sampler follows
@@ -324,8 +331,9 @@ fn resource(
     environment: &Environment,
     ignored: &mut IgnoredVariables,
 ) -> Vec<(String, String)> {
-    let resource = ignored.first_valid(&environment.resource, parse_key_value_pairs);
-    let mut resource = resource.unwrap_or_default();
+    let mut resource = ignored
+        .first_valid(&environment.resource, parse_key_value_pairs)
+        .unwrap_or_default();
 
     let mut set = |key: String, value: String| {
         resource.retain(|(known, _)| *known != key);
@@ -351,13 +359,13 @@ fn parse_key_value_pairs(text: &str) -> Result<Vec<(String, String)>, String> {
     let pairs = text
         .split(',')
         .map(str::trim)
-        .filter(|pair| !pair.is_empty());
-    let pairs = pairs.map(|pair| {
-        let (key, value) = pair.split_once('=')?;
-        let value = percent_decode_str(value.trim()).decode_utf8().ok()?;
-        let key = key.trim();
-        (!key.is_empty()).then(|| (key.to_owned(), value.into_owned()))
-    });
+        .filter(|pair| !pair.is_empty())
+        .map(|pair| {
+            let (key, value) = pair.split_once('=')?;
+            let value = percent_decode_str(value.trim()).decode_utf8().ok()?;
+            let key = key.trim();
+            (!key.is_empty()).then(|| (key.to_owned(), value.into_owned()))
+        });
 
     let pairs: Option<Vec<_>> = pairs.collect();
     pairs.ok_or_else(|| "is not of the form k=v,k=v".to_owned())

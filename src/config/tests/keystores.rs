@@ -347,8 +347,10 @@ fn a_keystore_missing_from_the_build_names_its_cargo_feature() {
 #[test]
 fn documented_configurations_are_valid() {
     let document = include_str!("../../docs/deploy/keystores.md");
-    let blocks = document.split("```yaml\n").skip(1);
-    let blocks = blocks.filter_map(|block| block.split("```").next());
+    let blocks = document
+        .split("```yaml\n")
+        .skip(1)
+        .filter_map(|block| block.split("```").next());
     let vendors = ["azure", "fortanix", "gemalto", "entrust"];
     let mut read = Vec::new();
     for block in blocks {
@@ -359,8 +361,8 @@ fn documented_configurations_are_valid() {
         // Leave the OpenTelemetry variables unset, because they take effect even if the file
         // doesn't reference them.
         let env = |name: &str| (!name.starts_with("OTEL_")).then(|| "x".to_owned());
-        let config = parse(format!("{HEAD}{block}").as_bytes(), &env);
-        let config = config.unwrap_or_else(|error| panic!("{error}\n{block}"));
+        let config = parse(format!("{HEAD}{block}").as_bytes(), &env)
+            .unwrap_or_else(|error| panic!("{error}\n{block}"));
         assert!(config.keystore.check_supported().is_ok());
         assert!(config.warnings.is_empty(), "{block}");
         read.push(vendor);
@@ -376,8 +378,9 @@ fn keys_migrate_from_one_keystore_to_another() {
         parse(yaml.as_bytes(), &|_| None).map_err(|error| error.to_string())
     };
     let plain = |from: &str| {
-        let migrate = config(from).expect("a configuration").migrate;
-        migrate
+        config(from)
+            .expect("a configuration")
+            .migrate
             .expect("a migration")
             .from_fingerprint
             .expect("a print")
@@ -385,8 +388,8 @@ fn keys_migrate_from_one_keystore_to_another() {
     let old = parse(
         format!("{HEAD}keystore: {{fs: {{path: 'old'}}}}\n").as_bytes(),
         &|_| None,
-    );
-    let old = old.expect("a configuration");
+    )
+    .expect("a configuration");
     assert!(old.migrate.is_none());
     let old = old.keystore_fingerprint.expect("a print");
     assert_eq!(plain("    fs:\n      path: old # as before\n"), old);
@@ -413,8 +416,9 @@ fn keys_migrate_from_one_keystore_to_another() {
 #[test]
 fn a_misplaced_key_storage_section_is_an_error() {
     let error = |yaml: &str| {
-        let parsed = parse(format!("{HEAD}{yaml}").as_bytes(), &|_| None);
-        parsed.err().map(|error| error.to_string())
+        parse(format!("{HEAD}{yaml}").as_bytes(), &|_| None)
+            .err()
+            .map(|error| error.to_string())
     };
     let from = "from: {fs: {path: old}}";
     let keystore = "keystore:\n  fs: {path: new}\n";

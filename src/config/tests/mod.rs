@@ -100,8 +100,8 @@ fn the_annotated_sample_parses_to_the_expected_values() {
         "TENANT_IDENTITY" => Some("tenant".to_owned()),
         _ => None,
     };
-    let config = parse(include_bytes!("../testdata/annotated.yml"), &env);
-    let config = config.unwrap_or_else(|error| panic!("{error}"));
+    let config = parse(include_bytes!("../testdata/annotated.yml"), &env)
+        .unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(config.address.as_deref(), Some("127.0.0.1:7373"));
     assert_eq!(config.admin.as_str(), IDENTITY);
     let password = config.tls.password.as_ref().map(SecretString::expose);
@@ -326,8 +326,9 @@ fn look_alike_characters_are_reported() {
         ),
         ("\u{200b} ", "U+200B is invisible; remove it"),
     ] {
-        let yaml = valid_file_with("").replace("key: ", &format!("key:{char}"));
-        let yaml = yaml.replace("cert: c", "");
+        let yaml = valid_file_with("")
+            .replace("key: ", &format!("key:{char}"))
+            .replace("cert: c", "");
         let expected = format!("\n  line 5: the character {advice}");
         assert!(error(&yaml).ends_with(&expected), "{}", error(&yaml));
     }
@@ -468,8 +469,11 @@ fn yaml_in_all_its_forms_is_accepted() {
             .as_str(),
         "disabled"
     );
-    let utf16 = "\u{feff}".encode_utf16().chain(json.encode_utf16());
-    let utf16: Vec<u8> = utf16.flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> = "\u{feff}"
+        .encode_utf16()
+        .chain(json.encode_utf16())
+        .flat_map(u16::to_le_bytes)
+        .collect();
     assert!(parse(&utf16, &environment).is_ok());
     parsed(&valid_file_with("---\n\t]broken: [\n"));
 

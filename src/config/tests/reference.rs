@@ -29,13 +29,14 @@ fn requested_paths(yaml: &str) -> BTreeSet<String> {
 fn requested_paths_below(path: &str) -> BTreeSet<String> {
     let start = format!("{path}.");
     let documents = FORMS.iter().map(|form| {
-        let keys = path.rsplit('.');
-        keys.fold((*form).to_owned(), |value, key| {
+        path.rsplit('.').fold((*form).to_owned(), |value, key| {
             format!("{{\"{key}\": {value}}}")
         })
     });
-    let paths = documents.flat_map(|yaml| requested_paths(&yaml));
-    paths.filter(|path| path.starts_with(&start)).collect()
+    documents
+        .flat_map(|yaml| requested_paths(&yaml))
+        .filter(|path| path.starts_with(&start))
+        .collect()
 }
 
 /// Returns all settings that the code reads.
@@ -107,8 +108,10 @@ fn old_names_are_in_the_manual() {
 /// Each example is part of a valid configuration and causes no warnings.
 #[test]
 fn examples_are_valid() {
-    let blocks = CONFIGURATION.split("```yaml\n").skip(1);
-    let blocks = blocks.filter_map(|block| block.split("```").next());
+    let blocks = CONFIGURATION
+        .split("```yaml\n")
+        .skip(1)
+        .filter_map(|block| block.split("```").next());
     let mut read = 0;
     for block in blocks {
         let has = |section: &str| block.lines().any(|line| line.starts_with(section));
@@ -126,8 +129,7 @@ fn examples_are_valid() {
         // Leave the OpenTelemetry variables unset, because they take effect even if the file
         // doesn't reference them.
         let env = |name: &str| (!name.starts_with("OTEL_")).then(|| IDENTITY.to_owned());
-        let config = parse(yaml.as_bytes(), &env);
-        let config = config.unwrap_or_else(|error| panic!("{error}\n{yaml}"));
+        let config = parse(yaml.as_bytes(), &env).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
         assert!(config.warnings.is_empty(), "{:?}\n{yaml}", config.warnings);
         read += 1;
     }

@@ -8,10 +8,11 @@ const SAMPLE: &str = include_str!("../../../scripts/packages/config.yml");
 /// Returns the commented-out YAML of a paragraph. It starts with a line like `#keystore:`, whereas
 /// prose looks like `# Text`.
 fn commented_out(paragraph: &str) -> Option<String> {
-    let lines = paragraph
+    let yaml: String = paragraph
         .lines()
-        .skip_while(|line| !line.starts_with('#') || line.starts_with("# "));
-    let yaml: String = lines.map(|line| format!("{}\n", &line[1..])).collect();
+        .skip_while(|line| !line.starts_with('#') || line.starts_with("# "))
+        .map(|line| format!("{}\n", &line[1..]))
+        .collect();
     Some(yaml).filter(|yaml| !yaml.is_empty())
 }
 
@@ -31,9 +32,10 @@ fn every_part_of_the_sample_is_valid() {
         .collect();
     assert_eq!(parts.len(), 4, "{parts:?}");
     for part in parts {
-        match part.starts_with("keystore:") || part.starts_with("cluster:") {
-            true => valid(&format!("{without_keystore}{part}")),
-            false => valid(&format!("{SAMPLE}{part}")),
+        if part.starts_with("keystore:") || part.starts_with("cluster:") {
+            valid(&format!("{without_keystore}{part}"));
+        } else {
+            valid(&format!("{SAMPLE}{part}"));
         }
     }
 }

@@ -8,11 +8,12 @@ use crate::telemetry::{MetricsConfig, TracesConfig};
 
 fn telemetry(more: &str, variables: &[(&str, &str)]) -> Result<TelemetryConfig, String> {
     let env = |name: &str| {
-        let found = variables.iter().find(|(known, _)| *known == name);
-        found.map(|(_, value)| (*value).to_owned())
+        variables
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, value)| (*value).to_owned())
     };
-    let parsed = parse(valid_file_with(more).as_bytes(), &env);
-    parsed
+    parse(valid_file_with(more).as_bytes(), &env)
         .map(|config| config.telemetry)
         .map_err(|error| error.to_string())
 }
@@ -22,8 +23,9 @@ fn with_variables(more: &str, variables: &[(&str, &str)]) -> Result<Option<Trace
 }
 
 fn enabled_traces(more: &str, variables: &[(&str, &str)]) -> TracesConfig {
-    let traces = with_variables(more, variables).unwrap_or_else(|error| panic!("{error}"));
-    traces.expect("traces are on")
+    with_variables(more, variables)
+        .unwrap_or_else(|error| panic!("{error}"))
+        .expect("traces are on")
 }
 
 const SECTION: &str = "telemetry:\n  service: own\n  traces:\n    endpoint: https://file:4317\n    \
@@ -41,8 +43,10 @@ const VARIABLES: [(&str, &str); 7] = [
 ];
 
 fn headers(traces: &TracesConfig) -> Vec<(&str, &str)> {
-    let headers = traces.export.headers.iter();
-    headers
+    traces
+        .export
+        .headers
+        .iter()
         .map(|(name, value)| (name.as_str(), value.expose()))
         .collect()
 }
@@ -184,16 +188,14 @@ fn an_invalid_variable_is_ignored_with_a_warning() {
 #[test]
 fn key_usage_metrics_are_optional_and_bounded() {
     let keys = |more: &str| {
-        let parsed = parse(valid_file_with(more).as_bytes(), &|_: &str| None);
-        parsed
+        parse(valid_file_with(more).as_bytes(), &|_: &str| None)
             .map(|config| config.telemetry.metric_keys)
             .map_err(|error| error.to_string())
     };
     assert_eq!(keys(""), Ok(0));
     assert_eq!(keys("telemetry:\n  metrics:\n    keys: 1000\n"), Ok(1000));
     for wrong in ["1001", "-1", "all"] {
-        let error = keys(&format!("telemetry:\n  metrics:\n    keys: {wrong}\n"));
-        let error = error.expect_err(wrong);
+        let error = keys(&format!("telemetry:\n  metrics:\n    keys: {wrong}\n")).expect_err(wrong);
         assert!(
             error.contains("'telemetry.metrics.keys' must be a number between 0 and 1000"),
             "{error}"
@@ -202,8 +204,9 @@ fn key_usage_metrics_are_optional_and_bounded() {
 }
 
 fn metrics_config(more: &str, variables: &[(&str, &str)]) -> Option<MetricsConfig> {
-    let telemetry = telemetry(more, variables);
-    telemetry.unwrap_or_else(|error| panic!("{error}")).metrics
+    telemetry(more, variables)
+        .unwrap_or_else(|error| panic!("{error}"))
+        .metrics
 }
 
 #[test]

@@ -139,14 +139,17 @@ pub fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Option<&st
 /// Returns the chain that each of the `servers`, given by host and port, presents. Blocks.
 pub fn presented_chains(servers: &[(String, u16)]) -> Vec<io::Result<Vec<Certificate>>> {
     thread::scope(|scope| {
-        let probes = Vec::from_iter(servers.iter().map(|(host, port)| {
-            thread::Builder::new()
-                .spawn_scoped(scope, || presented_chain(host, *port, CONNECT_TIMEOUT))
-        }));
-        let results = probes
+        let probes = servers
+            .iter()
+            .map(|(host, port)| {
+                thread::Builder::new()
+                    .spawn_scoped(scope, || presented_chain(host, *port, CONNECT_TIMEOUT))
+            })
+            .collect::<Vec<_>>();
+        probes
             .into_iter()
-            .map(|probe| probe?.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        results.collect()
+            .map(|probe| probe?.join().unwrap_or_else(|panic| resume_unwind(panic)))
+            .collect()
     })
 }
 

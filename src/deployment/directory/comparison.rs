@@ -142,15 +142,16 @@ impl Comparison {
                     continue;
                 }
 
-                let difference = match removed.iter().any(is_member) {
-                    true => (
+                let difference = if removed.iter().any(is_member) {
+                    (
                         Subject::MarkedMember,
                         "marks this member as removed".to_owned(),
-                    ),
-                    false => (
+                    )
+                } else {
+                    (
                         Subject::MissingMember,
                         format!("lacks the member at {}", member.address),
-                    ),
+                    )
                 };
                 add(&member.name, difference);
             }
@@ -219,8 +220,9 @@ impl Comparison {
                 let nodes = nodes
                     .iter()
                     .map(String::as_str)
-                    .filter(|node| is_selected(*subject, node));
-                let nodes = Vec::from_iter(nodes).join(", ");
+                    .filter(|node| is_selected(*subject, node))
+                    .collect::<Vec<_>>()
+                    .join(", ");
                 (!nodes.is_empty()).then(|| {
                     format!(
                         "{nodes}: '{}' {text}; {}",
@@ -270,8 +272,7 @@ fn probe(
         }
     }
 
-    let chains = presented_chains(&Vec::from_iter(servers.values().cloned()));
-    let chains = chains
+    let chains = presented_chains(&servers.values().cloned().collect::<Vec<_>>())
         .into_iter()
         .map(|chain| chain.map_err(|error| error.to_string()));
     results.extend(servers.into_keys().zip(chains));

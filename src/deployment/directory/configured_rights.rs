@@ -16,39 +16,53 @@ const NAMED_MAX: usize = 10;
 pub fn extra_rights(node: &NodeConfig, members: &[&NodeConfig]) -> Option<String> {
     let evaluate = |node: &NodeConfig| KeptConfig::evaluate(node.text.expose(), &node.directory);
     let own = evaluate(node)?;
-    let members = Vec::from_iter(members.iter().filter_map(|member| evaluate(member)));
+    let members = members
+        .iter()
+        .filter_map(|member| evaluate(member))
+        .collect::<Vec<_>>();
     let first = members.first()?;
 
     let proxies = own
         .proxies
         .iter()
-        .filter(|proxy| !members.iter().any(|member| member.proxies.contains(*proxy)));
-    let proxies = proxies.map(|proxy| format!("'tls.proxy' has the identity {}", quote(proxy)));
+        .filter(|proxy| !members.iter().any(|member| member.proxies.contains(*proxy)))
+        .map(|proxy| format!("'tls.proxy' has the identity {}", quote(proxy)));
 
     let own = &own.policy_entries;
-    let granted = own.iter().filter(|entry| {
-        entry[1] != "deny"
-            && !members
-                .iter()
-                .any(|member| member.policy_entries.contains(*entry))
-    });
-    let granted = granted.map(|[policy, kind, text]| match kind.as_str() {
-        "identity" => format!("policy {} has the identity {}", quote(policy), quote(text)),
-        _ => format!("policy {} allows {}", quote(policy), quote(text)),
-    });
+    let granted = own
+        .iter()
+        .filter(|entry| {
+            entry[1] != "deny"
+                && !members
+                    .iter()
+                    .any(|member| member.policy_entries.contains(*entry))
+        })
+        .map(|[policy, kind, text]| match kind.as_str() {
+            "identity" => format!("policy {} has the identity {}", quote(policy), quote(text)),
+            _ => format!("policy {} allows {}", quote(policy), quote(text)),
+        });
 
-    let own_policies = BTreeSet::from_iter(own.iter().map(|[policy, ..]| policy));
-    let not_denied = first.policy_entries.difference(own).filter(|entry| {
-        entry[1] == "deny"
-            && own_policies.contains(&entry[0])
-            && members
-                .iter()
-                .all(|member| member.policy_entries.contains(*entry))
-    });
-    let not_denied = not_denied
+    let own_policies = own
+        .iter()
+        .map(|[policy, ..]| policy)
+        .collect::<BTreeSet<_>>();
+    let not_denied = first
+        .policy_entries
+        .difference(own)
+        .filter(|entry| {
+            entry[1] == "deny"
+                && own_policies.contains(&entry[0])
+                && members
+                    .iter()
+                    .all(|member| member.policy_entries.contains(*entry))
+        })
         .map(|[policy, _, rule]| format!("policy {} does not deny {}", quote(policy), quote(rule)));
 
-    let differences = Vec::from_iter(proxies.chain(granted).chain(not_denied).take(NAMED_MAX));
+    let differences = proxies
+        .chain(granted)
+        .chain(not_denied)
+        .take(NAMED_MAX)
+        .collect::<Vec<_>>();
     (!differences.is_empty()).then(|| {
         format!(
             "'{}' gives rights that no member's configuration gives, and that may have been \

@@ -75,7 +75,7 @@ fn write(
         .transpose()?;
     let text = old.clone().unwrap_or_else(|| {
         let entries = hosts.iter().map(|(name, host)| entry("    ", name, host));
-        SecretString::new(HEADER.to_owned() + &String::from_iter(entries))
+        SecretString::new(HEADER.to_owned() + &entries.collect::<String>())
     });
 
     let text = hosts

@@ -29,16 +29,19 @@ pub fn former(directory: &Path, name: &str) -> Result<Vec<(u32, PathBuf)>, Deplo
         return Ok(Vec::new());
     }
 
-    let entries = fs::read_dir(&folder).map_err(files::failed("open", &folder))?;
-    Ok(Vec::from_iter(entries.flatten().filter_map(|entry| {
-        let file = entry.file_name();
-        let number = file
-            .to_str()?
-            .strip_prefix(name)?
-            .strip_prefix('.')?
-            .strip_suffix(".crt")?;
-        Some((number.parse().ok()?, entry.path()))
-    })))
+    Ok(fs::read_dir(&folder)
+        .map_err(files::failed("open", &folder))?
+        .flatten()
+        .filter_map(|entry| {
+            let file = entry.file_name();
+            let number = file
+                .to_str()?
+                .strip_prefix(name)?
+                .strip_prefix('.')?
+                .strip_suffix(".crt")?;
+            Some((number.parse().ok()?, entry.path()))
+        })
+        .collect())
 }
 
 /// Gives `node` a new key pair for its former names and the `added_names`. Returns what the user
@@ -99,9 +102,11 @@ pub fn is_from_dropped_authority(
         return false;
     }
 
-    let former = node.node().and_then(|place| former(directory, &place.name));
-    let paths = former.into_iter().flatten().map(|(_, path)| path);
-    paths
+    node.node()
+        .and_then(|place| former(directory, &place.name))
+        .into_iter()
+        .flatten()
+        .map(|(_, path)| path)
         .chain([node.directory.join(CERTIFICATE_FILE)])
         .flat_map(|path| read_certificates(&path))
         .any(|own| own.last() == chain.last())
@@ -127,10 +132,11 @@ pub fn renew_if_rejected(
     let own_names = names_of(&chain[0]);
     let has_missed_name =
         node.is_marked_as_removed() && names.iter().any(|name| !own_names.contains(name));
-    let stays = match has_keswick_issuer(&chain[0]) {
-        true => is_trusted && !has_expired && !has_missed_name,
+    let stays = if has_keswick_issuer(&chain[0]) {
+        is_trusted && !has_expired && !has_missed_name
+    } else {
         // The operator may have put an own certificate into the folder of a new node.
-        false => is_trusted || !node.is_marked_as_removed(),
+        is_trusted || !node.is_marked_as_removed()
     };
 
     if stays {

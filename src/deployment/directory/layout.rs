@@ -80,14 +80,17 @@ fn plan_with_port(
     directory: &str,
     port: u16,
 ) -> Result<Vec<PlannedNode>, String> {
-    let nodes = match layout.hosts.is_empty() {
-        true => Vec::from_iter((1..=layout.nodes.unwrap_or(1)).map(|number| PlannedNode {
-            name: format!("node{number}"),
-            host: "127.0.0.1".to_owned(),
-            port: port + PORT_STEP * (number - 1),
-            home: Some(format!("{directory}/node{number}")),
-        })),
-        false => services(layout, port)?,
+    let nodes = if layout.hosts.is_empty() {
+        (1..=layout.nodes.unwrap_or(1))
+            .map(|number| PlannedNode {
+                name: format!("node{number}"),
+                host: "127.0.0.1".to_owned(),
+                port: port + PORT_STEP * (number - 1),
+                home: Some(format!("{directory}/node{number}")),
+            })
+            .collect::<Vec<_>>()
+    } else {
+        services(layout, port)?
     };
 
     match nodes.len() {
@@ -139,9 +142,10 @@ impl PlannedNode {
 
     /// Returns the host of the node with `port`, as `HOST:PORT`.
     pub fn address(&self, port: u16) -> String {
-        match self.host.contains(':') {
-            true => format!("[{}]:{port}", self.host),
-            false => format!("{}:{port}", self.host),
+        if self.host.contains(':') {
+            format!("[{}]:{port}", self.host)
+        } else {
+            format!("{}:{port}", self.host)
         }
     }
 
@@ -193,7 +197,7 @@ impl PlannedNode {
             root_key = path("root.key", "/etc/kes/root.key"),
             data = path("data", "/var/lib/kes/data"),
             snapshots = path("snapshots", "/var/backups/kes"),
-            members = Vec::from_iter(members).join("\n"),
+            members = members.collect::<Vec<_>>().join("\n"),
         )
     }
 }

@@ -123,9 +123,10 @@ fn edit_servers(
         Some(new) if new.expose() == old.expose() => {}
         Some(new) => files::rewrite(&path, new.expose())?,
         None => {
-            let step = match is_listed {
-                true => format!("add {url} to"),
-                false => format!("remove {url} from"),
+            let step = if is_listed {
+                format!("add {url} to")
+            } else {
+                format!("remove {url} from")
             };
             warnings.push(format!("{step} KES_SERVER in {}", path.display()));
         }

@@ -61,13 +61,14 @@ fn node_folders(directory: &Path, is_marked: bool) -> Result<Vec<PathBuf>, Deplo
 /// Returns the directories of the nodes in `directory`, sorted by name, without removed members.
 pub fn node_directories(directory: &Path) -> Result<Vec<PathBuf>, DeploymentError> {
     let nodes = node_folders(directory, false)?;
-    match nodes.is_empty() {
-        true => Err(DeploymentError::Refused(format!(
+    if nodes.is_empty() {
+        Err(DeploymentError::Refused(format!(
             "'{}' is not a directory of 'kes init': none of its subdirectories has the \
              {CONFIG_FILE} of a member",
             directory.display()
-        ))),
-        false => Ok(nodes),
+        )))
+    } else {
+        Ok(nodes)
     }
 }
 
@@ -78,11 +79,12 @@ pub fn refused(problem: &str) -> DeploymentError {
 
 /// Fails if ansible-vault has encrypted `content`, the file at `path`.
 pub(crate) fn check_not_encrypted(path: &Path, content: &[u8]) -> Result<(), DeploymentError> {
-    match content.starts_with(b"$ANSIBLE_VAULT;") {
-        true => Err(refused(&format!(
+    if content.starts_with(b"$ANSIBLE_VAULT;") {
+        Err(refused(&format!(
             "'{}' is encrypted; run 'ansible-vault decrypt' on it first",
             path.display()
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }

@@ -26,7 +26,7 @@ pub struct NodeConfig {
 
 /// Splits the path of a setting into its sections and its key.
 fn split(setting: &str) -> (Vec<&str>, &str) {
-    let mut section = Vec::from_iter(setting.split('.'));
+    let mut section = setting.split('.').collect::<Vec<_>>();
     let key = section.pop().unwrap_or_default();
     (section, key)
 }
@@ -43,8 +43,11 @@ impl NodeConfig {
     /// Reads the configurations of the nodes that `directory` marks as removed. Skips unreadable
     /// ones.
     pub fn read_removed(directory: &Path) -> Vec<Self> {
-        let folders = node_folders(directory, true).unwrap_or_default();
-        folders.into_iter().flat_map(Self::read).collect()
+        node_folders(directory, true)
+            .unwrap_or_default()
+            .into_iter()
+            .flat_map(Self::read)
+            .collect()
     }
 
     /// Returns whether the directory lists the node as a former member.
@@ -149,8 +152,8 @@ impl NodeConfig {
     /// Adds the `members` that `cluster.members` lacks. Without them, the node could form a second
     /// cluster after the loss of its disk.
     pub fn add_missing_members(&mut self, members: &[MemberStatus]) -> Result<(), DeploymentError> {
-        let listed = edit::keys(self.text.expose(), &["cluster", "members"]);
-        let listed = listed.map_err(|error| self.refused(&error))?;
+        let listed = edit::keys(self.text.expose(), &["cluster", "members"])
+            .map_err(|error| self.refused(&error))?;
         for member in members {
             if !listed.is_empty() && !listed.contains(&member.name) && is_valid_name(&member.name) {
                 self.set(&format!("cluster.members.{}", member.name), &member.address)?;
@@ -163,8 +166,10 @@ impl NodeConfig {
     /// set.
     pub fn get(&self, setting: &str) -> Option<String> {
         let (section, key) = split(setting);
-        let settings = edit::settings(self.text.expose(), &section).ok()?;
-        let (_, value) = settings.into_iter().find(|(name, _)| name == key)?;
+        let (_, value) = edit::settings(self.text.expose(), &section)
+            .ok()?
+            .into_iter()
+            .find(|(name, _)| name == key)?;
         match env::reference(&value) {
             Some(variable) => env::process_variable(variable),
             None => Some(value),
@@ -210,10 +215,12 @@ impl NodeConfig {
     pub fn node(&self) -> Result<PlannedNode, DeploymentError> {
         let host_and_port = |setting, address: Option<String>| {
             let address = address.unwrap_or_default();
-            let parts = address.rsplit_once(':').and_then(|(host, port)| {
-                Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
-            });
-            parts.ok_or_else(|| self.refused(&format!("'{setting}' has no usable port")))
+            address
+                .rsplit_once(':')
+                .and_then(|(host, port)| {
+                    Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
+                })
+                .ok_or_else(|| self.refused(&format!("'{setting}' has no usable port")))
         };
 
         let name = self.directory.file_name().unwrap_or_default();

@@ -28,11 +28,10 @@ pub fn add(directory: &Path, file: &RootKeyFile) -> Result<(), DeploymentError> 
 
 /// Returns the readable files of the archive, each after its path.
 pub fn read(directory: &Path) -> Vec<(PathBuf, RootKeyFile)> {
-    let entries = fs::read_dir(directory.join(FOLDER))
+    fs::read_dir(directory.join(FOLDER))
         .into_iter()
         .flatten()
-        .flatten();
-    let files = entries
-        .filter_map(|entry| Some((entry.path(), RootKeyFile::read(FOLDER, &entry.path()).ok()?)));
-    files.collect()
+        .flatten()
+        .filter_map(|entry| Some((entry.path(), RootKeyFile::read(FOLDER, &entry.path()).ok()?)))
+        .collect()
 }

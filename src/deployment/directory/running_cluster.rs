@@ -106,12 +106,13 @@ impl RunningCluster {
     /// Queries the servers of `client`, and checks that they are the cluster of the `nodes`.
     pub async fn query(client: &Client, nodes: &[NodeConfig]) -> Result<Self, UnknownCluster> {
         let cluster = Self::of_client(client).await?;
-        match nodes
+        if nodes
             .iter()
             .any(|node| cluster.has_member(node) && cluster.is_origin_of(node))
         {
-            true => Ok(cluster),
-            false => Err(UnknownCluster::Other),
+            Ok(cluster)
+        } else {
+            Err(UnknownCluster::Other)
         }
     }
 

@@ -71,8 +71,9 @@ impl<'a> Host<'a> {
             ))
         };
 
-        let lines = report.lines().filter_map(|line| line.strip_prefix("file:"));
-        let installed = lines
+        let installed = report
+            .lines()
+            .filter_map(|line| line.strip_prefix("file:"))
             .map(parse_file)
             .collect::<Option<_>>()
             .filter(|_| has("end"));
@@ -117,8 +118,8 @@ impl<'a> Host<'a> {
 
     /// Returns the names of the files that have to be written or removed.
     pub(super) fn changes(&self) -> Vec<&str> {
-        let files = self.managed_files().into_iter();
-        files
+        self.managed_files()
+            .into_iter()
             .filter(|file| digest(&self.installed, file) != digest(&self.wanted, file))
             .collect()
     }
@@ -173,13 +174,17 @@ impl<'a> Host<'a> {
     pub(super) fn check_complete(&self) -> Result<(), DeploymentError> {
         let root_key = configured_file(self.config, ROOT_KEY_FILE);
         for file in named_files(self.config)? {
-            let step = match self.installed.contains_key(&file) {
-                _ if self.wanted.contains_key(&file) => continue,
-                true if self.record.files.contains_key(&file) => {
-                    "add '-e kes_keep=hosts' to take the files from the hosts"
-                }
-                false if root_key.as_ref() == Some(&file) => "copy it from another node",
-                _ => continue,
+            if self.wanted.contains_key(&file) {
+                continue;
+            }
+
+            let is_installed = self.installed.contains_key(&file);
+            let step = if is_installed && self.record.files.contains_key(&file) {
+                "add '-e kes_keep=hosts' to take the files from the hosts"
+            } else if !is_installed && root_key.as_ref() == Some(&file) {
+                "copy it from another node"
+            } else {
+                continue;
             };
             return Err(refused(&format!(
                 "the directory has lost {}/{file}; {step}",
@@ -192,12 +197,15 @@ impl<'a> Host<'a> {
     /// Returns whether a new node may be installed on the host: it is unused, or this directory has
     /// set it up.
     pub(super) fn is_free_for_new_node(&self) -> bool {
-        let mut recorded = self.record.files.iter();
-        let is_unchanged =
-            recorded.all(|(file, digests)| digests.contains(&digest(&self.installed, file)));
-        let is_own = match self.record.was_removed {
-            true => is_unchanged && !self.is_blank(),
-            false => true,
+        let is_unchanged = self
+            .record
+            .files
+            .iter()
+            .all(|(file, digests)| digests.contains(&digest(&self.installed, file)));
+        let is_own = if self.record.was_removed {
+            is_unchanged && !self.is_blank()
+        } else {
+            true
         };
         self.is_unused() || self.changes().is_empty() || (is_own && !self.record.files.is_empty())
     }

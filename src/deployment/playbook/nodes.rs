@@ -36,7 +36,7 @@ pub struct Nodes<'a> {
 impl Nodes<'_> {
     /// Queries the cluster at the nodes that are not dead.
     pub async fn cluster(&self) -> Result<RunningCluster, UnknownCluster> {
-        let live = Vec::from_iter(self.live_configs().cloned());
+        let live = self.live_configs().cloned().collect::<Vec<_>>();
         RunningCluster::of_directory(self.directory, &live, self.user, Verification::Required).await
     }
 

@@ -175,8 +175,9 @@ fn decide(
         (host.record.is_new, may_serve, is_reachable, is_leader)
     });
 
-    let level = status.and_then(|status| status.level?.try_into().ok());
-    let required = level.and_then(MinimumRelease::of);
+    let required = status
+        .and_then(|status| status.level?.try_into().ok())
+        .and_then(MinimumRelease::of);
     Ok(Plan {
         oldest_release: required.map_or_else(|| "0".to_owned(), |required| required.release),
         order: hosts.iter().map(|host| host.name.clone()).collect(),
@@ -192,12 +193,16 @@ fn read_hosts<'a>(
     nodes: &'a Nodes<'_>,
     request: &Request,
 ) -> Result<Vec<Host<'a>>, DeploymentError> {
-    let names = BTreeSet::from_iter(nodes.configs.iter().map(NodeConfig::name));
+    let names = nodes
+        .configs
+        .iter()
+        .map(NodeConfig::name)
+        .collect::<BTreeSet<_>>();
     if !request.hosts.keys().eq(&names) {
         return Err(refused(&format!(
             "the group 'kes' of the inventory has {}, but the directory has {}; change the members \
              with 'kes cluster add --files-only NAME' and 'kes cluster remove'",
-            Vec::from_iter(request.hosts.keys().cloned()).join(", "),
+            request.hosts.keys().cloned().collect::<Vec<_>>().join(", "),
             Vec::from_iter(names).join(", ")
         )));
     }
@@ -248,15 +253,16 @@ fn resolve_conflicts(
         }
     }
 
-    match conflicts.is_empty() {
-        true => Ok(replaced),
-        false => Err(refused(&format!(
+    if conflicts.is_empty() {
+        Ok(replaced)
+    } else {
+        Err(refused(&format!(
             "these files on the hosts are not those that this directory has deployed:\n    {}\n\
              If your copy of the directory is outdated, get the latest one. Otherwise add \
              '-e kes_keep=hosts' to take the files from the hosts, or '-e kes_keep=directory' to \
              overwrite them",
             conflicts.join("\n    ")
-        ))),
+        )))
     }
 }
 
@@ -317,13 +323,14 @@ fn check_dead_hosts(
     }
 
     let changes_secrets = |host: &Host<'_>| !host.record.is_new && host.changes_shared_secrets();
-    match !nodes.dead.is_empty() && (job != Job::Deploy || hosts.iter().any(changes_secrets)) {
-        true => Err(refused(&format!(
+    if !nodes.dead.is_empty() && (job != Job::Deploy || hosts.iter().any(changes_secrets)) {
+        Err(refused(&format!(
             "an upgrade, and a change of root keys or join secrets, needs all hosts; repair or \
              replace {} first",
             nodes.dead.join(", ")
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -349,15 +356,16 @@ fn check_members(
             continue;
         }
 
-        return Err(refused(&match removed.iter().any(is_member) {
-            true => format!(
+        return Err(refused(&if removed.iter().any(is_member) {
+            format!(
                 "the directory marks the member {name} as removed; run 'kes cluster add \
                  --files-only {name}'"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "the directory lacks the member {name}; use its latest copy, or copy that node's \
                  files into it, and run 'kes cluster save-id'"
-            ),
+            )
         }));
     }
 
@@ -412,11 +420,12 @@ fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), Deployment
             .extension()
             .is_some_and(|kind| kind == "deb" || kind == "rpm");
 
-    match is_needed && !is_package {
-        true => Err(refused(
+    if is_needed && !is_package {
+        Err(refused(
             "name an existing .deb or .rpm package with '-e kes_package=FILE'",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -484,14 +493,13 @@ impl HostPlan {
         let changes = host.changes();
         let mut summary =
             Vec::from_iter((!host.has_package).then(|| "install the package".to_owned()));
-        summary.extend(
-            changes
-                .iter()
-                .map(|file| match host.wanted.contains_key(*file) {
-                    true => format!("write {file}"),
-                    false => format!("remove {file}"),
-                }),
-        );
+        summary.extend(changes.iter().map(|file| {
+            if host.wanted.contains_key(*file) {
+                format!("write {file}")
+            } else {
+                format!("remove {file}")
+            }
+        }));
 
         if !host.is_running {
             summary.push("start".to_owned());

@@ -73,12 +73,15 @@ impl Candidate<'_> {
 
 /// Returns whether failed voters have made the vote of `name` necessary for the current quorum.
 fn costs_quorum(status: &ClusterStatus, name: &str) -> bool {
-    let voters = Vec::from_iter(status.members.iter().filter(|member| member.voter));
-    let working = Vec::from_iter(
-        voters
-            .iter()
-            .filter(|voter| voter.reachable && !voter.rejects_leader && !voter.disk_full),
-    );
+    let voters = status
+        .members
+        .iter()
+        .filter(|member| member.voter)
+        .collect::<Vec<_>>();
+    let working = voters
+        .iter()
+        .filter(|voter| voter.reachable && !voter.rejects_leader && !voter.disk_full)
+        .collect::<Vec<_>>();
 
     status.has_quorum()
         && working.iter().any(|voter| voter.name == name)
@@ -99,20 +102,22 @@ pub fn unhealthy_members(status: &ClusterStatus, except: &[String]) -> Option<St
         .members
         .iter()
         .filter(|member| !except.contains(&member.name));
-    let problems = Vec::from_iter(others.filter_map(|member| {
-        let problem = match &*member.phase {
-            _ if member.absence_cause() == AbsenceCause::OtherDataDirectory => {
-                "it lacks its data; mount its volume, or run 'kes cluster replace'"
-            }
-            _ if !member.reachable => &member.error,
-            _ if member.disk_full => "its disk is full",
-            _ if member.rejects_leader => "it rejects the leader",
-            _ if !status.has_quorum() => "there is no quorum",
-            phase if phase.is_empty() || phase == Phase::Ready.as_str() => return None,
-            phase => phase,
-        };
-        Some(format!("{} is not healthy: {problem}", member.name))
-    }));
+    let problems = others
+        .filter_map(|member| {
+            let problem = match &*member.phase {
+                _ if member.absence_cause() == AbsenceCause::OtherDataDirectory => {
+                    "it lacks its data; mount its volume, or run 'kes cluster replace'"
+                }
+                _ if !member.reachable => &member.error,
+                _ if member.disk_full => "its disk is full",
+                _ if member.rejects_leader => "it rejects the leader",
+                _ if !status.has_quorum() => "there is no quorum",
+                phase if phase.is_empty() || phase == Phase::Ready.as_str() => return None,
+                phase => phase,
+            };
+            Some(format!("{} is not healthy: {problem}", member.name))
+        })
+        .collect::<Vec<_>>();
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 
@@ -161,11 +166,10 @@ mod tests {
             ("", "idle", "Repair"),
             ("", "", "kes_restart_serving"),
         ] {
-            let dead = Vec::from_iter(
-                voters
-                    .match_indices('d')
-                    .map(|(index, _)| index.to_string()),
-            );
+            let dead = voters
+                .match_indices('d')
+                .map(|(index, _)| index.to_string())
+                .collect::<Vec<_>>();
             let candidate = Candidate {
                 name: "0".to_owned(),
                 serves_nothing: facts.contains("idle"),

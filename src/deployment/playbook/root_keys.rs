@@ -28,8 +28,8 @@ pub(super) enum RotationStage {
 /// Parses the root key file of `host` among `files`. Returns `None` if there is none.
 fn parse(host: &Host<'_>, files: &Files) -> Result<Option<RootKeyFile>, DeploymentError> {
     let content = host.root_key_file().and_then(|file| files.get(&file));
-    let parsed = content.map(|content| RootKeyFile::parse(&host.name, content.expose()));
-    parsed
+    content
+        .map(|content| RootKeyFile::parse(&host.name, content.expose()))
         .transpose()
         .map_err(|error| refused(&error.to_string()))
 }
@@ -70,7 +70,7 @@ pub(super) fn check_changes(
     hosts: &[Host<'_>],
     status: Option<&ClusterStatus>,
 ) -> Result<(), DeploymentError> {
-    let mut installed = Vec::from_iter(hosts.iter().map(installed_keys));
+    let mut installed = hosts.iter().map(installed_keys).collect::<Vec<_>>();
     installed.retain(|keys| !keys.is_empty());
     let is_protected = installed.iter().any(|keys| !keys.iter().any(is_plain));
 
@@ -128,24 +128,27 @@ pub(super) fn archive(directory: &Path, hosts: &[Host<'_>]) -> Result<(), Deploy
 
 /// Names the archived files with the plain text of a key that the `hosts` protect.
 pub(super) fn notes(directory: &Path, hosts: &[Host<'_>]) -> Vec<String> {
-    let keys = hosts
+    let protected = hosts
         .iter()
         .flat_map(installed_keys)
-        .filter(|key| !is_plain(key));
-    let protected = Vec::from_iter(keys.map(|key| key.id()));
+        .filter(|key| !is_plain(key))
+        .map(|key| key.id())
+        .collect::<Vec<_>>();
 
     let mut archive = root_key_archive::read(directory);
     archive.retain(|(_, file)| {
         file.keys()
             .any(|(key, _)| is_plain(&key) && protected.contains(&key.id()))
     });
-    let notes = archive.iter().map(|(path, _)| {
-        format!(
-            "'{}' has the root key in plain text; move it offline, to a safe place",
-            path.display()
-        )
-    });
-    notes.collect()
+    archive
+        .iter()
+        .map(|(path, _)| {
+            format!(
+                "'{}' has the root key in plain text; move it offline, to a safe place",
+                path.display()
+            )
+        })
+        .collect()
 }
 
 /// Warns if the new files have other key shares for a root key, as after a repeated split.
@@ -200,16 +203,17 @@ pub(super) fn advance(
     status: &ClusterStatus,
     former: &[String],
 ) -> Result<(), DeploymentError> {
-    let new_file = match new_file.as_os_str().is_empty() {
-        true => Err(
+    let new_file = if new_file.as_os_str().is_empty() {
+        Err(
             "create a key with 'kes cluster root-key new --out new.key', and add '-e \
              kes_new_root_key=new.key'"
                 .to_owned(),
-        ),
-        false => RootKeyFile::read("kes_new_root_key", new_file).map_err(|error| error.to_string()),
+        )
+    } else {
+        RootKeyFile::read("kes_new_root_key", new_file).map_err(|error| error.to_string())
     };
     let new_file = new_file.map_err(|problem| refused(&problem))?;
-    let [(new, new_line)] = &Vec::from_iter(new_file.keys())[..] else {
+    let [(new, new_line)] = &new_file.keys().collect::<Vec<_>>()[..] else {
         return Err(refused(
             "the file of 'kes_new_root_key' must have exactly one key",
         ));
@@ -236,11 +240,11 @@ pub(super) fn advance(
             continue;
         }
 
-        let mut lines = Vec::from_iter(
-            file.keys()
-                .filter(|(key, _)| key.id() != new.id())
-                .map(|(_, line)| line),
-        );
+        let mut lines = file
+            .keys()
+            .filter(|(key, _)| key.id() != new.id())
+            .map(|(_, line)| line)
+            .collect::<Vec<_>>();
         match stage {
             // Drop the key of an earlier attempt, which a node may have rejected.
             RotationStage::AddKey => lines = vec![lines[0], new_line],
@@ -292,32 +296,37 @@ fn check_rotation(
     let is_settled = first.to_string() == root.key_id
         && !root.rotating
         && (keys.len() == 1 || root.old_records.is_empty());
-    match first == new.id() || is_settled {
-        true => Ok(()),
-        false => Err(refused(&format!(
+    if first == new.id() || is_settled {
+        Ok(())
+    } else {
+        Err(refused(&format!(
             "the rotation to root key {first} is unfinished; repeat it with that key, which is in \
              the folder 'root-keys'"
-        ))),
+        )))
     }
 }
 
 /// Describes which members still need the former root key, or returns `None` if none does.
 pub fn unfinished_erasure(status: &ClusterStatus) -> Option<String> {
     let names = &status.root_key.old_records;
-    let members = names.iter().filter_map(|name| status.member(name));
-    let copies = Vec::from_iter(members.flat_map(|member| {
-        member
-            .blocking_copies()
-            .map(|path| format!("{path} on {}", member.name))
-    }));
+    let copies = names
+        .iter()
+        .filter_map(|name| status.member(name))
+        .flat_map(|member| {
+            member
+                .blocking_copies()
+                .map(|path| format!("{path} on {}", member.name))
+        })
+        .collect::<Vec<_>>();
 
-    let step = match copies.is_empty() {
-        true => "repeat the playbook later".to_owned(),
-        false => format!(
+    let step = if copies.is_empty() {
+        "repeat the playbook later".to_owned()
+    } else {
+        format!(
             "move {} off the host, and repeat the playbook; see 'Archive old data' in \
              operate/backup.md",
             copies.join(", ")
-        ),
+        )
     };
     (!names.is_empty()).then(|| format!("{} still need the former key; {step}", names.join(", ")))
 }

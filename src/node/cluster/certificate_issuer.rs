@@ -71,9 +71,10 @@ impl CertificateIssuer {
         let root_key = keyring.preferred().id();
 
         let is_changed = self.current().seed.as_ref() != seeds.first();
-        let lacking = match is_changed && join_secrets.prefers_root_key() {
-            true => self.members_without(root_key, &[]).await,
-            false => Vec::new(),
+        let lacking = if is_changed && join_secrets.prefers_root_key() {
+            self.members_without(root_key, &[]).await
+        } else {
+            Vec::new()
         };
 
         AuthorityPlan {
@@ -127,9 +128,10 @@ impl CertificateIssuer {
         loop {
             tokio::time::sleep(QUERY_INTERVAL).await;
             // A rotation begins only if all members have the key.
-            lacking = match self.raft.local().with_state(is_active) {
-                true => Vec::new(),
-                false => self.members_without(plan.root_key, &lacking).await,
+            lacking = if self.raft.local().with_state(is_active) {
+                Vec::new()
+            } else {
+                self.members_without(plan.root_key, &lacking).await
             };
 
             let mut current = self.current();
@@ -168,14 +170,15 @@ impl CertificateIssuer {
             None => known.contains(&member.name),
         };
 
-        let others = self
-            .raft
+        self.raft
             .root_keys()
             .root_keys_of_members()
             .await
             .into_iter()
-            .skip(1);
-        others.filter(lacks).map(|member| member.name).collect()
+            .skip(1)
+            .filter(lacks)
+            .map(|member| member.name)
+            .collect()
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {

@@ -75,9 +75,10 @@ impl RunningCluster {
         let node = self.node.handle().local().view().node_id;
         let is_of_use = given.have_shares() && !join_secrets.seeds_without_root_key().is_empty();
 
-        let kept = task::spawn_blocking(move || match is_of_use {
-            true => node_key::write_file(&path, node, &keyring),
-            false => {
+        let kept = task::spawn_blocking(move || {
+            if is_of_use {
+                node_key::write_file(&path, node, &keyring)
+            } else {
                 node_key::remove_file(&path);
                 Ok(())
             }

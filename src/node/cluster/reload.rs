@@ -32,13 +32,15 @@ impl RunningCluster {
     ) -> Result<(Arc<dyn KeyStore>, ReloadedClusterSecrets), NodeError> {
         let given = &prepared.root_keys;
         let known = self.seals.keyring();
-        let next = given.keyring(Some(&known), &[], &self.key_holders, UnwrapRetry::Once);
-        let next = next.await.map_err(|error| match error {
-            NodeError::SharesNeeded(problem) => NodeError::Cluster(format!(
-                "{problem}; enter them with 'kes cluster unseal', and reload this node again"
-            )),
-            error => error,
-        });
+        let next = given
+            .keyring(Some(&known), &[], &self.key_holders, UnwrapRetry::Once)
+            .await
+            .map_err(|error| match error {
+                NodeError::SharesNeeded(problem) => NodeError::Cluster(format!(
+                    "{problem}; enter them with 'kes cluster unseal', and reload this node again"
+                )),
+                error => error,
+            });
         let next = RecordSealer::new(next?);
 
         let raft = self.node.handle();
@@ -46,8 +48,8 @@ impl RunningCluster {
         let can_migrate = prepared.can_migrate;
         let fits = |state: &State| {
             check_key_location(state, is_external, can_migrate)?;
-            let known = next.check(state);
-            known.map_err(|error| self.missing_root_key_error(state, &error))
+            next.check(state)
+                .map_err(|error| self.missing_root_key_error(state, &error))
         };
         if raft.local().with_state(fits).is_err() {
             // Catch up first, because this node may not have seen a migration or root key rotation
@@ -63,8 +65,10 @@ impl RunningCluster {
             self.check_former_keys_unused(&next).await?;
             // A start checks the root keys against the stored state, which may still use the key
             // that is removed.
-            let stored = raft.local().make_state_durable().await;
-            stored.map_err(|error| NodeError::ClusterComponent(error.into()))?;
+            raft.local()
+                .make_state_durable()
+                .await
+                .map_err(|error| NodeError::ClusterComponent(error.into()))?;
         }
 
         let external = match prepared.external {
@@ -183,12 +187,10 @@ impl RunningCluster {
     /// [`NodeError::ClusterComponent`] if TLS can't use the new secrets. The former ones stay in
     /// use in that case.
     pub(crate) fn use_secrets(&self, next: &ReloadedClusterSecrets) -> Result<(), NodeError> {
-        let proven = self
-            .node
+        self.node
             .handle()
             .root_keys()
-            .prove_root_keys(&next.seals.keyring());
-        proven
+            .prove_root_keys(&next.seals.keyring())
             .map_err(StartError::from)
             .and_then(|()| self.issuer.apply(&next.authorities))
             .map_err(|error| NodeError::ClusterComponent(error.into()))?;

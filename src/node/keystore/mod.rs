@@ -395,13 +395,9 @@ impl PreparedKeystore {
                 })
             }
             (PreparedKeyLocation::Migrating { from, to }, None) => {
-                let next = migration.resume_or_start(
-                    from.store,
-                    to.store,
-                    &self.prints,
-                    self.allow_missing_keys,
-                );
-                let migration = next.await?;
+                let migration = migration
+                    .resume_or_start(from.store, to.store, &self.prints, self.allow_missing_keys)
+                    .await?;
                 Ok(NextKeystore {
                     store: Arc::clone(&migration) as Arc<dyn KeyStore>,
                     secrets: None,

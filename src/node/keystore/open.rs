@@ -94,9 +94,9 @@ impl UnconnectedKeystore {
         match config {
             KeystoreConfig::Fs(fs) => FsStore::open(&fs.path).map(Self::ready).map_err(open_error),
             KeystoreConfig::EncryptedFs(fs) => {
-                let store =
-                    EncryptedFsStore::open(&fs.path, &fs.master_key_path, &fs.master_key_cipher);
-                store.map(Self::ready).map_err(open_error)
+                EncryptedFsStore::open(&fs.path, &fs.master_key_path, &fs.master_key_cipher)
+                    .map(Self::ready)
+                    .map_err(open_error)
             }
             KeystoreConfig::Vault(vault) => {
                 Self::of_service(VaultStore::new(*vault), |store| Box::pin(store.connect()))
@@ -156,9 +156,12 @@ impl UnconnectedKeystore {
         let Some(connect) = &self.connect else {
             return Ok(());
         };
-        connect().await.map_err(|error| match error.is_transient() {
-            true => NodeError::KeystoreUnavailable(error.to_string()),
-            false => open_error(error),
+        connect().await.map_err(|error| {
+            if error.is_transient() {
+                NodeError::KeystoreUnavailable(error.to_string())
+            } else {
+                open_error(error)
+            }
         })
     }
 

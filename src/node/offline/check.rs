@@ -58,12 +58,15 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
         audit_log: audit_log::settings(&config).map(|audit| audit.file.path),
     };
 
-    let root_keys = config.cluster.as_ref().map(|cluster| &cluster.root_keys);
-    let plain_copy = root_keys.and_then(|source| {
-        // A pipe can be read only once.
-        let file = source.file().filter(|file| file.is_file())?;
-        plain_copy(file, &read_protections(source).ok()?)
-    });
+    let plain_copy = config
+        .cluster
+        .as_ref()
+        .map(|cluster| &cluster.root_keys)
+        .and_then(|source| {
+            // A pipe can be read only once.
+            let file = source.file().filter(|file| file.is_file())?;
+            plain_copy(file, &read_protections(source).ok()?)
+        });
 
     let checked = check_config(config, address).await;
     let mut findings = match checked {
@@ -107,18 +110,21 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         warnings: parts.warnings,
         ..Findings::default()
     };
-    let validity = parts
-        .tls
-        .validity_seconds()
-        .and_then(certificate_expiry::warning);
-    findings.warnings.extend(validity);
+    findings.warnings.extend(
+        parts
+            .tls
+            .validity_seconds()
+            .and_then(certificate_expiry::warning),
+    );
 
     parts.logins.probe().await;
     findings.warnings.extend(parts.logins.issuer_problems());
-    let missing = parts.policies.missing_login_policies();
-    findings
-        .unchecked
-        .extend(missing.map(|policy| format!("that the cluster has {policy}")));
+    findings.unchecked.extend(
+        parts
+            .policies
+            .missing_login_policies()
+            .map(|policy| format!("that the cluster has {policy}")),
+    );
 
     export::settings(config.telemetry, None)?;
     let data = match parts.cluster {
@@ -211,13 +217,17 @@ async fn check_snapshot_destination(destination: SnapshotDestination, findings: 
             let url = bucket.url();
             let unchecked = format!("permission to write, read and delete objects in '{url}'");
             findings.unchecked.push(unchecked);
-            let listed = bucket.list("kes-").await;
-            listed.err().map(|error| format!("bucket '{url}': {error}"))
+            bucket
+                .list("kes-")
+                .await
+                .err()
+                .map(|error| format!("bucket '{url}': {error}"))
         }
     };
 
-    let warning = problem.map(|problem| format!("cluster.snapshots: {problem}"));
-    findings.warnings.extend(warning);
+    findings
+        .warnings
+        .extend(problem.map(|problem| format!("cluster.snapshots: {problem}")));
 }
 
 /// Checks that a node could use the data directory at `path`. A running node may be using the
@@ -225,9 +235,10 @@ async fn check_snapshot_destination(destination: SnapshotDestination, findings: 
 fn check_data_directory(path: &Path) -> Result<(), DirError> {
     DataDir::check(path)?;
     check_created_directory(path).map_err(|source| DirError::Io {
-        action: match path.exists() {
-            true => "write to directory",
-            false => "create directory",
+        action: if path.exists() {
+            "write to directory"
+        } else {
+            "create directory"
         },
         path: path.to_owned(),
         source,
@@ -259,8 +270,10 @@ async fn check_keystore(
         if !directory.exists() && section == MIGRATE_FROM {
             // A missing source directory is an error, because the server doesn't create it for a
             // migration.
-            let opened = open::open_existing(config).await.map(drop);
-            return opened.map_err(|error| NodeError::OpenStore(format!("{section}: {error}")));
+            return open::open_existing(config)
+                .await
+                .map(drop)
+                .map_err(|error| NodeError::OpenStore(format!("{section}: {error}")));
         }
 
         if !directory.exists() {
@@ -277,10 +290,9 @@ async fn check_keystore(
             return Ok(());
         }
 
-        let unreadable = unreadable_keys_warning(&directory);
-        findings
-            .warnings
-            .extend(unreadable.map(|warning| format!("{section}: {warning}")));
+        findings.warnings.extend(
+            unreadable_keys_warning(&directory).map(|warning| format!("{section}: {warning}")),
+        );
         if check_directory(&directory).is_err() {
             findings.warnings.push(format!(
                 "{section}: this user cannot write to directory '{shown}'; keys cannot be created \
@@ -293,8 +305,9 @@ async fn check_keystore(
     opened.push(Arc::clone(&store));
     check_keystore_access(section, &*store, findings).await?;
     if let Some(creator) = clients {
-        let warning = clients_key_warning(&*store, creator).await;
-        findings.warnings.extend(warning);
+        findings
+            .warnings
+            .extend(clients_key_warning(&*store, creator).await);
     }
 
     Ok(())

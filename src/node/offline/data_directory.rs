@@ -149,8 +149,8 @@ fn former_paths(path: &Path) -> io::Result<BTreeMap<u32, PathBuf>> {
             .to_string_lossy()
             .rsplit('-')
             .next()
-            .and_then(|text| text.parse().ok());
-        let number = number.unwrap_or(1);
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(1);
         if other == former_path(path, number) {
             found.insert(number, other);
         }

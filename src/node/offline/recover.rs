@@ -123,9 +123,10 @@ pub async fn recover(
         other => (Survivors::Alone, *other == RecoveryMode::Inspect),
     };
     let copied = blocking(move || {
-        let copied = match only_reads {
-            true => DataDirCopy::create_for_reading(&place),
-            false => DataDirCopy::create(&place).map(|copy| (copy, None)),
+        let copied = if only_reads {
+            DataDirCopy::create_for_reading(&place)
+        } else {
+            DataDirCopy::create(&place).map(|copy| (copy, None))
         };
         copied.map_err(recovery_error)
     });
@@ -143,8 +144,8 @@ pub async fn recover(
     let mut prepared = None;
     let recovered = async {
         let open = move || {
-            let storage = Storage::open_for_recovery(&opened);
-            storage.map_err(|error| open_error(&error, other_database.as_deref()))
+            Storage::open_for_recovery(&opened)
+                .map_err(|error| open_error(&error, other_database.as_deref()))
         };
         let (storage, database_damage) = blocking(open).await?;
         damage.extend(database_damage);
@@ -165,11 +166,14 @@ pub async fn recover(
         }
 
         if let RecoveryMode::Takeover { site, force, .. } = &recovery {
-            let checked = remains
-                .prepare_takeover(site.clone(), *force, &access)
-                .await;
-            prepared = Some(checked.map_err(recovery_error)?.map_err(recovery_error)?)
-                .filter(|_| damage.is_empty());
+            prepared = Some(
+                remains
+                    .prepare_takeover(site.clone(), *force, &access)
+                    .await
+                    .map_err(recovery_error)?
+                    .map_err(recovery_error)?,
+            )
+            .filter(|_| damage.is_empty());
         }
 
         Ok((id, remains, state))

@@ -50,8 +50,7 @@ impl RootKeySettings {
             });
         };
 
-        let cluster = config::load(path)?.cluster;
-        let cluster = cluster.ok_or_else(|| {
+        let cluster = config::load(path)?.cluster.ok_or_else(|| {
             NodeError::Cluster("the configuration has no section 'cluster'".to_owned())
         })?;
 
@@ -85,11 +84,12 @@ impl RootKeySettings {
             }
         }
 
-        match opened.is_empty() {
-            true => Err(NodeError::Cluster(
+        if opened.is_empty() {
+            Err(NodeError::Cluster(
                 "cluster.root_key: no root key specified".to_owned(),
-            )),
-            false => Ok(opened),
+            ))
+        } else {
+            Ok(opened)
         }
     }
 
@@ -135,12 +135,11 @@ impl RootKeySettings {
 
         // The node's file comes first, because a kept copy may name shares that have been replaced
         // since.
-        let same_key = Vec::from_iter(
-            installed
-                .iter()
-                .filter(|line| line.id() == id)
-                .chain([protection]),
-        );
+        let same_key = installed
+            .iter()
+            .filter(|line| line.id() == id)
+            .chain([protection])
+            .collect::<Vec<_>>();
         let former_shares = same_key.iter().find_map(|line| line.shares());
 
         let mut wrapped = self.services.wrap(key, chosen).await?;
@@ -149,7 +148,10 @@ impl RootKeySettings {
         }
 
         let configured = self.services.names();
-        let mut left_out = BTreeSet::from_iter(same_key.iter().flat_map(|line| line.services()));
+        let mut left_out = same_key
+            .iter()
+            .flat_map(|line| line.services())
+            .collect::<BTreeSet<_>>();
         left_out.extend(configured.iter().map(String::as_str));
         left_out.retain(|name| wrapped.ciphertext_for(name).is_none());
         warnings.extend(service_list(left_out).map(|services| {
@@ -174,7 +176,11 @@ impl RootKeySettings {
             ));
         }
 
-        let own = Vec::from_iter(installed.iter().map(KeyProtection::id).chain([id]));
+        let own = installed
+            .iter()
+            .map(KeyProtection::id)
+            .chain([id])
+            .collect::<Vec<_>>();
         warnings.extend(self.services.cycle_warnings(&own));
         Ok((wrapped, warnings))
     }
@@ -182,10 +188,9 @@ impl RootKeySettings {
     /// Returns the node's root keys. A new cluster has none yet.
     fn installed_keys(&self) -> Result<Vec<KeyProtection>, NodeError> {
         let is_absent = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
-        let source = self
-            .source
+        self.source
             .as_ref()
-            .filter(|source| !source.file().is_some_and(is_absent));
-        source.map_or(Ok(Vec::new()), root_key_file::read_protections)
+            .filter(|source| !source.file().is_some_and(is_absent))
+            .map_or(Ok(Vec::new()), root_key_file::read_protections)
     }
 }

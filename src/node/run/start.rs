@@ -461,8 +461,8 @@ fn bind_other_addresses(
 /// Creates the node's metrics, with separate usage counters for up to `keys` keys. Starts measuring
 /// pauses.
 fn create_metrics(telemetry: &Telemetry, keys: usize) -> Arc<Metrics> {
-    let metrics = Metrics::new(telemetry.uptime, keswick_api::measured_routes());
-    let metrics = metrics.with_span_counters(telemetry.traces.counters().clone());
+    let metrics = Metrics::new(telemetry.uptime, keswick_api::measured_routes())
+        .with_span_counters(telemetry.traces.counters().clone());
     metrics.set_max_counted_keys(keys);
     let metrics = Arc::new(metrics);
 
@@ -500,10 +500,11 @@ pub(crate) fn serve(
         ThreadCounts::WORKERS_MAX
     })?;
 
-    let started = IngressActor::start_with(listeners, threads, api, tls, watch);
-    started.map_err(|source| NodeError::System {
-        what: "the HTTPS server",
-        source,
+    IngressActor::start_with(listeners, threads, api, tls, watch).map_err(|source| {
+        NodeError::System {
+            what: "the HTTPS server",
+            source,
+        }
     })
 }
 

@@ -69,20 +69,24 @@ impl JoinSecrets {
     /// Returns the certificate authority seeds that come from join secrets, and so are available
     /// without a root key.
     pub(crate) fn seeds_without_root_key(&self) -> Vec<Key256> {
-        let seeds = self.entries.iter().filter_map(|entry| match entry {
-            Entry::Secret(secret) => Some(secret.authority_seed()),
-            Entry::RootKeys => None,
-        });
-        seeds.collect()
+        self.entries
+            .iter()
+            .filter_map(|entry| match entry {
+                Entry::Secret(secret) => Some(secret.authority_seed()),
+                Entry::RootKeys => None,
+            })
+            .collect()
     }
 
     /// Returns an ID for each line, which reveals nothing about the secret.
     pub(crate) fn ids(&self) -> Vec<String> {
-        let ids = self.entries.iter().map(|entry| match entry {
-            Entry::Secret(secret) => secret.id(),
-            Entry::RootKeys => ROOT_KEY_AS_JOIN_SECRET.to_owned(),
-        });
-        ids.collect()
+        self.entries
+            .iter()
+            .map(|entry| match entry {
+                Entry::Secret(secret) => secret.id(),
+                Entry::RootKeys => ROOT_KEY_AS_JOIN_SECRET.to_owned(),
+            })
+            .collect()
     }
 
     /// Returns whether the first certificate authority is derived from a root key.

@@ -143,8 +143,9 @@ pub(crate) async fn request_root_keys(
     listener: TcpListener,
 ) -> Infallible {
     let known = kept.root_keys.iter();
-    let relays = known.filter_map(|known| Some((known.id, known.relay.clone()?)));
-    let relays: Vec<_> = relays.collect();
+    let relays: Vec<_> = known
+        .filter_map(|known| Some((known.id, known.relay.clone()?)))
+        .collect();
     let relay = move |id| {
         let (_, relay) = relays.iter().find(|(known, _)| *known == id)?;
         Some(relay.clone())
@@ -202,11 +203,11 @@ async fn poll_members_for_root_keys(
                 public: kept.key.public().to_vec(),
                 mark: known.mark.clone(),
             };
-            let answers = others.fetch_root_key(&request);
-            let opened = answers.filter_map(|(name, answer)| {
-                let opened = kept.key.open(node, id, &answer);
-                ready(opened.map(|key| (name, key)))
-            });
+            let opened = others
+                .fetch_root_key(&request)
+                .filter_map(|(name, answer)| {
+                    ready(kept.key.open(node, id, &answer).map(|key| (name, key)))
+                });
             if let Some((name, key)) = pin!(opened).next().await {
                 tracing::info!("received root key {id} from member '{name}'");
                 received.push(key);

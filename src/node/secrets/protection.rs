@@ -116,7 +116,7 @@ impl fmt::Display for KeyProtection {
             .map(|set| format!("{} of its {} key shares", set.threshold(), set.count()));
 
         write!(f, "root key {} ", self.id())?;
-        match &Vec::from_iter(services.chain(shares))[..] {
+        match &services.chain(shares).collect::<Vec<_>>()[..] {
             [] => f.write_str("is stored in plain text, and needs no service or key shares"),
             [way] => write!(f, "opens only with {way}"),
             ways => write!(f, "opens with {}", ways.join(" or ")),

@@ -65,10 +65,12 @@ pub(crate) fn read(source: &KeySource) -> Result<Vec<RootKeyLine>, NodeError> {
 
 /// Parses the lines of a file. `place` names the file in errors.
 fn parse(texts: &[SecretString], place: &str) -> Result<Vec<RootKeyLine>, NodeError> {
-    let lines = (1..).zip(texts).map(|(number, text)| {
-        RootKeyLine::parse(text.expose()).map_err(|error| invalid(place, number, error))
-    });
-    lines.collect()
+    (1..)
+        .zip(texts)
+        .map(|(number, text)| {
+            RootKeyLine::parse(text.expose()).map_err(|error| invalid(place, number, error))
+        })
+        .collect()
 }
 
 /// Returns what opens each root key in `source`.
@@ -123,7 +125,10 @@ impl RootKeyFile {
             )));
         }
 
-        let parts = Vec::from_iter(texts.iter().flat_map(|text| [text.expose(), "\n"]));
+        let parts = texts
+            .iter()
+            .flat_map(|text| [text.expose(), "\n"])
+            .collect::<Vec<_>>();
         Ok(Self {
             lines,
             text: SecretString::new(parts.concat()),
@@ -132,8 +137,10 @@ impl RootKeyFile {
 
     /// Iterates over what opens each key, and the text of its line.
     pub fn keys(&self) -> impl Iterator<Item = (KeyProtection, &str)> {
-        let lines = self.lines.iter().zip(self.text.expose().lines());
-        lines.filter_map(|(line, text)| Some((line.protection()?, text)))
+        self.lines
+            .iter()
+            .zip(self.text.expose().lines())
+            .filter_map(|(line, text)| Some((line.protection()?, text)))
     }
 
     /// Returns what opens each key.
@@ -149,26 +156,28 @@ impl RootKeyFile {
 /// plain text, such as the backup of an editor. Blocks.
 pub(crate) fn plain_copy(path: &Path, keys: &[KeyProtection]) -> Option<String> {
     let protected = keys.iter().filter(|key| key.wrapped().is_some());
-    let ids = Vec::from_iter(protected.map(KeyProtection::id));
+    let ids = protected.map(KeyProtection::id).collect::<Vec<_>>();
     if ids.is_empty() {
         return None;
     }
 
     let path = std::path::absolute(path).ok()?;
-    let entries = path
+    let mut files = path
         .parent()?
         .read_dir()
         .ok()?
         .flatten()
-        .take(NEIGHBOURS_MAX);
-    let mut files = entries
+        .take(NEIGHBOURS_MAX)
         .map(|entry| entry.path())
         .filter(|file| *file != path && file.is_file());
 
     files.find_map(|file| {
         let lines = read_key_file(&file).ok()?;
-        let mut plain = lines.iter().flat_map(|line| RootKey::parse(line.expose()));
-        let id = plain.find(|key| ids.contains(&key.id()))?.id();
+        let id = lines
+            .iter()
+            .flat_map(|line| RootKey::parse(line.expose()))
+            .find(|key| ids.contains(&key.id()))?
+            .id();
         Some(format!(
             "'{}' has root key {id} in plain text, which opens all keys without a service or key \
              shares",

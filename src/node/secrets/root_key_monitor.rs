@@ -119,8 +119,9 @@ impl RootKeyMonitor {
         let mut tested = None::<(Arc<RootKeySource>, Vec<KeyProtection>, Instant)>;
         loop {
             let source = self.source.load_full();
-            let read = source.read_file().await;
-            let keys = read
+            let keys = source
+                .read_file()
+                .await
                 .and_then(|(_, keys)| keys.ok())
                 .unwrap_or_else(|| source.keys.clone());
 
@@ -165,9 +166,10 @@ impl RootKeyMonitor {
             .record_required_by_services(Vec::from_iter(required));
         self.results.record_unwrap_result(can_start, &problems);
 
-        match problems.is_empty() {
-            true => UNSEAL_TEST_INTERVAL,
-            false => UNSEAL_TEST_INTERVAL_AFTER_FAILURE,
+        if problems.is_empty() {
+            UNSEAL_TEST_INTERVAL
+        } else {
+            UNSEAL_TEST_INTERVAL_AFTER_FAILURE
         }
     }
 }

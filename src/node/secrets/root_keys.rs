@@ -151,15 +151,16 @@ impl ConfiguredRootKeys {
         }
 
         let has_service = self.services.has_service_for(wrapped);
-        let problem = match has_service {
-            true => match self.services.unwrap(wrapped).await {
+        let problem = if has_service {
+            match self.services.unwrap(wrapped).await {
                 Ok(key) => {
                     holders.mark_available(&key);
                     return Ok(key);
                 }
                 Err(error) => format!("{error}; it"),
-            },
-            false => format!("root key {id}"),
+            }
+        } else {
+            format!("root key {id}")
         };
 
         let required = shares.threshold();
@@ -174,9 +175,10 @@ impl ConfiguredRootKeys {
         );
 
         let unwrapped = async {
-            match has_service {
-                true => self.services.unwrap_with_retries(wrapped, || {}).await,
-                false => std::future::pending().await,
+            if has_service {
+                self.services.unwrap_with_retries(wrapped, || {}).await
+            } else {
+                std::future::pending().await
             }
         };
         tokio::select! {
@@ -316,16 +318,17 @@ mod tests {
                     &KeyShareCollector::default(),
                     UnwrapRetry::Once,
                 )
-                .await;
-            let keyring = keyring.expect("a keyring");
+                .await
+                .expect("a keyring");
             let ids: Vec<_> = keyring.keys().iter().map(RootKey::id).collect();
             assert_eq!(ids, expected);
         }
         let nothing = given("in-memory").expect("a word");
-        let nothing = nothing
+        let error = nothing
             .keyring(None, &[], &KeyShareCollector::default(), UnwrapRetry::Once)
-            .await;
-        let error = nothing.err().map(|error| error.to_string());
+            .await
+            .err()
+            .map(|error| error.to_string());
         assert!(error.is_some_and(|error| error.contains("no root key specified")));
     }
 
@@ -351,8 +354,10 @@ mod tests {
                 &KeyShareCollector::default(),
                 UnwrapRetry::UntilSuccess,
             )
-            .await;
-        let lost = lost.err().expect("no service").to_string();
+            .await
+            .err()
+            .expect("no service")
+            .to_string();
         let expected =
             "it was wrapped for 'vault', and `cluster.root_key.unseal` has no such service";
         assert!(lost.contains(expected), "{lost}");

@@ -62,11 +62,13 @@ type NamedService = (String, Box<dyn WrappingKey>);
 
 /// Creates the clients of the configured services without contacting them.
 fn clients(configs: &[(String, WrappingKeyConfig)]) -> Result<Vec<NamedService>, NodeError> {
-    let services = configs.iter().map(|(name, config)| {
-        let section = format!("cluster.root_key.unseal.{name}.{}", config.section());
-        Ok((name.clone(), wrapping_key(config.clone(), &section)?))
-    });
-    services.collect()
+    configs
+        .iter()
+        .map(|(name, config)| {
+            let section = format!("cluster.root_key.unseal.{name}.{}", config.section());
+            Ok((name.clone(), wrapping_key(config.clone(), &section)?))
+        })
+        .collect()
 }
 
 impl UnsealServices {
@@ -300,8 +302,10 @@ impl UnsealServices {
 
 /// Wraps `key` with `service`, and proves that the service can unwrap the result.
 async fn wrap_and_verify(service: &dyn WrappingKey, key: &RootKey) -> Result<Vec<u8>, String> {
-    let wrapped = service.wrap(key.expose()).await;
-    let wrapped = wrapped.map_err(|error| format_service_error(&error))?;
+    let wrapped = service
+        .wrap(key.expose())
+        .await
+        .map_err(|error| format_service_error(&error))?;
 
     let problem = match service.unwrap(&wrapped).await {
         Ok(unwrapped) if unwrapped.expose() == key.expose() => return Ok(wrapped),
@@ -384,10 +388,11 @@ mod tests {
         services
             .services
             .publish(vec![("hsm".to_owned(), Box::new(LossyService))]);
-        let wrapped = services
+        let error = services
             .wrap(&RootKey::generate().expect("a root key"), &[])
-            .await;
-        let error = wrapped.expect_err("an error").to_string();
+            .await
+            .expect_err("an error")
+            .to_string();
         assert!(error.contains("cannot be unwrapped again"), "{error}");
     }
 }

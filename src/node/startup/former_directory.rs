@@ -64,15 +64,13 @@ pub fn snapshots(data_directory: &Path, name: &str) -> Vec<PathBuf> {
 
 /// Returns the sorted paths of the entries next to `path` whose names are `wanted`.
 fn siblings(path: &Path, wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(absolute(path).with_file_name(""))
+    let mut found = std::fs::read_dir(absolute(path).with_file_name(""))
         .into_iter()
         .flatten()
-        .flatten();
-    let mut found = Vec::from_iter(
-        entries
-            .filter(|entry| wanted(&entry.file_name().to_string_lossy()))
-            .map(|entry| entry.path()),
-    );
+        .flatten()
+        .filter(|entry| wanted(&entry.file_name().to_string_lossy()))
+        .map(|entry| entry.path())
+        .collect::<Vec<_>>();
     found.sort();
     found
 }

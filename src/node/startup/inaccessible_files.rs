@@ -29,15 +29,14 @@ pub(crate) struct WrittenFiles {
 impl WrittenFiles {
     /// Returns a warning for each place with files that this user cannot write. Blocks.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let data = self.data.as_deref();
-        let data = data.and_then(|path| {
+        let data = self.data.as_deref().and_then(|path| {
             warning(
                 path,
                 &denied_files(path, system::check_writable, 2),
                 "write",
             )
         });
-        Vec::from_iter(data.into_iter().chain(self.audit_log_warning()))
+        data.into_iter().chain(self.audit_log_warning()).collect()
     }
 
     /// Adds the [warnings](Self::warnings) to the `error` of a start, because they are its likely
@@ -57,8 +56,9 @@ impl WrittenFiles {
         let path = self.audit_log.as_deref()?;
         let prefix = path.file_name()?.as_encoded_bytes();
         let has_prefix = |name: &OsStr| name.as_encoded_bytes().starts_with(prefix);
-        let mut denied = denied_files(parent_of(path), system::check_writable, 0).into_iter();
-        let first = denied.find(|file| file.file_name().is_some_and(has_prefix))?;
+        let first = denied_files(parent_of(path), system::check_writable, 0)
+            .into_iter()
+            .find(|file| file.file_name().is_some_and(has_prefix))?;
 
         Some(format!(
             "this user cannot write '{}'. If another user has created files of the audit log, run \

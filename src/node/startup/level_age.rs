@@ -62,9 +62,10 @@ fn read_at(path: &Path, now: SystemTime, directory: DirectoryState) -> Result<Du
         return Ok(age.unwrap_or_default());
     }
 
-    let text = match directory.is_empty && (stored.is_none() || is_since_creation) {
-        true => level_since_creation,
-        false => level,
+    let text = if directory.is_empty && (stored.is_none() || is_since_creation) {
+        level_since_creation
+    } else {
+        level
     };
     replace_file(path, text.as_bytes())?;
     Ok(Duration::ZERO)
@@ -96,8 +97,11 @@ mod tests {
     /// start reports a little more than an hour later. `None` stands for [`Duration::MAX`].
     fn hours_after(path: &Path, starts: &[DirectoryState]) -> Option<u64> {
         let later = SystemTime::now() + HOUR * 3 / 2;
-        let ages = starts.iter().map(|state| read_at(path, later, *state));
-        let ages: Vec<_> = ages.map(|age| age.expect("an age")).collect();
+        let ages: Vec<_> = starts
+            .iter()
+            .map(|state| read_at(path, later, *state))
+            .map(|age| age.expect("an age"))
+            .collect();
         let age = ages.last().filter(|age| **age != Duration::MAX)?;
         Some(age.as_secs() / HOUR.as_secs())
     }

@@ -420,18 +420,17 @@ impl PreparedConfig {
 
 /// Returns a warning for each PEM file of `config` that is used only in part.
 fn skipped_pem_warnings(config: &Config) -> Vec<String> {
-    let certificates = config
+    let paths = config
         .certificate_files
         .iter()
-        .map(|(_, path)| path.clone());
-    let paths = BTreeSet::from_iter(
-        certificates
-            .chain(logins::files(config))
-            .chain([config.tls.key.clone()]),
-    );
+        .map(|(_, path)| path.clone())
+        .chain(logins::files(config))
+        .chain([config.tls.key.clone()])
+        .collect::<BTreeSet<_>>();
 
-    let files = paths.iter().flat_map(|path| pem::files_at(path));
-    files
+    paths
+        .iter()
+        .flat_map(|path| pem::files_at(path))
         .filter_map(|(file, content)| {
             Some(format!(
                 "{}: {}",

@@ -113,8 +113,10 @@ impl FileCheck {
     /// Starts watching `paths`, and returns whether they can be read again. Reading a pipe could
     /// block forever.
     fn watch(&mut self, paths: Vec<PathBuf>) -> bool {
-        let mut existing = paths.iter().filter_map(|path| path.metadata().ok());
-        let can_read_again = existing.all(|file| file.is_file() || file.is_dir());
+        let can_read_again = paths
+            .iter()
+            .filter_map(|path| path.metadata().ok())
+            .all(|file| file.is_file() || file.is_dir());
         self.files.push(WatchedFiles::new(paths));
         can_read_again
     }
@@ -141,14 +143,15 @@ impl FileCheck {
         tls.map_err(|_| "the file of 'tls.key', 'tls.cert' or 'tls.ca' is missing or invalid")?;
 
         if let KeystoreConfig::EncryptedFs(fs) = &config.keystore {
-            let key =
-                EncryptedFsStore::check_master_key(&fs.master_key_path, &fs.master_key_cipher);
-            key.map_err(|_| "the master key of the keystore is missing or invalid")?;
+            EncryptedFsStore::check_master_key(&fs.master_key_path, &fs.master_key_cipher)
+                .map_err(|_| "the master key of the keystore is missing or invalid")?;
         }
 
         if let Some(cluster) = &config.cluster {
-            let keys = read_protections(&cluster.root_keys);
-            self.root_keys = Some(keys.map_err(|_| "'cluster.root_key' is missing or invalid")?);
+            self.root_keys = Some(
+                read_protections(&cluster.root_keys)
+                    .map_err(|_| "'cluster.root_key' is missing or invalid")?,
+            );
             self.root_key_file = cluster.root_keys.file().map(Path::to_owned);
             self.services = cluster
                 .unseal
@@ -160,11 +163,16 @@ impl FileCheck {
                 .ids();
         }
 
-        let logins = logins::load(
+        logins::load(
             &config,
-            &Vec::from_iter(self.root_keys.iter().flatten().map(KeyProtection::id)),
-        );
-        logins.map_err(
+            &self
+                .root_keys
+                .iter()
+                .flatten()
+                .map(KeyProtection::id)
+                .collect::<Vec<_>>(),
+        )
+        .map_err(
             |_| "a file of 'transit.login' or 'transit.token_secrets' is missing or invalid",
         )?;
         Ok(())
@@ -183,12 +191,11 @@ impl FileCheck {
             ));
         }
 
-        let mut needed = configured
-            .iter()
-            .filter(|key| used.contains(&key.id()))
-            .chain(configured.first());
         Some(
-            needed
+            configured
+                .iter()
+                .filter(|key| used.contains(&key.id()))
+                .chain(configured.first())
                 .find(|key| !key.can_open_with(&self.services))?
                 .describe_for(&self.services),
         )

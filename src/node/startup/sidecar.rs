@@ -21,8 +21,9 @@ pub(super) fn identity(config: &Config) -> Result<Option<Identity>, NodeError> {
         .policies
         .iter()
         .find(|policy| policy.name == APPLICATION_POLICY);
-    match policy.is_none_or(|policy| policy.identities.contains(&identity)) {
-        true => Ok(Some(identity)),
-        false => Err(NodeError::MixedSidecarFiles),
+    if policy.is_none_or(|policy| policy.identities.contains(&identity)) {
+        Ok(Some(identity))
+    } else {
+        Err(NodeError::MixedSidecarFiles)
     }
 }

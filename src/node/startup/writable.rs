@@ -9,9 +9,10 @@ use keswick_base::os::system;
 /// Checks that files can be created in `directory`. Fails with the error that creating a file would
 /// cause.
 pub(crate) fn check_directory(directory: &Path) -> io::Result<()> {
-    match directory.metadata()?.is_dir() {
-        true => system::check_creatable(directory),
-        false => Err(io::ErrorKind::NotADirectory.into()),
+    if directory.metadata()?.is_dir() {
+        system::check_creatable(directory)
+    } else {
+        Err(io::ErrorKind::NotADirectory.into())
     }
 }
 

@@ -64,7 +64,7 @@ struct Inspected {
 
 impl Inspected {
     fn report(&self) -> SecretText {
-        let mut lines = Vec::from_iter(self.state.split(' ').map(str::to_owned));
+        let mut lines = self.state.split(' ').map(str::to_owned).collect::<Vec<_>>();
         for (file, content) in &self.files {
             lines.push(format!("file:{} {file}", STANDARD.encode(content)));
         }
@@ -74,7 +74,7 @@ impl Inspected {
     /// Does what `write.sh` does with `input`.
     fn apply(&mut self, input: &SecretText) {
         for line in input.0.lines() {
-            let [_, digest, content, file] = Vec::from_iter(line.split(':'))[..] else {
+            let [_, digest, content, file] = line.split(':').collect::<Vec<_>>()[..] else {
                 panic!("invalid line")
             };
             let content = String::from_utf8(STANDARD.decode(content).unwrap()).unwrap();
@@ -225,11 +225,12 @@ impl Deployment {
     /// Returns the refusal, or the changes in their order followed by the notes.
     fn describe_plan(&mut self) -> String {
         let describe = |plan: Plan| {
-            let changes = plan
-                .order
+            plan.order
                 .iter()
-                .map(|name| format!("{name} [{}]", plan.hosts[name].summary.join("; ")));
-            Vec::from_iter(changes.chain(plan.notes)).join(" ")
+                .map(|name| format!("{name} [{}]", plan.hosts[name].summary.join("; ")))
+                .chain(plan.notes)
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         self.plan()
             .map_or_else(|refusal| format!("refused: {refusal}"), describe)

@@ -49,9 +49,10 @@ pub(super) fn settings(config: AwsConfig) -> AwsSettings {
         kms_key: config.kms_key,
         credentials: (!credentials.is_empty()).then_some(credentials),
         ca: ca.map(PathBuf::from),
-        startup_timeout: match has_agent {
-            true => METADATA_STARTUP_TIMEOUT,
-            false => Duration::ZERO,
+        startup_timeout: if has_agent {
+            METADATA_STARTUP_TIMEOUT
+        } else {
+            Duration::ZERO
         },
     }
 }
