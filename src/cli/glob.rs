@@ -93,11 +93,13 @@ impl Glob {
     /// Returns the literal prefix of all matching names, so that a keystore can list only names
     /// with this prefix.
     pub(crate) fn prefix(&self) -> String {
-        let literal = self.0.iter().map_while(|token| match token {
-            Token::Char(c) => Some(*c),
-            Token::Any | Token::One | Token::Class { .. } => None,
-        });
-        literal.collect()
+        self.0
+            .iter()
+            .map_while(|token| match token {
+                Token::Char(c) => Some(*c),
+                Token::Any | Token::One | Token::Class { .. } => None,
+            })
+            .collect()
     }
 }
 

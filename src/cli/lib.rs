@@ -167,9 +167,10 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
 /// effect.
 fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
     if let Some(argument) = args.rest.first() {
-        let message = match Path::new(argument).extension().is_some() && args.config.is_none() {
-            true => "too many arguments (the configuration file needs '--config')",
-            false => "too many arguments",
+        let message = if Path::new(argument).extension().is_some() && args.config.is_none() {
+            "too many arguments (the configuration file needs '--config')"
+        } else {
+            "too many arguments"
         };
         return Err(Failure::usage("kes server", message));
     }
@@ -219,11 +220,11 @@ fn block_on_without_ctrl_c_handler<T>(
 ) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build();
-    let runtime = runtime.map_err(|source| Failure::System {
-        what: "failed to start the runtime",
-        source,
-    })?;
+        .build()
+        .map_err(|source| Failure::System {
+            what: "failed to start the runtime",
+            source,
+        })?;
     runtime.block_on(command)
 }
 

@@ -24,8 +24,9 @@ pub(crate) fn find(given: Option<&Path>) -> Result<Option<PathBuf>, Failure> {
     }
 
     let loaded = connect::ca_file().and_then(|file| Some(file.parent()?.to_owned()));
-    let mut candidates = loaded.into_iter().chain([DEFAULT_DIRECTORY.into()]);
-    Ok(candidates
+    Ok(loaded
+        .into_iter()
+        .chain([DEFAULT_DIRECTORY.into()])
         .find(|path| path.join(ADMIN_ENVIRONMENT).is_file() && node_directories(path).is_ok()))
 }
 
@@ -64,12 +65,11 @@ pub(crate) async fn connect_to_all(flags: &ConnectionFlags) -> Result<Connection
     };
 
     let urls_of = |nodes: Vec<NodeConfig>| {
-        Vec::from_iter(
-            nodes
-                .iter()
-                .flat_map(NodeConfig::node)
-                .map(|node| node.url()),
-        )
+        nodes
+            .iter()
+            .flat_map(NodeConfig::node)
+            .map(|node| node.url())
+            .collect::<Vec<_>>()
     };
     let given = connection.client.endpoints();
     let listed = urls_of(NodeConfig::read_all(&directory).unwrap_or_default());

@@ -11,8 +11,10 @@ use super::failure::Failure;
 pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
     let mut signals = StopSignals::listen().map_err(listening_failed)?;
     // A handler would end the protection of `nohup`.
-    let hangup = (!system::may_ignore_hangup()).then(|| Signal::listen(SignalKind::Hangup));
-    let hangup = hangup.transpose().map_err(listening_failed)?;
+    let hangup = (!system::may_ignore_hangup())
+        .then(|| Signal::listen(SignalKind::Hangup))
+        .transpose()
+        .map_err(listening_failed)?;
 
     Ok(async move {
         let hangup = async move {

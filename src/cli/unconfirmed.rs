@@ -49,8 +49,10 @@ impl Confirmations {
 
         // Older releases report no `read_index`, and neither does a node that can't catch up.
         let has_leader = reporting.clone().any(|member| member.name == status.leader);
-        let highest = reporting.filter_map(|member| member.applied).max();
-        let fallback = highest.filter(|_| has_leader && status.has_quorum());
+        let fallback = reporting
+            .filter_map(|member| member.applied)
+            .max()
+            .filter(|_| has_leader && status.has_quorum());
         if let Some(index) = status.read_index.or(fallback) {
             let lowest = self
                 .known
@@ -80,8 +82,10 @@ impl Confirmations {
         });
 
         let (_, status) = self.known.as_ref()?;
-        let former = status.former_members.iter();
-        let former = former.map(|name| (name.clone(), "a former member"));
+        let former = status
+            .former_members
+            .iter()
+            .map(|name| (name.clone(), "a former member"));
         Some(current.chain(former).collect())
     }
 }
@@ -143,8 +147,11 @@ async fn find(client: &Client) -> Result<Vec<(String, &'static str)>, Unchecked>
         Ok::<_, Unchecked>(server.cluster_status().await?)
     };
     let servers = client.servers();
-    let schedule = REQUEST_TIMES.into_iter().zip(servers.iter().cycle());
-    let mut responses = schedule.map(request).collect::<FuturesUnordered<_>>();
+    let mut responses = REQUEST_TIMES
+        .into_iter()
+        .zip(servers.iter().cycle())
+        .map(request)
+        .collect::<FuturesUnordered<_>>();
 
     let mut confirmations = Confirmations::default();
     let mut problem = Unchecked::timed_out(CHECK_TIMEOUT);

@@ -48,8 +48,10 @@ impl SourceFlags {
 
         // Don't fall back to `VAULT_ADDR`, which may already name the cluster when the command is
         // repeated.
-        let address = self.from.as_ref();
-        let address = address.ok_or_else(|| usage("no source specified; use --from"))?;
+        let address = self
+            .from
+            .as_ref()
+            .ok_or_else(|| usage("no source specified; use --from"))?;
 
         let token = match &self.token_file {
             Some(path) => Some(files::read_text(path)?),
@@ -78,15 +80,14 @@ impl Source<'_> {
             client_certificate: path("CLIENT_CERT").zip(path("CLIENT_KEY")),
         };
 
-        let source = SourceEngine::new(
+        let mut source = SourceEngine::new(
             self.address,
             mount,
             &variable("NAMESPACE").unwrap_or_default(),
             self.token.clone(),
             tls,
-        );
-        let mut source =
-            source.map_err(|problem| Failure::Refused(format!("invalid source: {problem}")))?;
+        )
+        .map_err(|problem| Failure::Refused(format!("invalid source: {problem}")))?;
 
         source.on_wait = || {
             static NOTE: Once = Once::new();
@@ -122,9 +123,10 @@ pub(crate) enum CopyError {
 impl From<RemoteError> for CopyError {
     fn from(error: RemoteError) -> Self {
         // Vault reports many problems of a single key with the status 500.
-        match error.is_refusal() || matches!(error, RemoteError::Refused { status: 500, .. }) {
-            true => Self::Single(format!("source: {error}")),
-            false => Self::Server(format!("source: {error}")),
+        if error.is_refusal() || matches!(error, RemoteError::Refused { status: 500, .. }) {
+            Self::Single(format!("source: {error}"))
+        } else {
+            Self::Server(format!("source: {error}"))
         }
     }
 }
@@ -184,12 +186,16 @@ pub(crate) async fn copy_all(
         let totals = counts
             .iter()
             .map(|(result, count)| format!("{count} {result}"));
-        output.print(&format!("{noun}s: {}\n", Vec::from_iter(totals).join(", ")))?;
+        output.print(&format!(
+            "{noun}s: {}\n",
+            totals.collect::<Vec<_>>().join(", ")
+        ))?;
     }
 
-    match counts.contains_key(FAILED) {
-        true => Err(Failure::LeftOut),
-        false => Ok(()),
+    if counts.contains_key(FAILED) {
+        Err(Failure::LeftOut)
+    } else {
+        Ok(())
     }
 }
 

@@ -123,11 +123,12 @@ async fn report_changes(activity: &str, shown: &RefCell<String>) -> Infallible {
 /// shares are entered. Succeeds if the server doesn't report that.
 pub(crate) async fn check_not_blocked(node: &Client) -> Result<(), NotYet> {
     let surveys = node.survey_all(false).await;
-    let reports = surveys.into_iter().flatten().map(|survey| survey.server);
-    let mut reasons = reports
+    surveys
+        .into_iter()
+        .flatten()
+        .map(|survey| survey.server)
         .filter(|report| report.cluster.is_none())
-        .flat_map(|report| report.not_ready);
-    reasons
+        .flat_map(|report| report.not_ready)
         .find(|(_, details)| !details.is_empty())
         .map_or(Ok(()), |(_, details)| Err(NotYet::Pending(details)))
 }

@@ -130,7 +130,10 @@ pub(super) async fn grant(
         "Identity {identity} is the admin {}.\n{}Only that person should keep these credentials. \
          Load them with:\n\n{}",
         quote(name),
-        String::from_iter(changes.iter().map(|change| format!("    {change}\n"))),
+        changes
+            .iter()
+            .map(|change| format!("    {change}\n"))
+            .collect::<String>(),
         indented(&loading)
     ))
 }
@@ -183,9 +186,10 @@ pub(super) async fn revoke(
     // The list is complete only after the revocation, but admins who revoke themselves can't get it
     // then.
     let is_own = connect::used_identity().is_some_and(|own| own.as_str() == identity);
-    let earlier = match is_own {
-        true => Some(Grants::by(identity, client).await.or_failure(&context)?),
-        false => None,
+    let earlier = if is_own {
+        Some(Grants::by(identity, client).await.or_failure(&context)?)
+    } else {
+        None
     };
 
     client
@@ -228,11 +232,10 @@ pub(super) async fn revoke(
             assigned.identity, assigned.description.policy
         )
     });
-    let lines = String::from_iter(
-        policies
-            .chain(identities)
-            .map(|line| format!("    {}\n", escape_for_display(&line))),
-    );
+    let lines = policies
+        .chain(identities)
+        .map(|line| format!("    {}\n", escape_for_display(&line)))
+        .collect::<String>();
 
     let mut text = format!("Ended the access of admin {}\n", quote(name));
     if !lines.is_empty() {

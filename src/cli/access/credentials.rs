@@ -69,18 +69,16 @@ impl Credentials {
     pub(super) fn read_or_generate(given: &Path, args: &GrantArgs) -> Result<Self, Failure> {
         let (directory, directory_text) = absolute_directory(given)?;
         let is_new = !files::has_entries(&directory)?;
-        let key = match is_new {
-            true => ApiKey::generate().map_err(IdentityError::from)?,
-            false if files::exists(&directory.join(API_KEY_FILE))? => {
-                read_api_key(&directory.join(API_KEY_FILE))?
-            }
-            false => {
-                return Err(Failure::Refused(format!(
-                    "'{}' has other files, and nothing was changed; choose another directory with \
+        let key = if is_new {
+            ApiKey::generate().map_err(IdentityError::from)?
+        } else if files::exists(&directory.join(API_KEY_FILE))? {
+            read_api_key(&directory.join(API_KEY_FILE))?
+        } else {
+            return Err(Failure::Refused(format!(
+                "'{}' has other files, and nothing was changed; choose another directory with \
                      '--out'",
-                    given.display()
-                )));
-            }
+                given.display()
+            )));
         };
 
         let variables = VariableFiles::read(&directory, false)?;
@@ -109,13 +107,14 @@ impl Credentials {
         let ca_file = self.variables.service.ca_file();
         let is_on_linux =
             self.sidecar.is_some() || ca_file.is_some_and(|path| path.starts_with('/'));
-        match is_on_linux && self.has_windows_paths() {
-            true => Err(Failure::Refused(
+        if is_on_linux && self.has_windows_paths() {
+            Err(Failure::Refused(
                 "these files are for Linux, and would get paths of Windows; name their directory \
                  on the service's hosts with '--service-dir'"
                     .to_owned(),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -155,9 +154,10 @@ impl Credentials {
         servers: &Servers,
         args: &GrantArgs,
     ) -> Result<Written, Failure> {
-        let urls = match self.endpoints.is_empty() {
-            true => &servers.urls,
-            false => &self.endpoints,
+        let urls = if self.endpoints.is_empty() {
+            &servers.urls
+        } else {
+            &self.endpoints
         };
 
         let mut changes = self.server_changes(urls, args);
@@ -173,7 +173,7 @@ impl Credentials {
             replace_or_create(&path, certificates)?;
         }
 
-        let sidecar_urls = Vec::from_iter(self.sidecar.as_ref().map(Sidecar::url));
+        let sidecar_urls = self.sidecar.iter().map(Sidecar::url).collect::<Vec<_>>();
         let mut file = EnvironmentFile {
             purpose: &format!("Servers and credentials of {application}. Load them with: . ./env"),
             directory: &self.directory_text,
@@ -264,10 +264,13 @@ impl Credentials {
         };
 
         let added = servers.iter().filter(|server| !before.contains(server));
-        let mut changes = Vec::from_iter(added.map(|server| format!("added the server {server}")));
-        let source = match self.endpoints.is_empty() {
-            true => "KES_SERVER",
-            false => "'--endpoints'",
+        let mut changes = added
+            .map(|server| format!("added the server {server}"))
+            .collect::<Vec<_>>();
+        let source = if self.endpoints.is_empty() {
+            "KES_SERVER"
+        } else {
+            "'--endpoints'"
         };
         for server in before.iter().filter(|server| !servers.contains(server)) {
             changes.push(warn_of(
@@ -311,9 +314,10 @@ impl Credentials {
 
         if !sidecar.has_config(&config) {
             replace_or_create(&self.directory.join(SIDECAR_CONFIG), config.expose())?;
-            let step = match sidecar.can_reload() && !has_new_certificate {
-                true => "reload the sidecar",
-                false => "restart sidecar and application together",
+            let step = if sidecar.can_reload() && !has_new_certificate {
+                "reload the sidecar"
+            } else {
+                "restart sidecar and application together"
             };
             changes.push(format!("updated {SIDECAR_CONFIG}; {step}"));
         }
@@ -346,9 +350,10 @@ impl Credentials {
 
 /// Parses the value of `--service-dir`.
 pub(super) fn parse_service_directory(text: &str) -> Result<String, &'static str> {
-    match text.starts_with('/') && shell_word(text) == text {
-        true => Ok(text.to_owned()),
-        false => Err("must be an absolute path on Linux, of letters, digits and '/._-'"),
+    if text.starts_with('/') && shell_word(text) == text {
+        Ok(text.to_owned())
+    } else {
+        Err("must be an absolute path on Linux, of letters, digits and '/._-'")
     }
 }
 
@@ -392,8 +397,10 @@ fn endpoints(
         ));
     }
 
-    let urls = user_input::split_list(&list).map(keswick_client::server_url);
-    Result::from_iter(urls).map_err(|error| invalid(&error.to_string()))
+    user_input::split_list(&list)
+        .map(keswick_client::server_url)
+        .collect::<Result<_, _>>()
+        .map_err(|error| invalid(&error.to_string()))
 }
 
 /// Warns if the user's lines in `shell` override the servers or the default key of `file`.

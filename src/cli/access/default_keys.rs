@@ -92,8 +92,12 @@ impl DefaultKeys {
 
         // No policy records a former default key, but a grant has protected it.
         let decrypt = [routes::KEY_DECRYPT, name].concat();
-        let mut stores = self.stores.found.iter();
-        let Some(store) = stores.find(|store| rules_of(store).allows(&decrypt)) else {
+        let Some(store) = self
+            .stores
+            .found
+            .iter()
+            .find(|store| rules_of(store).allows(&decrypt))
+        else {
             return Ok(None);
         };
 
@@ -131,8 +135,9 @@ impl DefaultKeys {
             }
             Ok(())
         };
-        let searched = timeout_at(deadline, search).await;
-        let searched = searched.unwrap_or_else(|_elapsed| Err(Unchecked::timed_out(limit)));
+        let searched = timeout_at(deadline, search)
+            .await
+            .unwrap_or_else(|_elapsed| Err(Unchecked::timed_out(limit)));
 
         (unprotected, searched.err().or(keys.stores.gap))
     }
@@ -214,10 +219,13 @@ pub(super) async fn record(
             | ClientError::Api {
                 status: 403 | 409, ..
             },
-        ) => match guesses.iter().any(|guess| guess == key) {
-            true => Ok(None),
-            false => unguarded("this command cannot change the policy"),
-        },
+        ) => {
+            if guesses.iter().any(|guess| guess == key) {
+                Ok(None)
+            } else {
+                unguarded("this command cannot change the policy")
+            }
+        }
         Err(error) => Err(error),
     }
 }
@@ -325,11 +333,10 @@ pub(super) async fn protect(client: &Client, name: &str) -> Result<Vec<String>, 
         quote(name)
     );
     let survey = client.survey_any().await.or_failure(&context)?;
-    let reports = survey
+    let lacks_mark = survey
         .members
         .iter()
-        .filter_map(|member| member.report.as_ref());
-    let lacks_mark = reports
+        .filter_map(|member| member.report.as_ref())
         .chain([&survey.server])
         .filter_map(|report| report.cluster.as_ref())
         .any(|node| {

@@ -58,15 +58,18 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
             items.join(",")
         }
     };
-    let rows = Vec::from_iter(applications.iter().map(|application| {
-        [
-            application.name.clone(),
-            application.preset.unwrap_or("(no policy)").to_owned(),
-            list(&[&application.keys[..], &application.kv].concat()),
-            application.identities.len().to_string(),
-            list(&application.login_roles),
-        ]
-    }));
+    let rows = applications
+        .iter()
+        .map(|application| {
+            [
+                application.name.clone(),
+                application.preset.unwrap_or("(no policy)").to_owned(),
+                list(&[&application.keys[..], &application.kv].concat()),
+                application.identities.len().to_string(),
+                list(&application.login_roles),
+            ]
+        })
+        .collect::<Vec<_>>();
 
     let widths = [0, 1, 2, 3, 4].map(|column| {
         rows.iter()
@@ -75,15 +78,15 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
             .fold(0, usize::max)
     });
     let line = |row: &[String; 5]| {
-        let cells = String::from_iter(
-            row.iter()
-                .zip(widths)
-                .map(|(cell, width)| format!("{cell:width$}  ")),
-        );
+        let cells = row
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:width$}  "))
+            .collect::<String>();
         escape_for_display(cells.trim_end()).into_owned()
     };
 
-    let lines = String::from_iter(rows.iter().map(|row| line(row) + "\n"));
+    let lines = rows.iter().map(|row| line(row) + "\n").collect::<String>();
     let table = format!(
         "{}\n{lines}",
         output.paint(Style::UNDERLINE, &line(&header))
@@ -105,7 +108,10 @@ async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
             .collect();
 
         if preset.is_some() && !policy.kv_rules_inactive {
-            application.kv = Vec::from_iter(patterns_of(&policy).into_iter().map(str::to_owned));
+            application.kv = patterns_of(&policy)
+                .into_iter()
+                .map(str::to_owned)
+                .collect();
         }
     }
 

@@ -53,12 +53,13 @@ pub(crate) async fn run(command: &AccessCommand) -> Result<(), Failure> {
 fn application<'a>(arguments: &mut Arguments<'a>) -> Result<&'a str, Failure> {
     let name = arguments.required("application")?;
     arguments.finish()?;
-    match is_valid_name(name) {
-        true => Ok(name),
-        false => Err(arguments.usage(format!(
+    if is_valid_name(name) {
+        Ok(name)
+    } else {
+        Err(arguments.usage(format!(
             "{} is not a valid name; use up to 80 letters, digits, '-' and '_'",
             quote(name)
-        ))),
+        )))
     }
 }
 

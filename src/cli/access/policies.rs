@@ -94,8 +94,8 @@ async fn read_into(
     names: &[String],
     policies: &mut Vec<PolicyResponse>,
 ) -> Result<(), ClientError> {
-    let requests = stream::iter(names.iter().map(|name| client.get_policy(name)));
-    let mut responses = requests.buffered(CONCURRENT_REQUESTS);
+    let mut responses = stream::iter(names.iter().map(|name| client.get_policy(name)))
+        .buffered(CONCURRENT_REQUESTS);
 
     while let Some(response) = responses.next().await {
         match response {

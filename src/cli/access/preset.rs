@@ -191,16 +191,17 @@ pub(super) fn may_be_of_minio(policy: &PolicyResponse) -> bool {
 /// none, sign or rotate.
 pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
     let keys_for = |operation| {
-        let patterns = policy
+        policy
             .allow
             .0
             .iter()
-            .filter_map(|rule| rule.strip_prefix(operation));
-        Vec::from_iter(patterns.filter(|pattern| is_valid_pattern(pattern)))
+            .filter_map(|rule| rule.strip_prefix(operation))
+            .filter(|pattern| is_valid_pattern(pattern))
+            .collect::<Vec<_>>()
     };
 
-    let found = [routes::KEY_GENERATE, routes::KEY_SIGN, routes::KEY_ROTATE].map(keys_for);
-    found
+    [routes::KEY_GENERATE, routes::KEY_SIGN, routes::KEY_ROTATE]
+        .map(keys_for)
         .into_iter()
         .find(|keys| !keys.is_empty())
         .unwrap_or_default()
@@ -216,7 +217,10 @@ fn is_valid_pattern(pattern: &str) -> bool {
 
 /// Splits the values of `--keys` into patterns, or returns the message of a usage error.
 pub(super) fn key_patterns(lists: &[String]) -> Result<Vec<&str>, String> {
-    let patterns = Vec::from_iter(lists.iter().flat_map(|list| user_input::split_list(list)));
+    let patterns = lists
+        .iter()
+        .flat_map(|list| user_input::split_list(list))
+        .collect::<Vec<_>>();
     match patterns.iter().find(|pattern| !is_valid_pattern(pattern)) {
         Some(pattern) => Err(format!(
             "{} is neither a key name nor the start of one followed by '*'",
@@ -258,7 +262,7 @@ pub(super) fn recorded_default_key(rules: &Patterns) -> Option<&str> {
         .0
         .iter()
         .filter_map(|rule| rule.strip_prefix(routes::KEY_LIST));
-    match Vec::from_iter(listed)[..] {
+    match listed.collect::<Vec<_>>()[..] {
         ["*", key] if is_valid_key_name(key) => Some(key),
         _ => None,
     }

@@ -10,8 +10,11 @@ use crate::terminal::output::print_labeled_error;
 
 /// Splits the values of `--kv` into patterns, or returns the message of a usage error.
 pub(super) fn patterns(lists: &[String]) -> Result<Vec<&str>, String> {
-    let patterns = lists.iter().flat_map(|list| user_input::split_list(list));
-    let patterns = Vec::from_iter(patterns.map(|pattern| pattern.trim_start_matches('/')));
+    let patterns = lists
+        .iter()
+        .flat_map(|list| user_input::split_list(list))
+        .map(|pattern| pattern.trim_start_matches('/'))
+        .collect::<Vec<_>>();
 
     match patterns.iter().find(|pattern| !is_valid_pattern(pattern)) {
         Some(pattern) => Err(format!(
@@ -40,10 +43,9 @@ pub(super) fn rules(patterns: &[&str]) -> impl Iterator<Item = String> {
 /// Returns the patterns of the secrets on which `policy` allows everything.
 pub(super) fn patterns_of(policy: &PolicyResponse) -> Vec<&str> {
     let allow = &policy.allow.0;
-    let readable = allow
+    allow
         .iter()
-        .filter_map(|rule| rule.strip_prefix(SecretRight::Read.path()));
-    readable
+        .filter_map(|rule| rule.strip_prefix(SecretRight::Read.path()))
         .filter(|pattern| rules(&[pattern]).all(|rule| allow.contains(&rule)))
         .collect()
 }

@@ -58,13 +58,17 @@ impl Sidecar {
     /// Returns the sidecar that `args` ask for or that `directory` has, or `None` for no sidecar.
     pub(super) fn wanted(directory: &Path, args: &GrantArgs) -> Result<Option<Self>, Failure> {
         let path = directory.join(SIDECAR_CONFIG);
-        let old_config = match files::exists(&path)? {
-            _ if args.no_sidecar => return Ok(None),
-            true => files::read_text(&path)?,
-            false if args.sidecar || args.sidecar_port.is_some() => SecretString::default(),
-            false => return Ok(None),
-        };
+        let exists = files::exists(&path)?;
+        let is_requested = args.sidecar || args.sidecar_port.is_some();
+        if args.no_sidecar || !(exists || is_requested) {
+            return Ok(None);
+        }
 
+        let old_config = if exists {
+            files::read_text(&path)?
+        } else {
+            SecretString::default()
+        };
         let old_address = address_in(&old_config);
         let is_damaged = old_address.is_none() && !old_config.expose().is_empty();
         if is_damaged && args.sidecar_port.is_none() {
@@ -175,7 +179,7 @@ impl Sidecar {
         let lost = old
             .iter()
             .filter(|old| !new.contains(old) && !is_generated(old));
-        Vec::from_iter(BTreeSet::from_iter(lost.map(|(name, _)| name.clone())))
+        Vec::from_iter(lost.map(|(name, _)| name.clone()).collect::<BTreeSet<_>>())
     }
 
     /// Returns whether `config` equals the existing configuration.
@@ -209,8 +213,10 @@ fn split_without_comments(text: &str) -> Option<(&str, &str)> {
 
 /// Returns a setting in the generated part of `config`, or `None` if it can't be read.
 fn setting(config: &SecretString, section: &[&str], name: &str) -> Option<String> {
-    let mut settings = edit::settings(split(config).0, section).ok()?.into_iter();
-    settings.find_map(|(key, value)| (key == name).then_some(value))
+    edit::settings(split(config).0, section)
+        .ok()?
+        .into_iter()
+        .find_map(|(key, value)| (key == name).then_some(value))
 }
 
 /// Returns the address in `config`, or `None` if it has no port. An address on which 127.0.0.1
@@ -272,9 +278,11 @@ pub(super) fn allow_health_check(rules: &mut WritePolicyRequest) -> Result<(), &
     if !is_allowed(rules) {
         rules.allow.0.insert(SIDECAR_RULE.to_owned());
     }
-    is_allowed(rules)
-        .then_some(())
-        .ok_or("a sidecar needs /v1/status, which the policy denies")
+    if is_allowed(rules) {
+        Ok(())
+    } else {
+        Err("a sidecar needs /v1/status, which the policy denies")
+    }
 }
 
 /// Returns what the user has to do with `directory`. `is_further_identity` says whether the

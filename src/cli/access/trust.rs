@@ -73,8 +73,9 @@ impl Servers {
     /// Returns whether the credentials in `directory` are for these servers, and not for another
     /// cluster.
     pub(super) fn are_those_of(&self, directory: &Path) -> bool {
-        let environment = WrittenEnvironment::read(&directory.join(SHELL_FILE));
-        let mut urls = environment.unwrap_or_default().servers();
+        let mut urls = WrittenEnvironment::read(&directory.join(SHELL_FILE))
+            .unwrap_or_default()
+            .servers();
         urls.extend(sidecar::configured_servers(directory).unwrap_or_default());
 
         let trusted = files::read_text(&directory.join(SERVER_CERTIFICATES)).ok();
@@ -124,11 +125,11 @@ async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
         return;
     };
 
-    let voters = status
+    let (listed, unlisted): (Vec<_>, Vec<_>) = status
         .members
         .iter()
-        .filter(|member| member.voter && !member.api.is_empty());
-    let (listed, unlisted): (Vec<_>, Vec<_>) = voters.partition(|voter| urls.contains(&voter.api));
+        .filter(|member| member.voter && !member.api.is_empty())
+        .partition(|voter| urls.contains(&voter.api));
     for voter in unlisted.iter().filter(|_| !listed.is_empty()) {
         print_note(&format!(
             "the list of servers lacks the voter {}; your {ADMIN_ENVIRONMENT} may be outdated",
@@ -169,11 +170,10 @@ async fn merge(
     client: &Client,
 ) -> Vec<Certificate> {
     let only_in = |one: &[Certificate], other: &[Certificate]| {
-        Vec::from_iter(
-            one.iter()
-                .filter(|der| is_own_authority(der) && !other.contains(der))
-                .cloned(),
-        )
+        one.iter()
+            .filter(|der| is_own_authority(der) && !other.contains(der))
+            .cloned()
+            .collect::<Vec<_>>()
     };
     let lost = only_in(existing, &given);
     let added = only_in(&given, existing);
@@ -234,7 +234,7 @@ fn chains_of(urls: &[String]) -> Vec<Vec<Certificate>> {
             url.port_u16().unwrap_or(443),
         ))
     });
-    presented_chains(&Vec::from_iter(servers))
+    presented_chains(&servers.collect::<Vec<_>>())
         .into_iter()
         .flatten()
         .collect()

@@ -96,12 +96,14 @@ impl Target {
 
         // A listing names the folder of a secret.
         let folder = name.trim_end_matches(|letter| letter != '/');
-        let operations = routes.into_iter().map(|route| {
-            let is_listing = route == SecretRight::List.path();
-            let path = [route, if is_listing { folder } else { name }].concat();
-            (route.rsplit('/').nth(1).unwrap_or(route), path)
-        });
-        operations.collect()
+        routes
+            .into_iter()
+            .map(|route| {
+                let is_listing = route == SecretRight::List.path();
+                let path = [route, if is_listing { folder } else { name }].concat();
+                (route.rsplit('/').nth(1).unwrap_or(route), path)
+            })
+            .collect()
     }
 }
 
@@ -153,8 +155,11 @@ async fn resolve_alias(server: &Client, target: Target) -> Result<Target, Failur
     };
 
     let context = format!("failed to resolve {}: ", quote(name));
-    let key = server.resolve_alias(alias).await.or_failure(&context)?;
-    key.map(Target::Key)
+    server
+        .resolve_alias(alias)
+        .await
+        .or_failure(&context)?
+        .map(Target::Key)
         .ok_or_else(|| Failure::Refused(format!("{context}it refers to no key")))
 }
 
@@ -380,8 +385,11 @@ impl Report {
 
         if let Target::Kv(path) = &self.target {
             let setting = node.settings.get("transit.kv_mount");
-            let mounts = setting.iter().flat_map(|mounts| mounts.split(','));
-            let mounts = mounts.map(str::to_owned).collect::<Vec<_>>();
+            let mounts = setting
+                .iter()
+                .flat_map(|mounts| mounts.split(','))
+                .map(str::to_owned)
+                .collect::<Vec<_>>();
             self.notes.extend(secrets::mistake(path, &mounts));
         }
     }

@@ -123,9 +123,10 @@ impl VariableFiles {
     /// Returns for which client the files are, or `None` if there are none.
     pub(super) fn client_kind(&self) -> Option<ClientKind> {
         let is_for_minio = |(_, file): &(_, &WrittenEnvironment)| file.has(VariableSet::Minio);
-        let is_for_kes = match self.shell.is_empty() {
-            false => self.shell.split().0.has(VariableSet::Kes),
-            true => self.service.value(VariableSet::Kes.api_key()).is_some(),
+        let is_for_kes = if self.shell.is_empty() {
+            self.service.value(VariableSet::Kes.api_key()).is_some()
+        } else {
+            self.shell.split().0.has(VariableSet::Kes)
         };
 
         match (self.by_name().iter().any(is_for_minio), is_for_kes) {
@@ -162,9 +163,10 @@ impl VariableFiles {
 
     /// Returns the variables that an earlier command has written into these files.
     fn generated_names(&self) -> Vec<&'static str> {
-        let files = [&self.shell, &self.service];
-        let mut ca_files = files.into_iter().filter_map(WrittenEnvironment::ca_file);
-        let has_sidecar = ca_files.any(|path| path.ends_with(sidecar::CERTIFICATE_FILE));
+        let has_sidecar = [&self.shell, &self.service]
+            .into_iter()
+            .filter_map(WrittenEnvironment::ca_file)
+            .any(|path| path.ends_with(sidecar::CERTIFICATE_FILE));
         let kind = self.client_kind();
         let sets = kind.map_or(&[][..], |kind| kind.variable_sets(has_sidecar));
 
@@ -179,9 +181,13 @@ impl VariableFiles {
         generated: &[&str],
     ) -> WrittenEnvironment {
         let (start, appended) = self.shell.split();
-        let inserted = start.0.expose().lines();
-        let inserted = inserted.filter(|line| !EnvironmentFile::is_generated_line(line, generated));
-        let mut kept = Vec::from_iter(inserted.chain(appended.0.expose().lines()));
+        let mut kept = start
+            .0
+            .expose()
+            .lines()
+            .filter(|line| !EnvironmentFile::is_generated_line(line, generated))
+            .chain(appended.0.expose().lines())
+            .collect::<Vec<_>>();
         kept.retain(|line| self.may_keep(line));
 
         // Keep the line of the default key as the user has written it, unless the key changes.
@@ -218,9 +224,11 @@ impl VariableFiles {
             Value::Unset => None,
         };
 
-        let variables = file.variables().into_iter();
-        let mut values =
-            Vec::from_iter(variables.filter_map(|(name, value)| Some((name, literal(value)?))));
+        let mut values = file
+            .variables()
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, literal(value)?)))
+            .collect::<Vec<_>>();
         if let Some(path) = settings.service_directory {
             values.push((DIRECTORY_VARIABLE, word(path)));
         }
@@ -230,11 +238,14 @@ impl VariableFiles {
 
         let mut parts = Vec::new();
         for prefix in self.service_prefixes() {
-            let lines = values.iter();
-            parts.extend(lines.flat_map(|(name, value)| [prefix, name, "=", value.expose(), "\n"]));
+            parts.extend(
+                values
+                    .iter()
+                    .flat_map(|(name, value)| [prefix, name, "=", value.expose(), "\n"]),
+            );
         }
 
-        let mut kept = Vec::from_iter(self.service.0.expose().lines());
+        let mut kept = self.service.0.expose().lines().collect::<Vec<_>>();
         kept.retain(|line| {
             let assignment = Assignment::parse(line);
             self.may_keep(line) && assignment.is_none_or(|line| !generated.contains(&line.name))
@@ -246,11 +257,12 @@ impl VariableFiles {
     /// into a shell has put `export` before them, and would lose the variables without it.
     fn service_prefixes(&self) -> Vec<&'static str> {
         let is_api_key = |name| VariableSet::ALL.iter().any(|set| set.api_key() == name);
-        let api_keys = self.service.assignments();
-        let api_keys = api_keys.filter(|line| line.name != VariableSet::Vault.api_key());
-        let exported = Vec::from_iter(
-            api_keys.filter_map(|line| is_api_key(line.name).then_some(line.is_exported)),
-        );
+        let exported = self
+            .service
+            .assignments()
+            .filter(|line| line.name != VariableSet::Vault.api_key())
+            .filter_map(|line| is_api_key(line.name).then_some(line.is_exported))
+            .collect::<Vec<_>>();
 
         match (exported.contains(&false), exported.contains(&true)) {
             (_, false) => vec![""],
@@ -327,18 +339,19 @@ fn has_same_lines(one: &WrittenEnvironment, other: &WrittenEnvironment) -> bool 
 
 /// Returns the text of `tenant.env`: MinIO's variables in `service`.
 fn tenant_file(service: &WrittenEnvironment) -> WrittenEnvironment {
-    let variables = service.assignments();
-    let variables = variables.filter(|line| line.name.starts_with("MINIO_"));
-    let exports = variables.flat_map(|line| ["export ", line.name, "=", line.rest, "\n"]);
+    let exports = service
+        .assignments()
+        .filter(|line| line.name.starts_with("MINIO_"))
+        .flat_map(|line| ["export ", line.name, "=", line.rest, "\n"]);
 
     // The file is appended to another one, whose last line may lack its end.
-    join_lines(&Vec::from_iter(["\n"].into_iter().chain(exports)), &[])
+    join_lines(&["\n"].into_iter().chain(exports).collect::<Vec<_>>(), &[])
 }
 
 /// Returns the `generated` parts, followed by the user's `lines`.
 fn join_lines(generated: &[&str], lines: &[&str]) -> WrittenEnvironment {
     let lines = lines.iter().flat_map(|line| [line, "\n"]);
-    let parts = Vec::from_iter(generated.iter().copied().chain(lines));
+    let parts = generated.iter().copied().chain(lines).collect::<Vec<_>>();
     WrittenEnvironment(SecretString::new(parts.concat()))
 }
 

@@ -71,7 +71,7 @@ pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {
             });
             // Keep one command of each top-level group, which is the shortest. Few users have KV
             // secrets, so that group comes last.
-            let mut found = Vec::from_iter(found.map(String::as_str));
+            let mut found = found.map(String::as_str).collect::<Vec<_>>();
             found.sort_by_key(|path| path.starts_with("kes kv "));
             found.dedup_by_key(|path| path.split(' ').nth(1));
             found.truncate(2);

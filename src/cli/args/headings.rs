@@ -44,7 +44,10 @@ const GROUPS: [(&str, &str, &str); 13] = [
 /// Splits the list `Commands` in the `help` text of `command` into its groups. Subcommands without
 /// a group come last.
 pub(super) fn group_commands(command: &str, help: &str) -> String {
-    let groups = Vec::from_iter(GROUPS.iter().filter(|(parent, ..)| *parent == command));
+    let groups = GROUPS
+        .iter()
+        .filter(|(parent, ..)| *parent == command)
+        .collect::<Vec<_>>();
     let Some(list) = help
         .split("\n\n")
         .find(|text| text.starts_with("Commands:") && !groups.is_empty())
@@ -52,7 +55,7 @@ pub(super) fn group_commands(command: &str, help: &str) -> String {
         return help.to_owned();
     };
 
-    let mut lines = Vec::from_iter(list.lines().skip(1));
+    let mut lines = list.lines().skip(1).collect::<Vec<_>>();
     let mut lists = Vec::new();
     for (_, heading, names) in groups {
         let mut listed = Vec::new();

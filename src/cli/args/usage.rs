@@ -38,10 +38,10 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Failure> {
         return Err(Failure::Help(format!("kes {command}")));
     }
 
-    let matches = apply_pflag_rules(Cli::command())
+    apply_pflag_rules(Cli::command())
         .try_get_matches_from(arguments)
-        .and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches));
-    matches.map_err(|error| clap_error_to_failure(&error, arguments))
+        .and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches))
+        .map_err(|error| clap_error_to_failure(&error, arguments))
 }
 
 /// Returns the help text of `command`, for example `kes key create`.
@@ -101,7 +101,7 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
                     .iter()
                     .filter(|argument| *argument != "help")
                     .cloned();
-                return Failure::Help(selected_command(&Vec::from_iter(others)).0);
+                return Failure::Help(selected_command(&others.collect::<Vec<_>>()).0);
             }
 
             let suggestion = match guesses::meant_command(&path, &name) {
@@ -129,8 +129,11 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
             // the hint does too.
             let text = error.render().to_string();
             let first = text.split("\n\n").next().unwrap_or_default();
-            let words = first.trim_start_matches("error: ").split_whitespace();
-            Vec::from_iter(words).join(" ")
+            first
+                .trim_start_matches("error: ")
+                .split_whitespace()
+                .collect::<Vec<_>>()
+                .join(" ")
         }
     };
 
@@ -146,8 +149,13 @@ pub(crate) fn hint(path: &str) -> Option<String> {
     if WITHOUT_HINT.contains(&path) {
         return None;
     }
-    let misplaced = MISPLACED_HINTS.iter().find(|(command, _)| *command == path);
-    Some(misplaced.map_or(path, |(_, other)| other).to_owned())
+    Some(
+        MISPLACED_HINTS
+            .iter()
+            .find(|(command, _)| *command == path)
+            .map_or(path, |(_, other)| other)
+            .to_owned(),
+    )
 }
 
 /// Returns the path and definition of the subcommand that `arguments` select. Subcommand names must
@@ -181,8 +189,8 @@ fn with_flag_after_command(flag: &str, arguments: &[OsString]) -> Option<String>
     }
 
     let name = flag.strip_prefix("--")?;
-    let mut known = command.get_arguments();
-    known
+    command
+        .get_arguments()
         .any(|arg| arg.get_long() == Some(name))
         .then(|| format!("{path} {flag}"))
 }
@@ -205,8 +213,10 @@ fn suggestion(error: &clap::Error, kind: ContextKind, typed: &str) -> String {
 
     // Require the same first letter, because clap also finds `migrate` similar to `create`.
     let initial = |word: &str| word.trim_start_matches('-').chars().next();
-    let best = similar.iter().rfind(|name| initial(name) == initial(typed));
-    best.map(|name| format!(" (did you mean '{name}'?)"))
+    similar
+        .iter()
+        .rfind(|name| initial(name) == initial(typed))
+        .map(|name| format!(" (did you mean '{name}'?)"))
         .unwrap_or_default()
 }
 
@@ -218,11 +228,10 @@ fn unknown_flag(flag: &str, arguments: &[OsString]) -> String {
         return format!("unknown flag: {name}");
     };
 
-    let groups = arguments
+    let group = arguments
         .iter()
         .filter_map(|argument| argument.to_str())
-        .filter(|argument| argument.starts_with('-') && !argument.starts_with("--"));
-    let group = groups
+        .filter(|argument| argument.starts_with('-') && !argument.starts_with("--"))
         .filter_map(|group| group.find(short).map(|at| &group[at..]))
         .next()
         .unwrap_or(short);

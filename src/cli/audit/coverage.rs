@@ -19,8 +19,7 @@ pub(super) fn check(logs: &mut Vec<SearchedLog>, query: &AuditQuery, has_matches
         report_short_history(log, since);
     }
 
-    let former = former_members(logs, since);
-    logs.extend(former);
+    logs.extend(former_members(logs, since));
 }
 
 /// Turns the gap before the oldest file of each log into a note, because the search has asked for
@@ -98,7 +97,9 @@ fn former_members(logs: &[SearchedLog], since: Option<i64>) -> Vec<SearchedLog> 
 
     // Before the history began, only the record of the command shows a removal.
     let of_nodes = logs.iter().filter(|log| !log.server.node.is_empty());
-    let mut recorded = BTreeSet::from_iter(of_nodes.flat_map(|log| &log.removed_members));
+    let mut recorded = of_nodes
+        .flat_map(|log| &log.removed_members)
+        .collect::<BTreeSet<_>>();
     recorded.retain(|name| {
         logs.iter().all(|log| log.server.node != **name)
             && seen.values().all(|member| member.name != **name)

@@ -29,17 +29,19 @@ pub(super) fn parse_client(text: &str) -> Result<String, &'static str> {
         .strip_suffix('*')
         .filter(|start| start.ends_with(':'))
         .unwrap_or(text);
-    let can_match = match text.contains(':') {
-        true => text.starts_with("login:") || admin_of_policy(text).is_some(),
-        false => !text.is_empty() && !text.contains([',', '/', ' ']),
+    let can_match = if text.contains(':') {
+        text.starts_with("login:") || admin_of_policy(text).is_some()
+    } else {
+        !text.is_empty() && !text.contains([',', '/', ' '])
     };
 
-    match can_match && !text.contains('*') && !has_key_prefix(text) {
-        true => Ok(Identity::from_user_input(text).to_string()),
-        false => Err(
+    if can_match && !text.contains('*') && !has_key_prefix(text) {
+        Ok(Identity::from_user_input(text).to_string())
+    } else {
+        Err(
             "give the name of one policy, login:MOUNT:ROLE, or an identity as 'kes identity of' \
              prints it",
-        ),
+        )
     }
 }
 
@@ -54,15 +56,14 @@ pub(super) fn is_without_key(operation: &str) -> bool {
 pub(super) fn parse_operation(text: &str) -> Result<String, String> {
     let wanted = operation_of(text);
     // Only the Vault and AWS APIs have these paths.
-    let known = BTreeSet::from_iter(
-        kes_routes()
-            .iter()
-            .map(|route| operation_of(route.policy_path))
-            // Requests to these routes are not recorded.
-            .filter(|operation| ![routes::VERSION, "live"].contains(operation))
-            .chain(SecretRight::ALL.map(|right| operation_of(right.path())))
-            .chain(["auth", "hash", "random"]),
-    );
+    let known = kes_routes()
+        .iter()
+        .map(|route| operation_of(route.policy_path))
+        // Requests to these routes are not recorded.
+        .filter(|operation| ![routes::VERSION, "live"].contains(operation))
+        .chain(SecretRight::ALL.map(|right| operation_of(right.path())))
+        .chain(["auth", "hash", "random"])
+        .collect::<BTreeSet<_>>();
 
     let has_arguments = |operation: &str| {
         (operation == "auth" || operation.contains('/')) && has_operation(wanted, operation)
@@ -75,12 +76,11 @@ pub(super) fn parse_operation(text: &str) -> Result<String, String> {
         return Ok(wanted.to_owned());
     }
 
-    let names = BTreeSet::from_iter(
-        known
-            .iter()
-            .filter_map(|operation| operation.split('/').next())
-            .filter(|name| !name.is_empty()),
-    );
+    let names = known
+        .iter()
+        .filter_map(|operation| operation.split('/').next())
+        .filter(|name| !name.is_empty())
+        .collect::<BTreeSet<_>>();
     Err(format!("use one of: {}", Vec::from_iter(names).join(", ")))
 }
 

@@ -37,9 +37,10 @@ fn show_key(args: &AuditKeyArgs) -> Result<(), Failure> {
 
     let key = load_key(path).map_err(|error| Failure::Refused(error.to_string()))?;
     let text = public_key_text(&key.public_key());
-    match args.json {
-        true => Output::detect().print_fields(&[("key", &text)]),
-        false => Output::detect().print(&format!("{text}\n")),
+    if args.json {
+        Output::detect().print_fields(&[("key", &text)])
+    } else {
+        Output::detect().print(&format!("{text}\n"))
     }
 }
 

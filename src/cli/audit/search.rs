@@ -80,9 +80,10 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
         is_empty: true,
         unseen_clients: args.client.iter().collect(),
     };
-    match args.json {
-        true => print_records(&mut logs, &mut matches).await?,
-        false => print_summary(&mut logs, &mut matches).await?,
+    if args.json {
+        print_records(&mut logs, &mut matches).await?;
+    } else {
+        print_summary(&mut logs, &mut matches).await?;
     }
 
     print_period(&query);
@@ -141,11 +142,12 @@ fn report_logs(logs: &[SearchedLog]) -> Result<(), Failure> {
         }
     }
 
-    match logs.iter().all(|log| log.gaps.is_empty()) {
-        true => Ok(()),
-        false => Err(Failure::Refused(
+    if logs.iter().all(|log| log.gaps.is_empty()) {
+        Ok(())
+    } else {
+        Err(Failure::Refused(
             "the result is not reliable, because of the gaps above".to_owned(),
-        )),
+        ))
     }
 }
 
@@ -317,10 +319,12 @@ mod tests {
             summary.add(create("app", key), 1, &RecordPeriod::default());
         }
 
-        let rows = summary.totals.iter();
-        let rows = rows.map(|(row, (count, _))| (&*row.policy, &*row.key, *count));
+        let rows = summary
+            .totals
+            .iter()
+            .map(|(row, (count, _))| (&*row.policy, &*row.key, *count));
         assert_eq!(
-            Vec::from_iter(rows),
+            rows.collect::<Vec<_>>(),
             [("app", "*", 21_000), ("minio", "*", 1)]
         );
     }

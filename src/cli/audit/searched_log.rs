@@ -128,8 +128,14 @@ pub(super) async fn at_servers(
     let mut ids = BTreeSet::new();
     logs.retain(|log| log.server.log_id.is_empty() || ids.insert(log.server.log_id.clone()));
 
-    let servers = Vec::from_iter(logs.iter().map(|log| log.server.clone()));
-    let mut members = BTreeMap::from_iter(servers.iter().flat_map(|server| &server.members));
+    let servers = logs
+        .iter()
+        .map(|log| log.server.clone())
+        .collect::<Vec<_>>();
+    let mut members = servers
+        .iter()
+        .flat_map(|server| &server.members)
+        .collect::<BTreeMap<_, _>>();
     if members.is_empty()
         && let Some(log) = logs.iter_mut().find(|log| !log.server.node.is_empty())
     {
@@ -143,14 +149,18 @@ pub(super) async fn at_servers(
             server.node_id == **id || server.node_id.is_empty() && server.node == **name
         })
     });
-    for name in BTreeSet::from_iter(members.into_values()) {
+    for name in members.into_values().collect::<BTreeSet<_>>() {
         logs.push(SearchedLog::missing(
             name,
             "no result came from this member; if it runs, include its own address in --server",
         ));
     }
 
-    for file in BTreeSet::from_iter(servers.iter().flat_map(|server| &server.other_files)) {
+    for file in servers
+        .iter()
+        .flat_map(|server| &server.other_files)
+        .collect::<BTreeSet<_>>()
+    {
         if servers.iter().all(|server| server.file != *file) {
             logs.push(SearchedLog::missing(
                 file,
@@ -193,20 +203,20 @@ async fn at_server(
 
 /// Waits for a server, and describes its failure as a gap.
 async fn respond<T>(response: impl Future<Output = Result<T, ClientError>>) -> Result<T, String> {
-    let response = timeout(SILENCE_MAX, response)
+    timeout(SILENCE_MAX, response)
         .await
-        .map_err(|_| format!("no response within {SILENCE_MAX:?}"))?;
-    response.map_err(|error| match error {
-        ClientError::Api { status: 404, .. } => {
-            "runs a release without a search; search its directory".to_owned()
-        }
-        ClientError::Api { status: 400, .. } => {
-            "runs a release without repeated filters; search for one value at a time".to_owned()
-        }
-        ClientError::Api { status: 403, .. } => {
-            "only the admin may search; load 'admin.env'".to_owned()
-        }
-        ClientError::Connection { cause, .. } => format!("is unreachable: {cause}"),
-        error => error.to_string(),
-    })
+        .map_err(|_| format!("no response within {SILENCE_MAX:?}"))?
+        .map_err(|error| match error {
+            ClientError::Api { status: 404, .. } => {
+                "runs a release without a search; search its directory".to_owned()
+            }
+            ClientError::Api { status: 400, .. } => {
+                "runs a release without repeated filters; search for one value at a time".to_owned()
+            }
+            ClientError::Api { status: 403, .. } => {
+                "only the admin may search; load 'admin.env'".to_owned()
+            }
+            ClientError::Connection { cause, .. } => format!("is unreachable: {cause}"),
+            error => error.to_string(),
+        })
 }

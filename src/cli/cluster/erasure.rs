@@ -34,12 +34,13 @@ pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Resul
         let status = member.cluster_status().await?;
         let mut pending = pending_members(&status, requested_at);
         pending.retain(|name| !status.member(name).is_some_and(waits_for_operator));
-        match pending.is_empty() || status.members.iter().any(|member| !member.reachable) {
-            true => Ok(()),
-            false => Err(NotYet::Pending(format!(
+        if pending.is_empty() || status.members.iter().any(|member| !member.reachable) {
+            Ok(())
+        } else {
+            Err(NotYet::Pending(format!(
                 "not finished: {}",
                 pending.join(", ")
-            ))),
+            )))
         }
     };
     // Ignore a timeout: the last status says what is left.
@@ -59,7 +60,7 @@ pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Resul
             let report = serde_json::json!({
                 "kept": summary.kept,
                 "kept_count": summary.kept_count,
-                "other_copies": BTreeMap::from_iter(copies),
+                "other_copies": copies.collect::<BTreeMap<_, _>>(),
             });
             json_text(output, &report)
         }
@@ -106,12 +107,12 @@ fn pending_members(status: &ClusterStatus, requested_at: u64) -> Vec<&str> {
 pub(super) fn status_rows(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
     if !status.root_key.rotating && !status.root_key.old_records.is_empty() {
-        let progress = match can_voters_rewrite(&status.members) {
-            true if status.members.iter().any(waits_for_operator) => {
-                "move the copies out of the data directories; delete them only to erase a key"
-            }
-            true => "each running node erases them from its database",
-            false => "no voter erases them until more voters run",
+        let progress = if !can_voters_rewrite(&status.members) {
+            "no voter erases them until more voters run"
+        } else if status.members.iter().any(waits_for_operator) {
+            "move the copies out of the data directories; delete them only to erase a key"
+        } else {
+            "each running node erases them from its database"
         };
         let cause = "older records are left by a purge or a root key rotation";
         rows.push(("Note", format!("{cause}; {progress}")));

@@ -19,18 +19,20 @@ pub(super) fn create(args: &JoinSecretNewArgs) -> Result<(), Failure> {
 
     let output = Output::detect_captured();
     let Some(path) = &args.out else {
-        return match args.json {
-            true => output.print_fields(&[("join_secret", line.trim_end())]),
-            false => output.print(&line),
+        return if args.json {
+            output.print_fields(&[("join_secret", line.trim_end())])
+        } else {
+            output.print(&line)
         };
     };
 
     files::write_private(path, line.as_bytes(), false)?;
-    match output.terminal {
-        true => output.print(&format!(
+    if output.terminal {
+        output.print(&format!(
             "The join secret is stored at: {}\n",
             path.display()
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

@@ -156,12 +156,13 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
         return Ok(output::json(&result, false)? + "\n");
     }
 
-    Ok(match before == after {
-        true => format!(
+    Ok(if before == after {
+        format!(
             "{} is a {role} with its data, so nothing was changed\n",
             quote(name)
-        ),
-        false => format!("Replaced {}, which is a {role}\n", quote(name)),
+        )
+    } else {
+        format!("Replaced {}, which is a {role}\n", quote(name))
     })
 }
 
@@ -198,9 +199,10 @@ pub(super) async fn remove(
             gap.report(&format!("whether {} stops serving", quote(name)));
         }
 
-        let line = match is_removed {
-            true => format!("Removed member {}", quote(name)),
-            false => format!("{} is not a member", quote(name)),
+        let line = if is_removed {
+            format!("Removed member {}", quote(name))
+        } else {
+            format!("{} is not a member", quote(name))
         };
         report_change(
             removal.json,
@@ -218,10 +220,12 @@ fn warn_if_still_serving(member: &MemberStatus) {
     /// Feature level of the first release whose nodes stop serving when they are removed.
     const STOPS_FROM_LEVEL: u64 = 3;
 
-    let reason = match member.reachable {
-        false => "it did not respond",
-        true if member.level < Some(STOPS_FROM_LEVEL) => "its release does not notice that",
-        true => return,
+    let reason = if !member.reachable {
+        "it did not respond"
+    } else if member.level < Some(STOPS_FROM_LEVEL) {
+        "its release does not notice that"
+    } else {
+        return;
     };
 
     let name = quote(&member.name);

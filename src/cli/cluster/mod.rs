@@ -124,8 +124,9 @@ async fn server_request(
     {
         // Show the error and keep watching, because the server may respond later.
         let frame = || async {
-            let fetched = status::fetch(&client, &output, args).await;
-            fetched.unwrap_or_else(|failure| status::failure_text(args, &failure))
+            status::fetch(&client, &output, args)
+                .await
+                .unwrap_or_else(|failure| status::failure_text(args, &failure))
         };
         return watch(interval, &output, frame).await;
     }
@@ -454,8 +455,10 @@ impl Request<'_> {
             }
             Self::Promote(name, force) => {
                 let context = format!("failed to promote member {}: ", quote(name));
-                let promoted = client.promote_member(name, *force).await;
-                promoted.or_failure(&context)?;
+                client
+                    .promote_member(name, *force)
+                    .await
+                    .or_failure(&context)?;
                 Ok(warn_about_voters(client, &[]).await)
             }
             Self::Demote(name) => {
@@ -484,10 +487,12 @@ impl Request<'_> {
                 remove(client, removal).await?;
                 Ok(warn_about_voters(client, &removal.names).await)
             }
-            Self::Bootstrap => {
-                let bootstrapped = client.bootstrap_cluster().await;
-                without_output(bootstrapped.or_failure("failed to bootstrap the cluster: "))
-            }
+            Self::Bootstrap => without_output(
+                client
+                    .bootstrap_cluster()
+                    .await
+                    .or_failure("failed to bootstrap the cluster: "),
+            ),
             Self::Leave(force, directory) => {
                 let directory = OwnDirectory::find(*directory, client).await?;
                 let text = leave(client, *force).await?;
@@ -499,9 +504,10 @@ impl Request<'_> {
             Self::Reset(directory, args) => {
                 let kept = reset::run(client, directory, args.if_removed).await?;
                 let result = json!({ "moved_to": kept.as_deref().map(Path::to_string_lossy) });
-                match args.call.json {
-                    true => json_text(output, &result),
-                    false => Ok(String::new()),
+                if args.call.json {
+                    json_text(output, &result)
+                } else {
+                    Ok(String::new())
                 }
             }
             Self::Save(path, _) if snapshot::is_standard_output(path) => {
@@ -521,14 +527,17 @@ impl Request<'_> {
 }
 
 async fn upgrade(client: &Client, output: &Output) -> Result<String, Failure> {
-    let upgraded = client.upgrade().await;
-    let summary = upgraded.or_failure("failed to raise the feature level: ")?;
-    match output.terminal {
-        true => Ok(rows(
+    let summary = client
+        .upgrade()
+        .await
+        .or_failure("failed to raise the feature level: ")?;
+    if output.terminal {
+        Ok(rows(
             output,
             &[("Feature level", summary.level.to_string())],
-        )),
-        false => json_text(output, &summary),
+        ))
+    } else {
+        json_text(output, &summary)
     }
 }
 

@@ -56,22 +56,26 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     };
 
     block_on(async {
-        let recovered = recover(config, args.data.as_deref(), recovery).await;
-        let node = recovered.map_err(|error| Failure::Refused(error.to_string()))?;
+        let node = recover(config, args.data.as_deref(), recovery)
+            .await
+            .map_err(|error| Failure::Refused(error.to_string()))?;
 
         // Print the report first, because the recovery may have taken effect even if saving the
         // snapshot file fails.
         print_report(&node, args.json)?;
-        let saved = args.save.as_ref().map_or(Ok(()), |path| node.save(path));
-        saved.map_err(|error| Failure::Refused(error.to_string()))
+        args.save
+            .as_ref()
+            .map_or(Ok(()), |path| node.save(path))
+            .map_err(|error| Failure::Refused(error.to_string()))
     })
 }
 
 fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
     let output = Output::detect().with_json(json);
-    let text = match output.terminal {
-        true => report_text(&output, node),
-        false => json_text(&output, &report(node))?,
+    let text = if output.terminal {
+        report_text(&output, node)
+    } else {
+        json_text(&output, &report(node))?
     };
     output.print(&text)?;
 
@@ -101,8 +105,11 @@ fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
 }
 
 fn names(node: &RecoveryPreview) -> Vec<&str> {
-    let others = node.remains.others.iter();
-    others.map(|(_, member, _)| member.name.as_str()).collect()
+    node.remains
+        .others
+        .iter()
+        .map(|(_, member, _)| member.name.as_str())
+        .collect()
 }
 
 fn report(node: &RecoveryPreview) -> Report<'_> {
@@ -130,9 +137,10 @@ fn report(node: &RecoveryPreview) -> Report<'_> {
 fn report_text(output: &Output, node: &RecoveryPreview) -> String {
     let report = report(node);
     let LastRaftEntry { term, index } = report.last_entry;
-    let keys = match report.keys_elsewhere {
-        true => "in the external keystore".to_owned(),
-        false => report.keys.to_string(),
+    let keys = if report.keys_elsewhere {
+        "in the external keystore".to_owned()
+    } else {
+        report.keys.to_string()
     };
 
     let mut values = vec![

@@ -38,10 +38,10 @@ pub(super) async fn run(
     };
 
     let moved = match ensure_removed(client, data.node_id()).await {
-        Ok(cluster_id) => {
-            let moved = data.move_aside(&cluster_id).await?;
-            moved.map_err(|foreign| foreign.to_string())
-        }
+        Ok(cluster_id) => data
+            .move_aside(&cluster_id)
+            .await?
+            .map_err(|foreign| foreign.to_string()),
         Err(reason) => Err(reason),
     };
 

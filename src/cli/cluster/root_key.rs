@@ -139,8 +139,7 @@ pub(super) fn print_wrapped(
     out: Option<&Path>,
     json: bool,
 ) -> Result<(), Failure> {
-    let lines = keys.iter().map(|key| key.to_text() + "\n");
-    let lines: String = lines.collect();
+    let lines: String = keys.iter().map(|key| key.to_text() + "\n").collect();
     if let Some(path) = out {
         files::write_public(path, lines.as_bytes(), false)?;
     }
@@ -150,20 +149,22 @@ pub(super) fn print_wrapped(
     }
 
     let Some(path) = out else {
-        return match json {
-            true => output.print_json(
-                &serde_json::json!({ "wrapped_root_keys": Vec::from_iter(lines.lines()) }),
+        return if json {
+            output.print_json(
+                &serde_json::json!({ "wrapped_root_keys": lines.lines().collect::<Vec<_>>() }),
                 true,
-            ),
-            false => output.print(&lines),
+            )
+        } else {
+            output.print(&lines)
         };
     };
-    match output.terminal {
-        true => output.print(&format!(
+    if output.terminal {
+        output.print(&format!(
             "Stored at: {}. Copy it to every node as its root key.\n",
             path.display()
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -178,25 +179,27 @@ fn write_key_file(
     let line = Zeroizing::new(format!("{}\n", key.expose()));
     files::write_private(path, line.as_bytes(), false)?;
 
-    Ok(Zeroizing::new(match output.terminal {
-        true => format!(
+    Ok(Zeroizing::new(if output.terminal {
+        format!(
             "The root key is stored at: {}\n\n{}",
             path.display(),
             advice.in_file
-        ),
-        false => String::new(),
+        )
+    } else {
+        String::new()
     }))
 }
 
 /// Formats the root key for printing. Adds advice for the user if the output is a terminal.
 fn format_key(output: &Output, key: &SecretString, advice: Advice) -> Zeroizing<String> {
-    Zeroizing::new(match output.terminal {
-        true => format!(
+    Zeroizing::new(if output.terminal {
+        format!(
             "Your root key:\n\n   {}\n\n{}",
             output.paint(Style::BOLD, key.expose()),
             advice.on_screen
-        ),
-        false => format!("{}\n", key.expose()),
+        )
+    } else {
+        format!("{}\n", key.expose())
     })
 }
 
@@ -226,12 +229,11 @@ pub(super) async fn rotate(
     }
 
     let saved = match &args.save {
-        Some(path) => {
-            let saved = snapshot::save(client, output, path, None, false, false).await;
-            saved.map_err(|error| {
+        Some(path) => snapshot::save(client, output, path, None, false, false)
+            .await
+            .map_err(|error| {
                 error.explained(|error| format!("the root key was rotated, but: {error}"))
-            })?
-        }
+            })?,
         None => "Older snapshots still need the former root key. Save a new one with 'kes cluster \
                  snapshot save'.\n"
             .to_owned(),

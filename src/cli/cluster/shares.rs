@@ -83,12 +83,13 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
     print_wrapped(&output, &[wrapped], Some(&args.out), false)?;
 
     let text = format_shares(&output, &shares, threshold);
-    let printed = match args.json {
-        true => output.print_json(
-            &BTreeMap::from([("shares", Vec::from_iter(text.lines()))]),
+    let printed = if args.json {
+        output.print_json(
+            &BTreeMap::from([("shares", text.lines().collect::<Vec<_>>())]),
             false,
-        ),
-        false => output.print(&text),
+        )
+    } else {
+        output.print(&text)
     };
     // Without its shares, the file must not reach a node. Ignore the error of the removal: the
     // command fails anyway.
@@ -268,8 +269,11 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
     let output = Output::detect().with_json(args.call.json);
 
     let mut source = ShareReader::open();
-    let first = source.next(PROMPT)?;
-    let mut next = Some(first.ok_or_else(|| Failure::Refused("no key share entered".to_owned()))?);
+    let mut next = Some(
+        source
+            .next(PROMPT)?
+            .ok_or_else(|| Failure::Refused("no key share entered".to_owned()))?,
+    );
 
     block_on(async {
         // No API key is needed, because the key share itself is the credential.
@@ -289,8 +293,11 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
             let rows: Vec<_> = names.zip(answers).map(Row::of).collect();
             print(&output, &rows)?;
 
-            let missing = rows.iter().filter(|row| row.error.is_some());
-            let missing: Vec<_> = missing.map(|row| row.server).collect();
+            let missing: Vec<_> = rows
+                .iter()
+                .filter(|row| row.error.is_some())
+                .map(|row| row.server)
+                .collect();
             if is_refused {
                 failed = Some("a server refused a key share; see its answer above".to_owned());
             } else if let Some(failure) = failure {
@@ -337,9 +344,10 @@ impl<'a> Row<'a> {
                 status.root_key,
                 status.shares,
                 status.required,
-                match status.repeated {
-                    true => "; this one was entered before",
-                    false => "",
+                if status.repeated {
+                    "; this one was entered before"
+                } else {
+                    ""
                 }
             ),
             (None, error) => error.clone().unwrap_or_default(),

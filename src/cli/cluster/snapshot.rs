@@ -95,8 +95,11 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
 
     system::binary_output().map_err(Failure::Output)?;
 
-    let saved = with_progress("Saving the snapshot", client, client.print_snapshot()).await;
-    print_warnings(&saved.or_failure(SAVE_CONTEXT)?);
+    print_warnings(
+        &with_progress("Saving the snapshot", client, client.print_snapshot())
+            .await
+            .or_failure(SAVE_CONTEXT)?,
+    );
     Ok(())
 }
 
@@ -126,9 +129,10 @@ fn print_warnings(saved: &SavedSnapshot) {
 fn warnings(summary: &SnapshotSummary) -> Vec<String> {
     let mut warnings = Vec::new();
     if summary.keys == 0 {
-        let why = match summary.keys_elsewhere {
-            true => ": they are in the external keystore; back that up as well",
-            false => "",
+        let why = if summary.keys_elsewhere {
+            ": they are in the external keystore; back that up as well"
+        } else {
+            ""
         };
         warnings.push(format!("the snapshot has no keys{why}"));
     }
@@ -221,12 +225,14 @@ pub(super) async fn merge(
             None => client.merge_snapshot(path, is_trial).await,
         }
     });
-    let merged = with_progress("Comparing the keys", client, merging).await;
-    let merged = merged.or_failure("failed to merge snapshot: ")?;
+    let merged = with_progress("Comparing the keys", client, merging)
+        .await
+        .or_failure("failed to merge snapshot: ")?;
 
-    let text = match output.terminal {
-        true => merge_text(output, path, &merged, is_trial),
-        false => json_text(output, &merged)?,
+    let text = if output.terminal {
+        merge_text(output, path, &merged, is_trial)
+    } else {
+        json_text(output, &merged)?
     };
     if merged.conflicts.count == 0 {
         return Ok(text);
@@ -250,9 +256,10 @@ pub(super) fn merge_text(
     merged: &MergeSummary,
     is_trial: bool,
 ) -> String {
-    let (what, missing) = match is_trial {
-        true => ("Compared", "Missing"),
-        false => ("Merged", "Added"),
+    let (what, missing) = if is_trial {
+        ("Compared", "Missing")
+    } else {
+        ("Merged", "Added")
     };
 
     let counts = [
@@ -279,11 +286,16 @@ fn format_key_names(keys: &TruncatedKeyList) -> String {
         return "0".to_owned();
     }
 
-    let names = keys.names.iter().take(NAMES_SHOWN);
-    let names = Vec::from_iter(names.map(|name| label(name)));
-    let more = match keys.count > names.len() as u64 {
-        true => ", …",
-        false => "",
+    let names = keys
+        .names
+        .iter()
+        .take(NAMES_SHOWN)
+        .map(|name| label(name))
+        .collect::<Vec<_>>();
+    let more = if keys.count > names.len() as u64 {
+        ", …"
+    } else {
+        ""
     };
     format!("{} ({}{more})", keys.count, names.join(", "))
 }

@@ -82,8 +82,9 @@ impl BucketPath {
 
     /// Lists the snapshots in the folder, newest first.
     pub(super) async fn list(&self) -> Result<Vec<(ListedObject, SnapshotState)>, ClientError> {
-        let listed = list_snapshots(&*self.bucket, "").await;
-        let mut objects = listed.map_err(|error| self.error("list", error))?;
+        let mut objects = list_snapshots(&*self.bucket, "")
+            .await
+            .map_err(|error| self.error("list", error))?;
         objects.sort_by(|(one, _), (other, _)| {
             (other.modified, &other.name).cmp(&(one.modified, &one.name))
         });
@@ -130,8 +131,10 @@ impl BucketPath {
         let failed = |error| self.error("write", error);
         let marker = snapshot_marker(&self.name, SnapshotState::Verified);
 
-        let similar = bucket.list(&self.name).await;
-        let similar = similar.map_err(|error| self.error("list", error))?;
+        let similar = bucket
+            .list(&self.name)
+            .await
+            .map_err(|error| self.error("list", error))?;
         let exists = |name: &str| similar.iter().any(|object| object.name == name);
 
         // MinIO no longer lists a folder once an object has its name.
@@ -160,10 +163,14 @@ impl BucketPath {
         }
         writer.finish().await.map_err(failed)?;
 
-        let verified = writer.verify().await;
-        let encryption = verified.map_err(|error| self.error("verify", error))?;
-        let marked = bucket.put(&marker, Vec::new().into()).await;
-        marked.map_err(failed)?;
+        let encryption = writer
+            .verify()
+            .await
+            .map_err(|error| self.error("verify", error))?;
+        bucket
+            .put(&marker, Vec::new().into())
+            .await
+            .map_err(failed)?;
 
         if let Some(dependency) = dependency_on(client, encryption).await {
             print_labeled_error("WARNING:", &dependency.to_string());
@@ -193,23 +200,28 @@ impl BucketPath {
             let open = |input: &mut dyn io::Read| open_snapshot(input, keyring);
             read_object(&*self.bucket, &self.name, &runtime, open)
         });
-        let read = read.await.map_err(|error| error.to_string())?;
-        read.map_err(|error| error.to_string())?.0
+        read.await
+            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())?
+            .0
     }
 
     /// Opens the object, and returns a function that reads its next part.
     async fn parts(
         &self,
     ) -> Result<impl AsyncFnMut() -> Result<Vec<u8>, ClientError> + '_, ClientError> {
-        let opened = ObjectReader::open(&*self.bucket, &self.name).await;
-        let opened = opened.and_then(|reader| {
-            reader.ok_or_else(|| RemoteError::Malformed("no such object".to_owned()))
-        });
-        let mut reader = opened.map_err(|error| self.error("open", error))?;
+        let mut reader = ObjectReader::open(&*self.bucket, &self.name)
+            .await
+            .and_then(|reader| {
+                reader.ok_or_else(|| RemoteError::Malformed("no such object".to_owned()))
+            })
+            .map_err(|error| self.error("open", error))?;
 
         Ok(async move || {
-            let part = reader.next_part().await;
-            part.map_err(|error| self.error("read", error))
+            reader
+                .next_part()
+                .await
+                .map_err(|error| self.error("read", error))
         })
     }
 
@@ -251,8 +263,11 @@ fn configured_store(path: &Path) -> Result<Option<S3Config>, Failure> {
 /// Returns the object store that the variables of the AWS tools describe.
 fn store_of_environment() -> Result<S3Config, Failure> {
     let first_set = |names: [&str; 2]| {
-        let mut values = names.into_iter().filter_map(process_variable);
-        values.find(|value| !value.is_empty()).unwrap_or_default()
+        names
+            .into_iter()
+            .filter_map(process_variable)
+            .find(|value| !value.is_empty())
+            .unwrap_or_default()
     };
     let access = AwsConfig {
         endpoint: first_set(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]),

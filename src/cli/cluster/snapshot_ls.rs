@@ -90,9 +90,10 @@ impl File {
             Some((_, name)) if !has_folder => name,
             _ => &self.path,
         };
-        let start = match has_folder {
-            true => format!("{time}  {size:>10}  {name}"),
-            false => format!("{time} {size:>9} {name}"),
+        let start = if has_folder {
+            format!("{time}  {size:>10}  {name}")
+        } else {
+            format!("{time} {size:>9} {name}")
         };
 
         match self.state.name() {
@@ -104,13 +105,18 @@ impl File {
 
 /// Lists the snapshots of all clusters in a `folder` of a bucket.
 async fn list_folder(folder: BucketPath, json: bool) -> Result<(), Failure> {
-    let objects = folder.list().await.or_failure("")?.into_iter();
-    let files = Vec::from_iter(objects.map(|(object, state)| File {
-        path: format!("{}{}", folder.folder_url(), object.name),
-        time: Timestamp::from_seconds(object.modified).to_string(),
-        bytes: object.bytes,
-        state,
-    }));
+    let files = folder
+        .list()
+        .await
+        .or_failure("")?
+        .into_iter()
+        .map(|(object, state)| File {
+            path: format!("{}{}", folder.folder_url(), object.name),
+            time: Timestamp::from_seconds(object.modified).to_string(),
+            bytes: object.bytes,
+            state,
+        })
+        .collect::<Vec<_>>();
 
     let output = Output::detect();
     if json {
@@ -121,9 +127,11 @@ async fn list_folder(folder: BucketPath, json: bool) -> Result<(), Failure> {
         print_stderr(&format!("no snapshot in {}\n", folder.folder_url()));
     }
     let lines = files.iter().map(|file| file.line(!output.terminal));
-    output.print(&String::from_iter(
-        lines.map(|line| format!("{}\n", escape_for_display(&line))),
-    ))
+    output.print(
+        &lines
+            .map(|line| format!("{}\n", escape_for_display(&line)))
+            .collect::<String>(),
+    )
 }
 
 /// Runs `kes cluster snapshot ls`.
@@ -161,8 +169,9 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
     let cluster_ids = observed
         .nodes
         .values()
-        .filter_map(|report| Some(&report.cluster.as_ref()?.cluster_id));
-    let cluster_ids = BTreeSet::from_iter(cluster_ids.filter(|id| !id.is_empty()));
+        .filter_map(|report| Some(&report.cluster.as_ref()?.cluster_id))
+        .filter(|id| !id.is_empty())
+        .collect::<BTreeSet<_>>();
     if cluster_ids.len() > 1 {
         return Err(Failure::Refused(
             "the servers belong to different clusters".to_owned(),
@@ -179,8 +188,10 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
         .nodes
         .iter()
         .map(|(name, report)| NodeFiles::of(name, report));
-    let silent = observed.silent_members().into_iter();
-    let silent = silent.map(|name| NodeFiles::unknown(name, "the member does not respond"));
+    let silent = observed
+        .silent_members()
+        .into_iter()
+        .map(|name| NodeFiles::unknown(name, "the member does not respond"));
     let listing = Listing {
         keys: backup.keys,
         keys_without_backup: backup.without_backup(),
@@ -195,18 +206,21 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
         let lines = listing
             .nodes
             .iter()
-            .flat_map(|node| node.lines(output.terminal));
-        let lines = lines.chain([String::new(), backup.to_string()]);
-        output.print(&String::from_iter(
-            lines.map(|line| format!("{}\n", escape_for_display(&line))),
-        ))?;
+            .flat_map(|node| node.lines(output.terminal))
+            .chain([String::new(), backup.to_string()]);
+        output.print(
+            &lines
+                .map(|line| format!("{}\n", escape_for_display(&line)))
+                .collect::<String>(),
+        )?;
     }
 
-    match listing.nodes.iter().all(|node| node.files.is_some()) {
-        true => Ok(()),
-        false => Err(Failure::Refused(
+    if listing.nodes.iter().all(|node| node.files.is_some()) {
+        Ok(())
+    } else {
+        Err(Failure::Refused(
             "the snapshots of some members are unknown".to_owned(),
-        )),
+        ))
     }
 }
 

@@ -58,8 +58,10 @@ fn key_of_directory(args: &SnapshotShowArgs) -> Option<PathBuf> {
     }
 
     let nodes = NodeConfig::read_all(Path::new(DEFAULT_DIRECTORY)).ok()?;
-    let mut files = nodes.iter().map(|node| node.directory.join(ROOT_KEY_FILE));
-    files.find(|file| file.exists())
+    nodes
+        .iter()
+        .map(|node| node.directory.join(ROOT_KEY_FILE))
+        .find(|file| file.exists())
 }
 
 /// Runs `kes cluster snapshot show`.
@@ -69,8 +71,10 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
     arguments.finish()?;
 
     let key = args.key.clone().or_else(|| key_of_directory(args));
-    let config = args.config.as_deref();
-    let config = config.or(key.is_none().then_some(Path::new(INSTALLED_CONFIG)));
+    let config = args
+        .config
+        .as_deref()
+        .or(key.is_none().then_some(Path::new(INSTALLED_CONFIG)));
     let object = BucketPath::object(path, config)?;
 
     // Let Ctrl-C end the process, because reading the snapshot blocks a thread.
@@ -92,9 +96,10 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
 
         let output = Output::detect();
         let content = Content::of(&state);
-        output.print(&match args.json {
-            true => json_text(&output, &content)?,
-            false => content.text(&output),
+        output.print(&if args.json {
+            json_text(&output, &content)?
+        } else {
+            content.text(&output)
         })
     })
 }

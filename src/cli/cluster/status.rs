@@ -38,10 +38,12 @@ pub(super) async fn fetch(
     let output = output.with_color(args.color.color);
     // With `--watch`, each JSON document is one line.
     let is_watched = args.watch.interval().is_some();
-    match args.call.json {
-        true if is_watched => Ok(json(&status, false)? + "\n"),
-        true => json_text(&output, &status),
-        false => Ok(status_text(&output, &status)),
+    if args.call.json && is_watched {
+        Ok(json(&status, false)? + "\n")
+    } else if args.call.json {
+        json_text(&output, &status)
+    } else {
+        Ok(status_text(&output, &status))
     }
 }
 
@@ -52,9 +54,10 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
         // A new cluster sets its first feature level a moment after it has formed.
         let next = &status.next_level;
         let is_due = !next.is_none() && next.members.is_empty() && !next.held && next.seconds == 0;
-        return match status.level == Some(0) && is_due {
-            true => Err(NotYet::Pending("it is enabling its features".to_owned())),
-            false => Ok(status),
+        return if status.level == Some(0) && is_due {
+            Err(NotYet::Pending("it is enabling its features".to_owned()))
+        } else {
+            Ok(status)
         };
     }
 
@@ -67,9 +70,10 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
         return Err(NotYet::Pending(state));
     }
 
-    let progress = match status.problem.is_empty() {
-        true => "the node has not joined it yet".to_owned(),
-        false => status.problem,
+    let progress = if status.problem.is_empty() {
+        "the node has not joined it yet".to_owned()
+    } else {
+        status.problem
     };
     Err(NotYet::Starting { progress, state })
 }
@@ -77,9 +81,10 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
 /// Formats the error that `--watch` shows when the status can't be fetched.
 pub(super) fn failure_text(args: &StatusArgs, failure: &Failure) -> String {
     let text = failure.to_string().replace('\n', " ");
-    match args.call.json {
-        true => format!("{}\n", serde_json::json!({ "error": text })),
-        false => format!("● unknown: {text}\n"),
+    if args.call.json {
+        format!("{}\n", serde_json::json!({ "error": text }))
+    } else {
+        format!("● unknown: {text}\n")
     }
 }
 
@@ -95,9 +100,10 @@ fn status_text(output: &Output, status: &ClusterStatus) -> String {
         | ClusterHealth::NotAMember
         | ClusterHealth::Unknown => BAD,
     };
-    let extent = match is_partly_full {
-        true => " on a minority; the other members accept changes",
-        false => "",
+    let extent = if is_partly_full {
+        " on a minority; the other members accept changes"
+    } else {
+        ""
     };
 
     let health = match status.health {
@@ -116,9 +122,11 @@ fn status_text(output: &Output, status: &ClusterStatus) -> String {
 
 /// Returns whether a majority of the voters, including the leader, is reachable and has disk space.
 fn has_quorum_with_space(status: &ClusterStatus) -> bool {
-    let voters = status.members.iter().filter(|member| member.voter);
-    let (working, others): (Vec<_>, Vec<_>) =
-        voters.partition(|member| member.reachable && !member.disk_full);
+    let (working, others): (Vec<_>, Vec<_>) = status
+        .members
+        .iter()
+        .filter(|member| member.voter)
+        .partition(|member| member.reachable && !member.disk_full);
     working.len() > others.len() && working.iter().any(|member| member.name == status.leader)
 }
 
@@ -151,9 +159,16 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         ));
     }
 
-    let ending = status.ending_essential_keys.iter();
-    let ending = ending.map(|name| format!("{name} (ending, not confirmed by all members)"));
-    let essential = Vec::from_iter(status.essential_keys.iter().cloned().chain(ending));
+    let ending = status
+        .ending_essential_keys
+        .iter()
+        .map(|name| format!("{name} (ending, not confirmed by all members)"));
+    let essential = status
+        .essential_keys
+        .iter()
+        .cloned()
+        .chain(ending)
+        .collect::<Vec<_>>();
     if !essential.is_empty() {
         rows.push(("Essential", essential.join(", ")));
     }
@@ -185,8 +200,10 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         )
     }));
 
-    let unreachable = status.members.iter();
-    let unreachable = unreachable.filter(|member| !member.error.is_empty());
+    let unreachable = status
+        .members
+        .iter()
+        .filter(|member| !member.error.is_empty());
     rows.extend(unreachable.map(|member| {
         // The reason may contain text from the network.
         let reason = member.error.replace(char::is_control, " ");
@@ -284,10 +301,7 @@ fn migration_text(status: &ClusterStatus) -> String {
 }
 
 fn root_key_text(root_key: &RootKeyStatus) -> String {
-    let rotating = match root_key.rotating {
-        true => ", rotating",
-        false => "",
-    };
+    let rotating = if root_key.rotating { ", rotating" } else { "" };
     let old_records = match root_key.old_records.as_slice() {
         [] => String::new(),
         members => format!(
@@ -350,10 +364,7 @@ fn number_or_unknown(number: Option<u64>) -> String {
 }
 
 fn cells(status: &ClusterStatus, member: &MemberStatus) -> [String; 8] {
-    let voter = match member.voter {
-        true => "yes",
-        false => "no",
-    };
+    let voter = if member.voter { "yes" } else { "no" };
     let health = match (member.reachable, member.disk_full, member.phase.as_str()) {
         _ if member.absence_cause() == AbsenceCause::HungDisk => Phase::DiskHung.as_str(),
         (false, _, _) => "unreachable",

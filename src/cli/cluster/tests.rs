@@ -232,8 +232,9 @@ async fn the_status_says_why_a_member_is_unreachable() {
     let with_error = r#""reachable":false,"error":"connection\nrefused""#;
     let status = STATUS.replace(r#""reachable":false"#, with_error);
     let server = Server::start(move |_, _| json(200, &status)).await;
-    let text = run_and_capture("kes cluster status", &server, &PIPE).await;
-    let text = text.expect("a status");
+    let text = run_and_capture("kes cluster status", &server, &PIPE)
+        .await
+        .expect("a status");
     assert!(
         text.contains("\n  No contact node-2: connection refused\n"),
         "{text}"
@@ -269,8 +270,9 @@ async fn a_member_that_cannot_serve_is_not_ok() {
         let told = format!("\"version\":\"v\",\"phase\":\"{phase}\"");
         let status = STATUS.replace("\"version\":\"v\"", &told);
         let server = Server::start(move |_, _| json(200, &status)).await;
-        let text = run_and_capture("kes cluster status", &server, &PIPE).await;
-        let text = text.expect("a status");
+        let text = run_and_capture("kes cluster status", &server, &PIPE)
+            .await
+            .expect("a status");
         let line = text.lines().find(|line| line.starts_with("  n1 "));
         assert!(line.is_some_and(|line| line.ends_with(expected)), "{text}");
     }
@@ -281,8 +283,9 @@ async fn members_with_older_records_are_named() {
     let told = "\"rotating\":false,\"old_records\":[\"n1\",\"node-2\"]";
     let status = STATUS.replace("\"rotating\":true", told);
     let server = Server::start(move |_, _| json(200, &status)).await;
-    let text = run_and_capture("kes cluster status", &server, &PIPE).await;
-    let text = text.expect("a status");
+    let text = run_and_capture("kes cluster status", &server, &PIPE)
+        .await
+        .expect("a status");
     let expected = "ab12, epoch 2, older records may be on the disks of n1, node-2\n";
     assert!(text.contains(expected), "{text}");
 }
@@ -299,8 +302,9 @@ async fn keys_in_an_external_keystore_are_not_counted() {
         let elsewhere = format!("\"keys_elsewhere\":true,\"pending\":{pending}");
         let status = STATUS.replace("\"keys_elsewhere\":false,\"pending\":0", &elsewhere);
         let server = Server::start(move |_, _| json(200, &status)).await;
-        let text = run_and_capture("kes cluster status", &server, &PIPE).await;
-        let text = text.expect("a status");
+        let text = run_and_capture("kes cluster status", &server, &PIPE)
+            .await
+            .expect("a status");
         assert!(text.contains(expected), "{text}");
     }
 }
@@ -320,8 +324,9 @@ async fn a_migration_is_shown_instead_of_the_key_count() {
         let migrating = format!("\"keys_elsewhere\":true,\"migration\":{{{members}}},");
         let status = STATUS.replace("\"keys_elsewhere\":false,", &migrating);
         let server = Server::start(move |_, _| json(200, &status)).await;
-        let text = run_and_capture("kes cluster status", &server, &PIPE).await;
-        let text = text.expect("a status");
+        let text = run_and_capture("kes cluster status", &server, &PIPE)
+            .await
+            .expect("a status");
         assert!(text.contains(expected), "{text}");
     }
 }
@@ -348,8 +353,9 @@ async fn the_status_shows_what_blocks_the_next_feature_level() {
         let levels = format!("{{\"level\":1,{next}\"cluster_id\"");
         let status = STATUS.replacen("{\"cluster_id\"", &levels, 1);
         let server = Server::start(move |_, _| json(200, &status)).await;
-        let text = run_and_capture("kes cluster status", &server, &PIPE).await;
-        let text = text.expect("a status");
+        let text = run_and_capture("kes cluster status", &server, &PIPE)
+            .await
+            .expect("a status");
         assert!(text.contains(expected), "{text}");
     }
 }
@@ -505,8 +511,8 @@ async fn members_are_removed_in_order_and_if_exists_skips_missing_ones() {
     })
     .await;
     let lines = |names: &[&str]| -> Vec<String> {
-        let removals = names.iter();
-        removals
+        names
+            .iter()
             .map(|name| format!("POST /v1/cluster/remove/{name}"))
             .collect()
     };

@@ -180,12 +180,13 @@ fn flags(command: &Command) -> Vec<String> {
 }
 
 fn subcommands(command: &Command) -> Vec<String> {
-    let names = command
+    let mut names: Vec<String> = command
         .get_subcommands()
         .filter(|command| !command.is_hide_set())
         .map(Command::get_name)
-        .filter(|name| *name != "update");
-    let mut names: Vec<String> = names.map(str::to_owned).collect();
+        .filter(|name| *name != "update")
+        .map(str::to_owned)
+        .collect();
 
     names.sort_by_key(|name| {
         MINIO_KES_COMMANDS

@@ -80,8 +80,9 @@ fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, 
     } else if shell.ends_with("bash") {
         (home()?.join(".bashrc"), vec![complete])
     } else if shell.ends_with("fish") {
-        let config = env("XDG_CONFIG_HOME").map(PathBuf::from);
-        let config = config.map_or_else(|| home().map(|home| home.join(".config")), Ok)?;
+        let config = env("XDG_CONFIG_HOME")
+            .map(PathBuf::from)
+            .map_or_else(|| home().map(|home| home.join(".config")), Ok)?;
         let path = config.join("fish").join("completions").join("kes.fish");
         (
             path,

@@ -172,9 +172,10 @@ pub(crate) fn connect_for_service(flags: &ConnectionFlags) -> Result<Connection,
 
 /// Builds a client like [`connect`]. Returns `None` if that fails, or would prompt for a password.
 pub(crate) fn connect_without_prompt(flags: &ConnectionFlags) -> Option<Client> {
-    match Settings::from_environment(flags, None).needs_password() {
-        true => None,
-        false => Some(connect(flags).ok()?.client),
+    if Settings::from_environment(flags, None).needs_password() {
+        None
+    } else {
+        Some(connect(flags).ok()?.client)
     }
 }
 
@@ -196,9 +197,10 @@ pub(crate) fn connect_with_optional_credentials(
 /// password.
 pub(crate) fn credentials_without_prompt() -> Option<Credentials> {
     let settings = Settings::from_environment(&ConnectionFlags::default(), None);
-    match settings.needs_password() {
-        true => None,
-        false => settings.credentials().ok(),
+    if settings.needs_password() {
+        None
+    } else {
+        settings.credentials().ok()
     }
 }
 
@@ -347,11 +349,14 @@ impl Settings {
     /// the client rejects.
     fn endpoints(&self) -> Vec<String> {
         let list = self.server.as_deref().unwrap_or(DEFAULT_SERVER);
-        let endpoints = user_input::split_list(list).map(keswick_client::without_scheme);
-        let endpoints: Vec<_> = endpoints.map(str::to_owned).collect();
-        match endpoints.is_empty() {
-            true => vec![String::new()],
-            false => endpoints,
+        let endpoints: Vec<_> = user_input::split_list(list)
+            .map(keswick_client::without_scheme)
+            .map(str::to_owned)
+            .collect();
+        if endpoints.is_empty() {
+            vec![String::new()]
+        } else {
+            endpoints
         }
     }
 
@@ -387,12 +392,12 @@ impl Settings {
 /// Parses an API key from a flag or a variable. Invalid UTF-8 has already been turned into
 /// replacement characters.
 fn parse_api_key(text: &str) -> Result<ApiKey, ConnectError> {
-    match text.contains(char::REPLACEMENT_CHARACTER) {
-        true => Err(ConnectError::ApiKeyEncoding),
-        false if Identity::from(text).is_key_hash() => {
-            ApiKey::parse(text).map_err(ConnectError::IdentityAsApiKey)
-        }
-        false => Ok(ApiKey::parse(text)?),
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        Err(ConnectError::ApiKeyEncoding)
+    } else if Identity::from(text).is_key_hash() {
+        ApiKey::parse(text).map_err(ConnectError::IdentityAsApiKey)
+    } else {
+        Ok(ApiKey::parse(text)?)
     }
 }
 
@@ -419,19 +424,20 @@ fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectErr
 
     let key_pem = files::read(key_file).map_err(ConnectError::KeyFile)?;
     let encrypted = pem::is_encrypted(key_pem.expose());
-    let password = match encrypted {
-        true => Some(
+    let password = if encrypted {
+        Some(
             password::prompt_for_secret("Enter password for private key: ")
                 .map_err(ConnectError::Password)?,
-        ),
-        false => None,
+        )
+    } else {
+        None
     };
 
     let key = pem::private_key(
         key_pem.expose(),
         password.as_ref().map(|password| password.expose()),
-    );
-    let key = key.map_err(|error| match error {
+    )
+    .map_err(|error| match error {
         PemError::NoPrivateKey => ConnectError::NoPrivateKey,
         PemError::IncorrectPassword => ConnectError::IncorrectPassword,
         error if encrypted => ConnectError::Decrypt(error),

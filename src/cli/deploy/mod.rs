@@ -29,9 +29,9 @@ const REQUEST_BYTES_MAX: u64 = 256 << 20;
 
 /// Runs `kes cluster deploy-step`.
 pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
-    let dead = Vec::from_iter(
-        user_input::split_list(args.dead.as_deref().unwrap_or_default()).map(str::to_owned),
-    );
+    let dead = user_input::split_list(args.dead.as_deref().unwrap_or_default())
+        .map(str::to_owned)
+        .collect::<Vec<_>>();
     let nodes = Nodes {
         directory: &args.directory,
         configs: NodeConfig::read_all(&args.directory)?,
@@ -47,13 +47,13 @@ pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
     let node = nodes
         .configs
         .iter()
-        .find(|node| Some(node.name()) == args.node);
-    let node = node.ok_or_else(|| {
-        Failure::usage(
-            "kes cluster deploy-step",
-            "'--node' must name a node of the directory",
-        )
-    });
+        .find(|node| Some(node.name()) == args.node)
+        .ok_or_else(|| {
+            Failure::usage(
+                "kes cluster deploy-step",
+                "'--node' must name a node of the directory",
+            )
+        });
 
     let output = Output::detect();
     match args.step {
@@ -72,7 +72,9 @@ pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
 
 fn read_request() -> Result<Zeroizing<Vec<u8>>, Failure> {
     let mut input = Zeroizing::new(Vec::new());
-    let read = io::stdin().take(REQUEST_BYTES_MAX).read_to_end(&mut input);
-    read.map_err(files::failed("read", Path::new("standard input")))?;
+    io::stdin()
+        .take(REQUEST_BYTES_MAX)
+        .read_to_end(&mut input)
+        .map_err(files::failed("read", Path::new("standard input")))?;
     Ok(input)
 }

@@ -181,14 +181,15 @@ impl Steps<'_> {
             };
             if record.is_new && !record.has_joined(status.member(&request.name)) {
                 let join = async || Ok(client.join_member(&request).await?);
-                let joined = wait_until("Adding the member", self.timeout, join).await;
-                joined.map_err(|error| {
-                    Failure::Refused(format!(
-                        "failed to add {}: {error}. A removed member needs 'kes cluster reset' \
+                wait_until("Adding the member", self.timeout, join)
+                    .await
+                    .map_err(|error| {
+                        Failure::Refused(format!(
+                            "failed to add {}: {error}. A removed member needs 'kes cluster reset' \
                          first; see operate/members.md",
-                        request.name
-                    ))
-                })?;
+                            request.name
+                        ))
+                    })?;
                 changes += &format!("added the member {}\n", request.name);
             }
         }

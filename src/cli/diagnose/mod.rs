@@ -56,11 +56,17 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
 
     let directory = loaded_directory::find(args.directory.path.as_deref())?;
 
-    let results = connection.client.survey_all(args.bundle.is_some()).await;
-    let results = results
+    let results = connection
+        .client
+        .survey_all(args.bundle.is_some())
+        .await
         .into_iter()
         .map(|result| result.map_err(survey_failure));
-    let responses = Vec::from_iter(connection.endpoints.into_iter().zip(results));
+    let responses = connection
+        .endpoints
+        .into_iter()
+        .zip(results)
+        .collect::<Vec<_>>();
 
     let now = Timestamp::now().seconds;
     let mut observed = Observations::new(&responses, now);
@@ -103,9 +109,10 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
 
     let diagnosis = Diagnosis::new(findings);
     let output = Output::detect().with_color(args.color.color);
-    match args.json {
-        true => output.print_json(&diagnosis, true)?,
-        false => output.print(&diagnosis.to_text(&output))?,
+    if args.json {
+        output.print_json(&diagnosis, true)?;
+    } else {
+        output.print(&diagnosis.to_text(&output))?;
     }
 
     if args.sidecar.is_some() && !args.json {
@@ -169,7 +176,11 @@ impl Diagnosis {
 
     /// Returns the result that sets the exit code.
     fn result(&self) -> Result<(), Failure> {
-        self.ok.then_some(()).ok_or(Failure::NotReady)
+        if self.ok {
+            Ok(())
+        } else {
+            Err(Failure::NotReady)
+        }
     }
 
     fn to_text(&self, output: &Output) -> String {
@@ -178,7 +189,11 @@ impl Diagnosis {
             .findings
             .iter()
             .map(|finding| finding_text(output, finding));
-        Vec::from_iter(verdict.into_iter().chain(findings)).join("\n")
+        verdict
+            .into_iter()
+            .chain(findings)
+            .collect::<Vec<_>>()
+            .join("\n")
     }
 }
 
@@ -189,8 +204,13 @@ fn finding_text(output: &Output, finding: &Finding) -> String {
         Severity::Note => output.paint(Style::FAINT, "note    "),
     };
 
-    let list =
-        |names: &BTreeSet<String>| Vec::from_iter(names.iter().map(String::as_str)).join(", ");
+    let list = |names: &BTreeSet<String>| {
+        names
+            .iter()
+            .map(String::as_str)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     let headline = match finding
         .bucket
         .clone()

@@ -64,17 +64,18 @@ async fn encrypt(args: &StreamArgs) -> Result<(), Failure> {
     let input = Input::open(file)?;
     let client = connect::connect(&args.connection)?.client;
 
-    let generated = client.generate_key(name, CONTEXT).await;
-    let generated =
-        generated.or_failure(&format!("failed to encrypt with key {}: ", quote(name)))?;
+    let generated = client
+        .generate_key(name, CONTEXT)
+        .await
+        .or_failure(&format!("failed to encrypt with key {}: ", quote(name)))?;
     let encrypted = EncryptedDataKey {
         key_name: name.to_owned(),
         ciphertext: generated.ciphertext.clone(),
     };
     let key = data_key(&generated.plaintext, encrypted)?;
 
-    let encryptor = Encryptor::with_recipients(std::iter::once(&key as _));
-    let encryptor = encryptor.map_err(|error| Failure::Refused(error.to_string()))?;
+    let encryptor = Encryptor::with_recipients(std::iter::once(&key as _))
+        .map_err(|error| Failure::Refused(error.to_string()))?;
 
     transfer::run("Encrypting", input, args, |mut input, output| {
         let mut output = encryptor.wrap_output(output).map_err(StreamError::Write)?;
@@ -98,11 +99,11 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
 
     let name = input.name.clone();
     let mut start = Vec::new();
-    let read = input
+    input
         .by_ref()
         .take(HEADER_BYTES_MAX)
-        .read_to_end(&mut start);
-    read.map_err(failed("read", &name))?;
+        .read_to_end(&mut start)
+        .map_err(failed("read", &name))?;
     let encrypted =
         EncryptedDataKey::read(&start).map_err(|error| header_failure(&name, &start, &error))?;
 
@@ -149,8 +150,7 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
 }
 
 fn data_key(plaintext: &SecretBytes, encrypted: EncryptedDataKey) -> Result<FileDataKey, Failure> {
-    let plaintext = Key256::from_slice(plaintext.expose());
-    let plaintext = plaintext.ok_or_else(|| {
+    let plaintext = Key256::from_slice(plaintext.expose()).ok_or_else(|| {
         Failure::Refused("the server's data key does not have 32 bytes".to_owned())
     })?;
     Ok(FileDataKey {

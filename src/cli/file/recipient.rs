@@ -48,8 +48,10 @@ impl EncryptedDataKey {
         // age shows its stanzas only to an identity, so start a decryption that is expected to
         // fail.
         let attempt = header::read(start)?.decrypt(std::iter::once(&finder as _));
-        let found = finder.0.into_inner();
-        found.ok_or_else(|| attempt.err().unwrap_or(DecryptError::InvalidHeader))
+        finder
+            .0
+            .into_inner()
+            .ok_or_else(|| attempt.err().unwrap_or(DecryptError::InvalidHeader))
     }
 
     fn parse(stanza: &Stanza) -> Option<Self> {
@@ -102,8 +104,8 @@ impl age::Recipient for FileDataKey {
 impl age::Identity for FileDataKey {
     fn unwrap_stanza(&self, stanza: &Stanza) -> Option<Result<FileKey, DecryptError>> {
         (stanza.tag == TAG).then(|| {
-            let key = aead_decrypt(&self.plaintext, FILE_KEY_BYTES, &stanza.body);
-            let key = key.map_err(|_| DecryptError::DecryptionFailed)?;
+            let key = aead_decrypt(&self.plaintext, FILE_KEY_BYTES, &stanza.body)
+                .map_err(|_| DecryptError::DecryptionFailed)?;
             Ok(FileKey::init_with_mut(|bytes| {
                 bytes.copy_from_slice(key.expose_secret());
             }))

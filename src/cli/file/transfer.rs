@@ -47,9 +47,10 @@ impl Input {
     /// Opens the file at `path`, or standard input if `path` is missing or `-`.
     pub(super) fn open(path: Option<&Path>) -> Result<Self, Failure> {
         let path = path.unwrap_or(Path::new("-"));
-        let name = match input_file::is_standard_input(path) {
-            true => Path::new("standard input"),
-            false => path,
+        let name = if input_file::is_standard_input(path) {
+            Path::new("standard input")
+        } else {
+            path
         };
 
         Ok(Self {
@@ -166,10 +167,11 @@ pub(super) async fn run(
 
     let is_file = output.is_some();
     let work = move || {
-        let streamed = match is_file {
+        let streamed = if is_file {
             // Sync before the result is sent, so that a signal still ends the command.
-            true => write_and_sync(&writer, || stream(input, &mut &writer)),
-            false => stream(input, &mut &writer),
+            write_and_sync(&writer, || stream(input, &mut &writer))
+        } else {
+            stream(input, &mut &writer)
         };
         drop(sender.send(streamed));
     };
@@ -184,9 +186,10 @@ pub(super) async fn run(
 
     let finished = async {
         // Don't draw the progress line into decrypted text on the same terminal.
-        match !is_file && io::stdout().is_terminal() {
-            true => result.await,
-            false => with_progress_details(activity, details, result).await,
+        if !is_file && io::stdout().is_terminal() {
+            result.await
+        } else {
+            with_progress_details(activity, details, result).await
         }
     };
     let streamed = tokio::select! {
@@ -225,10 +228,9 @@ fn write_and_sync(
         write()?;
         drop(writing);
 
-        let synced = sync
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        synced.map_err(StreamError::Write)
+        sync.join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            .map_err(StreamError::Write)
     })
 }
 

@@ -172,9 +172,10 @@ impl FromStr for IpList {
         let ips: Vec<_> = user_input::split_list(text)
             .map(parse)
             .collect::<Result<_, _>>()?;
-        match ips.is_empty() {
-            true => Err(invalid(text)),
-            false => Ok(Self(ips)),
+        if ips.is_empty() {
+            Err(invalid(text))
+        } else {
+            Ok(Self(ips))
         }
     }
 }

@@ -58,13 +58,16 @@ pub(crate) async fn describe(
 pub(super) fn table(output: &Output, assignments: &[Assignment]) -> String {
     const HEADER: [&str; 2] = ["Identity", "Policy"];
 
-    let rows = Vec::from_iter(assignments.iter().map(|assignment| {
-        let policy = match assignment.description.policy.as_str() {
-            "" if assignment.description.admin => "(admin)",
-            policy => policy,
-        };
-        [assignment.identity.as_str(), policy].map(|cell| escape_for_display(cell).into_owned())
-    }));
+    let rows = assignments
+        .iter()
+        .map(|assignment| {
+            let policy = match assignment.description.policy.as_str() {
+                "" if assignment.description.admin => "(admin)",
+                policy => policy,
+            };
+            [assignment.identity.as_str(), policy].map(|cell| escape_for_display(cell).into_owned())
+        })
+        .collect::<Vec<_>>();
 
     let line = |[identity, policy]: [&str; 2]| format!("{identity:<64}  {policy}");
     let mut table = output.paint(Style::UNDERLINE, &line(HEADER)) + "\n";

@@ -27,9 +27,10 @@ pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
     }
 
     let [identity] = args.rest.as_slice() else {
-        let message = match args.rest.is_empty() {
-            true => "no identity specified",
-            false => "too many arguments",
+        let message = if args.rest.is_empty() {
+            "no identity specified"
+        } else {
+            "too many arguments"
         };
         return Err(Failure::usage("kes identity aws", message));
     };
@@ -41,8 +42,10 @@ pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.connection)?.client;
     let message = message_for(identity.as_str());
     let clients_key = args.clients_key.as_deref().unwrap_or(DEFAULT_CLIENTS_KEY);
-    let secret = client.hmac(clients_key, message.as_bytes()).await;
-    let secret = secret.or_failure("failed to derive the secret access key: ")?;
+    let secret = client
+        .hmac(clients_key, message.as_bytes())
+        .await
+        .or_failure("failed to derive the secret access key: ")?;
     let secret = secret_of(&secret);
 
     if args.json {
@@ -66,10 +69,13 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
         ));
     }
 
-    let clients_key = args.clients_key.as_deref().map(|name| {
-        KeyName::parse(name).ok_or_else(|| usage("--clients-key is not a valid key name"))
-    });
-    let clients_key = clients_key.transpose()?;
+    let clients_key = args
+        .clients_key
+        .as_deref()
+        .map(|name| {
+            KeyName::parse(name).ok_or_else(|| usage("--clients-key is not a valid key name"))
+        })
+        .transpose()?;
     let seconds = args.keep_old.map_or(Some(KEEP_OLD_SECONDS), |time| {
         u32::try_from(time.to_std()?.as_secs()).ok()
     });
@@ -79,8 +85,10 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
     };
 
     let client = connect::connect(&args.connection)?.client;
-    let changed = client.change_aws_secrets(&request, clients_key).await;
-    let changed = changed.or_failure("failed to change the AWS secrets: ")?;
+    let changed = client
+        .change_aws_secrets(&request, clients_key)
+        .await
+        .or_failure("failed to change the AWS secrets: ")?;
     print_stderr(
         "Note: an edge server follows only with the same 'aws_kms.clients_key' and release 0.4.0 \
          or newer; see connect/aws-kms.md\n",
@@ -90,9 +98,10 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
         return Output::detect().print_json(&changed, true);
     }
 
-    let new = match args.replace {
-        true => "All clients have new secrets; 'kes identity aws IDENTITY' prints them\n",
-        false => "",
+    let new = if args.replace {
+        "All clients have new secrets; 'kes identity aws IDENTITY' prints them\n"
+    } else {
+        ""
     };
     let until = time::format_in_server_zone(&changed.old_secrets_until);
     Output::detect().print(&match request.keep_old_seconds {

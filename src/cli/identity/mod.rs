@@ -82,24 +82,24 @@ pub(crate) enum IdentityError {
 pub(crate) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
     match &args.command {
         None => {
-            let output = Output::detect_captured();
-            let output = output.with_json(args.json);
+            let output = Output::detect_captured().with_json(args.json);
             let text = match args.rest.as_slice() {
                 [] => new_api_key_text(&output, &ApiKey::generate().map_err(IdentityError::from)?),
                 [argument] => computed_identity_text(&output, argument)?,
                 _ => return Err(Failure::usage("kes identity", "too many arguments")),
             };
 
-            match args.json {
+            if args.json {
                 // Outside of terminal mode, the text is a bare API key or a bare identity.
-                true => match ApiKey::parse(&text)
+                match ApiKey::parse(&text)
                     .ok()
                     .filter(|_| text.starts_with(API_KEY_PREFIX))
                 {
                     Some(key) => print_api_key_json(&output, &key),
                     None => output.print_fields(&[("identity", &text)]),
-                },
-                false => output.print(&text),
+                }
+            } else {
+                output.print(&text)
             }
         }
         Some(IdentityCommand::Cert(cert)) => key_pair::run(cert),
@@ -122,13 +122,15 @@ pub(crate) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
 fn print_identity(identity: &Identity, json: bool) -> Result<(), Failure> {
     let output = Output::detect_captured();
     let identity = identity.as_str();
-    match output.terminal {
-        _ if json => output.print_fields(&[("identity", identity)]),
-        true => output.print(&format!(
+    if json {
+        output.print_fields(&[("identity", identity)])
+    } else if output.terminal {
+        output.print(&format!(
             "Identity:\n\n   {}\n",
             output.paint(Style::BOLD, identity)
-        )),
-        false => output.print(identity),
+        ))
+    } else {
+        output.print(identity)
     }
 }
 
@@ -309,9 +311,10 @@ fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
     }
 
     let output = Output::detect();
-    match args.json {
-        true => print_api_key_json(&output, &key),
-        false => output.print(&identity_new_text(&output, &key, files.as_ref())),
+    if args.json {
+        print_api_key_json(&output, &key)
+    } else {
+        output.print(&identity_new_text(&output, &key, files.as_ref()))
     }
 }
 
@@ -371,11 +374,12 @@ fn self_signed(
     key: &CertificateKey,
     not_after: Duration,
 ) -> Result<CertificateDer<'static>, IdentityError> {
-    let names = args
+    let dns: Vec<String> = args
         .dns
         .iter()
-        .flat_map(|list| user_input::split_list(list));
-    let dns: Vec<String> = names.map(str::to_owned).collect();
+        .flat_map(|list| user_input::split_list(list))
+        .map(str::to_owned)
+        .collect();
     let ips: Vec<IpAddr> = args
         .ip
         .iter()

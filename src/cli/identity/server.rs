@@ -51,9 +51,10 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     };
 
     let output = Output::detect().with_color(args.color.color);
-    match args.json {
-        true => output.print_json(&description, true),
-        false => output.print(&text(&output, &description)),
+    if args.json {
+        output.print_json(&description, true)
+    } else {
+        output.print(&text(&output, &description))
     }
 }
 
@@ -115,9 +116,10 @@ pub(crate) async fn list(args: &IdentityListArgs) -> Result<(), Failure> {
         .await
         .or_failure(CONTEXT)?;
     let output = Output::detect().with_color(list.color.color);
-    match list.json {
-        true => output.print_json(&described, false),
-        false => output.print(&assignments::table(&output, &described)),
+    if list.json {
+        output.print_json(&described, false)
+    } else {
+        output.print(&assignments::table(&output, &described))
     }
 }
 

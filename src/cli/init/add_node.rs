@@ -76,9 +76,10 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     if !nodes.iter().any(|other| other.directory.ends_with(name)) {
         nodes.extend(existing.clone());
     }
-    let client = match args.files_only {
-        true => None,
-        false => Some(connect::connect(&args.connection)?.client),
+    let client = if args.files_only {
+        None
+    } else {
+        Some(connect::connect(&args.connection)?.client)
     };
     let comparison = compare(&args.directory, &nodes, client.as_ref()).await?;
     let status = comparison
@@ -169,9 +170,10 @@ fn print_steps(args: &AddArgs, text: &str) -> Result<(), Failure> {
 fn print_result(args: &AddArgs, request: &JoinRequest) -> Result<(), Failure> {
     let JoinRequest { name, address, .. } = request;
     let result = serde_json::json!({ "name": name, "address": address, "added": !args.files_only });
-    match args.json {
-        true => Output::detect().print_json(&result, false),
-        false => Ok(()),
+    if args.json {
+        Output::detect().print_json(&result, false)
+    } else {
+        Ok(())
     }
 }
 
@@ -193,11 +195,14 @@ async fn compare(
         }
         Some(client) => {
             // Unlike the comparison, this request is retried, and explains its failure.
-            let status = client.cluster_status().await;
-            status.or_failure("failed to get the members of the cluster: ")?;
+            client
+                .cluster_status()
+                .await
+                .or_failure("failed to get the members of the cluster: ")?;
 
-            let cluster = RunningCluster::query(client, nodes).await;
-            Ok(cluster.map_err(Failure::UnknownCluster)?)
+            Ok(RunningCluster::query(client, nodes)
+                .await
+                .map_err(Failure::UnknownCluster)?)
         }
     };
 
@@ -215,7 +220,7 @@ fn check_rights(
         other.directory != joining.directory && !comparison.has(Subject::NotMember, &other.name())
     });
 
-    match extra_rights(joining, &Vec::from_iter(members)) {
+    match extra_rights(joining, &members.collect::<Vec<_>>()) {
         Some(message) if joining.is_marked_as_removed() => return Err(refused(&message)),
         message => print_warnings(message),
     }
@@ -295,13 +300,11 @@ fn plan(
 
 /// Returns the port for another local node. A removed member keeps its port, and may still run.
 fn next_port(directory: &Path) -> Result<u16, Failure> {
-    let entries = directory
+    let port = directory
         .read_dir()
-        .map_err(files::failed("open", directory))?;
-    let nodes = entries
+        .map_err(files::failed("open", directory))?
         .flatten()
-        .flat_map(|entry| NodeConfig::read(entry.path())?.node());
-    let port = nodes
+        .flat_map(|entry| NodeConfig::read(entry.path())?.node())
         .map(|node| node.port)
         .fold(0, u16::max)
         .checked_add(PORT_STEP);
@@ -451,11 +454,11 @@ fn write_node(
     let config_file = home.join(CONFIG_FILE);
     let contents = contents
         .iter()
-        .map(|(path, content)| (&**path, content.expose()));
-    let contents = contents.chain([(&*config_file, config.text.expose().as_bytes())]);
+        .map(|(path, content)| (&**path, content.expose()))
+        .chain([(&*config_file, config.text.expose().as_bytes())]);
     Ok(files::create_tree_of_bytes(
         &folders,
-        &Vec::from_iter(contents),
+        &contents.collect::<Vec<_>>(),
     )?)
 }
 
@@ -467,13 +470,16 @@ fn uses(node: &NodeConfig, authority: &Authority) -> bool {
 
 /// Returns the names of `node`, with those that all `others` share, such as a load balancer's.
 fn served_names(node: &PlannedNode, others: &[NodeConfig]) -> ServerNames {
-    let lists = Vec::from_iter(others.iter().filter_map(|other| {
-        let host = other.node().ok()?.host;
-        let mut names =
-            names_of(&read_certificates(&other.directory.join(CERTIFICATE_FILE)).ok()?[0]);
-        names.retain(|name| *name != host);
-        Some(names)
-    }));
+    let lists = others
+        .iter()
+        .filter_map(|other| {
+            let host = other.node().ok()?.host;
+            let mut names =
+                names_of(&read_certificates(&other.directory.join(CERTIFICATE_FILE)).ok()?[0]);
+            names.retain(|name| *name != host);
+            Some(names)
+        })
+        .collect::<Vec<_>>();
 
     let shared = lists
         .iter()
@@ -573,8 +579,11 @@ async fn join_when_running(
     .await?;
 
     let join = async || Ok(client.join_member(request).await?);
-    let joined = wait_until("Adding the member", JOIN_TIMEOUT, join).await;
-    joined.map_err(|error| {
-        error.explained(|error| format!("failed to add member {}: {error}", quote(&request.name)))
-    })
+    wait_until("Adding the member", JOIN_TIMEOUT, join)
+        .await
+        .map_err(|error| {
+            error.explained(|error| {
+                format!("failed to add member {}: {error}", quote(&request.name))
+            })
+        })
 }

@@ -183,8 +183,9 @@ pub(crate) struct RenewArgs {
 
 /// Checks a cluster ID, and returns it in lower case.
 pub(super) fn parse_cluster_id(text: &str) -> Result<String, &'static str> {
-    match text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        true => Ok(text.to_ascii_lowercase()),
-        false => Err("a cluster ID is 32 hexadecimal digits"),
+    if text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        Ok(text.to_ascii_lowercase())
+    } else {
+        Err("a cluster ID is 32 hexadecimal digits")
     }
 }

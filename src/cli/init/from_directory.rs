@@ -80,7 +80,11 @@ pub(super) fn prepare(
     let own_names = configs
         .iter()
         .filter_map(|config| config.get("cluster.name").filter(|_| !has_moved));
-    let members = Vec::from_iter(nodes.iter().map(|node| node.name.clone()).chain(own_names));
+    let members = nodes
+        .iter()
+        .map(|node| node.name.clone())
+        .chain(own_names)
+        .collect::<Vec<_>>();
 
     let mut has_postponed_settings = false;
     for (index, node) in nodes.iter().enumerate() {
@@ -382,11 +386,10 @@ impl NewDirectory<'_> {
             ));
         }
 
-        let keys = Vec::from_iter(
-            configs
-                .iter()
-                .filter_map(|config| files::read(&config.directory.join(ROOT_KEY_FILE)).ok()),
-        );
+        let keys = configs
+            .iter()
+            .filter_map(|config| files::read(&config.directory.join(ROOT_KEY_FILE)).ok())
+            .collect::<Vec<_>>();
         if !replaces_root_key
             && keys
                 .windows(2)
@@ -433,12 +436,16 @@ impl NewDirectory<'_> {
             .map_or(Ok(None), ChosenSnapshot::plan)?;
         let recorded = planned.as_ref().map(|planned| planned.file.clone());
 
-        let paths = Vec::from_iter(self.files.keys().map(|file| root.join(file)));
+        let paths = self
+            .files
+            .keys()
+            .map(|file| root.join(file))
+            .collect::<Vec<_>>();
         let contents = paths
             .iter()
             .map(PathBuf::as_path)
             .zip(self.files.values().map(SecretBytes::expose));
-        files::create_tree_of_bytes(&directories(root, nodes), &Vec::from_iter(contents))?;
+        files::create_tree_of_bytes(&directories(root, nodes), &contents.collect::<Vec<_>>())?;
         make_certificates_public(root);
 
         for (_, file) in root_key_archive::read(self.kept) {

@@ -82,8 +82,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         .root_key
         .as_deref()
         .map(|path| RootKeyFile::read("--root-key", path))
-        .transpose();
-    let root_key = root_key
+        .transpose()
         .map_err(|error| Failure::Refused(error.to_string()))?
         .map(|file| file.text);
 
@@ -212,7 +211,7 @@ fn admin_environment(nodes: &[PlannedNode], directory: &str) -> String {
         purpose: "Lets 'kes' act as the admin of this cluster. Load it with: . ./admin.env",
         directory,
         sets: &[VariableSet::Kes],
-        servers: &Vec::from_iter(nodes.iter().map(PlannedNode::url)),
+        servers: &nodes.iter().map(PlannedNode::url).collect::<Vec<_>>(),
         api_key_file: ADMIN_KEY_FILE,
         ca_file: Some(SERVER_CERTIFICATES),
         default_key: None,
@@ -249,7 +248,10 @@ fn deployment(directory: &str) -> String {
 /// Returns the first two steps of the instructions. On hosts, they follow the alternative
 /// `with_ansible`. `directory` is quoted for a shell.
 fn start_steps(nodes: &[PlannedNode], directory: &str, with_ansible: &str) -> String {
-    let starts = String::from_iter(nodes.iter().map(|node| start_command(node, directory)));
+    let starts = nodes
+        .iter()
+        .map(|node| start_command(node, directory))
+        .collect::<String>();
     let place = match nodes[0].home {
         Some(_) => "in a terminal of its own",
         None => "on its machine, with the package and a copy of the node's directory",
@@ -305,13 +307,12 @@ fn restore_instructions(
     directory: &str,
     has_given_key: bool,
 ) -> String {
-    let if_outdated = match has_given_key {
-        true => "",
-        false => {
-            "If the root key was rotated, wrapped or split after the directory was kept, begin \
+    let if_outdated = if has_given_key {
+        ""
+    } else {
+        "If the root key was rotated, wrapped or split after the directory was kept, begin \
              again with '--root-key'.\n\
              If the authority was replaced since then, give all clients this 'servers.crt'.\n"
-        }
     };
     // The `sed` of macOS needs a suffix after `-i`.
     let enable = format!("sed -i.postponed 's/^{POSTPONED_MARKER}//'");
@@ -321,13 +322,14 @@ fn restore_instructions(
             &format!("  On each machine:\n    sudo {enable} /etc/kes/config.yml\n  Then here:\n")
         }
     };
-    let last_step = match has_postponed_settings {
-        true => &format!(
+    let last_step = if *has_postponed_settings {
+        &format!(
             "\n5. Enable the sections 'keys' and 'aws_kms' again, which would have hindered the \
              restore:\n\n    \
              {enable} {directory}/*/config.yml\n{on_machines}    kes reload\n"
-        ),
-        false => "",
+        )
+    } else {
+        ""
     };
 
     let file = snapshot

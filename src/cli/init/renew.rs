@@ -157,8 +157,9 @@ fn check_differences(
     comparison: &Comparison,
 ) -> Result<(), Failure> {
     let loses_name = |node: &NodeConfig| {
-        let kept = read_certificates(&node.directory.join(CERTIFICATE_FILE));
-        let kept = kept.map(|chain| names_of(&chain[0])).unwrap_or_default();
+        let kept = read_certificates(&node.directory.join(CERTIFICATE_FILE))
+            .map(|chain| names_of(&chain[0]))
+            .unwrap_or_default();
         let chain = comparison.presented.get(&node.name()).into_iter().flatten();
         chain
             .flat_map(|chain| names_of(&chain[0]))
@@ -227,11 +228,11 @@ fn check_has_begun(next: &Authority, comparison: &Comparison) -> Result<(), Fail
 
 /// Returns the name and the Unix time of each node that has responded.
 fn node_clocks(comparison: &Comparison) -> impl Iterator<Item = (&String, i64)> {
-    let reports = comparison
+    comparison
         .cluster
         .iter()
-        .flat_map(|cluster| &cluster.reports);
-    reports.filter_map(|(name, report)| Some((name, report.time?)))
+        .flat_map(|cluster| &cluster.reports)
+        .filter_map(|(name, report)| Some((name, report.time?)))
 }
 
 /// A node whose certificate this command may replace.
@@ -351,17 +352,18 @@ impl Directory<'_> {
             .as_ref()
             .is_some_and(|authority| is_signed_by(authority, &presented));
         let is_dropped = comparison.has(Subject::DroppedAuthority, &node.config.name());
-        match is_signed
+        if is_signed
             || is_dropped
             || presented == node.certificate
             || node.former.contains(&presented)
         {
-            true => Ok(Some(presented)),
-            false => Err(refused(&format!(
+            Ok(Some(presented))
+        } else {
+            Err(refused(&format!(
                 "{name} at {url} presents another certificate ({}) than this directory has. If it \
                  is your own, renew it with your CA",
                 subject(&presented)
-            ))),
+            )))
         }
     }
 
@@ -441,13 +443,14 @@ impl Directory<'_> {
     }
 
     fn check_trusted(&self, authority: &Authority) -> Result<(), Failure> {
-        match self.trusted.contains(authority.certificate()) {
-            true => Ok(()),
-            false => Err(refused(&format!(
+        if self.trusted.contains(authority.certificate()) {
+            Ok(())
+        } else {
+            Err(refused(&format!(
                 "{} lacks the authority, so clients would reject its certificates; begin with \
                  '--new-authority'",
                 self.shown(SERVER_CERTIFICATES)
-            ))),
+            )))
         }
     }
 
@@ -474,12 +477,13 @@ impl Directory<'_> {
         }
 
         for node in &self.nodes {
-            let result = match switch && is_signed_by(authority, &node.certificate) {
-                true => format!(
+            let result = if switch && is_signed_by(authority, &node.certificate) {
+                format!(
                     "{} already has a certificate of the new authority",
                     node.place.name
-                ),
-                false => with_warnings(|warnings| {
+                )
+            } else {
+                with_warnings(|warnings| {
                     key_pairs::renew(
                         self.path,
                         &node.config,
@@ -487,7 +491,7 @@ impl Directory<'_> {
                         self.added_names,
                         warnings,
                     )
-                })?,
+                })?
             };
             Output::detect().print(&format!("{result}{}", self.installation(node)))?;
         }
@@ -509,9 +513,10 @@ impl Directory<'_> {
                 .to_owned()
         };
 
-        let with_ansible = match self.nodes.iter().all(|node| node.is_local) {
-            true => String::new(),
-            false => format!(
+        let with_ansible = if self.nodes.iter().all(|node| node.is_local) {
+            String::new()
+        } else {
+            format!(
                 "\n{} all files with Ansible:\n\n    {}\n",
                 if self.uses_playbooks() {
                     "Install"
@@ -519,7 +524,7 @@ impl Directory<'_> {
                     "Or install"
                 },
                 deploy_command(&shell_word(&self.path.to_string_lossy()))
-            ),
+            )
         };
         Ok(format!(
             "{with_ansible}\nA running node uses new files within seconds. The former ones are in \
@@ -577,15 +582,12 @@ impl Directory<'_> {
         for node in &self.nodes {
             let problem = match &node.presented {
                 _ if !is_signed_by(authority, &node.certificate) => {
-                    match self.has_only(authority) {
-                        true => {
-                            "has no certificate of the current authority; run 'kes cert renew' \
+                    if self.has_only(authority) {
+                        "has no certificate of the current authority; run 'kes cert renew' \
                              first"
-                        }
-                        false => {
-                            "has no certificate of the current authority; renew it first with \
+                    } else {
+                        "has no certificate of the current authority; renew it first with \
                              '--switch'"
-                        }
                     }
                 }
                 Some(presented) if !is_signed_by(authority, presented) => {
@@ -619,7 +621,7 @@ impl Directory<'_> {
         Ok(format!(
             "{}Update your copy of this directory in a safe place.\n\
              Each client accepts the former certificates until it has the new file.\n{}",
-            String::from_iter(lines),
+            lines.collect::<String>(),
             self.step_for_clients()
         ))
     }
@@ -637,12 +639,13 @@ impl Directory<'_> {
 
     /// Returns this command with `flag`.
     fn command(&self, flag: &str) -> String {
-        match self.path == Path::new(DEFAULT_DIRECTORY) {
-            true => format!("kes cert renew {flag}"),
-            false => format!(
+        if self.path == Path::new(DEFAULT_DIRECTORY) {
+            format!("kes cert renew {flag}")
+        } else {
+            format!(
                 "kes cert renew --directory {} {flag}",
                 shell_word(&self.path.to_string_lossy())
-            ),
+            )
         }
     }
 

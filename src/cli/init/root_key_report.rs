@@ -17,7 +17,7 @@ enum Line {
 
 /// Prints the report on standard error.
 pub(super) fn print(nodes: &[NodeConfig]) {
-    let lines = Vec::from_iter(nodes.iter().flat_map(lines));
+    let lines = nodes.iter().flat_map(lines).collect::<Vec<_>>();
     for (index, line) in lines.iter().enumerate() {
         match line {
             _ if lines[..index].contains(line) => {}

@@ -29,13 +29,14 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
         &args.rest
     };
     for path in given {
-        match path.is_dir() {
-            true => paths.extend(
+        if path.is_dir() {
+            paths.extend(
                 node_directories(path)?
                     .iter()
                     .map(|node| node.join(CONFIG_FILE)),
-            ),
-            false => paths.push(path.clone()),
+            );
+        } else {
+            paths.push(path.clone());
         }
     }
 
@@ -78,9 +79,10 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
         }
 
         let file = path.to_string_lossy();
-        match args.json {
-            true => Output::detect().print_fields(&[("file", &file), ("cluster_id", &id)])?,
-            false => Output::detect().print(&format!("{file} has cluster.id {id}\n"))?,
+        if args.json {
+            Output::detect().print_fields(&[("file", &file), ("cluster_id", &id)])?;
+        } else {
+            Output::detect().print(&format!("{file} has cluster.id {id}\n"))?;
         }
     }
 

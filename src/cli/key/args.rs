@@ -439,10 +439,11 @@ fn parse_unused(text: &str) -> Result<u32, &'static str> {
 fn checked_hours(hours: u64) -> Result<u32, String> {
     const HOURS_MAX: u64 = 10 * 365 * 24;
     let hours = u32::try_from(hours).ok();
-    let hours = hours.filter(|hours| (1..=HOURS_MAX).contains(&u64::from(*hours)));
-    hours.ok_or_else(|| {
-        "use days or whole hours up to ten years, such as 90d or 2160h, or never".to_owned()
-    })
+    hours
+        .filter(|hours| (1..=HOURS_MAX).contains(&u64::from(*hours)))
+        .ok_or_else(|| {
+            "use days or whole hours up to ten years, such as 90d or 2160h, or never".to_owned()
+        })
 }
 
 /// Arguments of `kes key import`.

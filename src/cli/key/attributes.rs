@@ -69,13 +69,12 @@ pub(crate) fn attributes_text(key: &KeyDescription) -> String {
         ]
     });
 
-    let lines = description
+    description
         .into_iter()
         .chain(origin)
         .chain(protection)
         .chain(aliases)
-        .chain(tags);
-    lines
+        .chain(tags)
         .map(|(label, value)| format!("\n{label:<11} {}", escape_for_display(&value)))
         .collect()
 }

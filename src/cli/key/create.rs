@@ -21,13 +21,15 @@ pub(super) async fn run(args: &KeyCreateArgs) -> Result<(), Failure> {
     for name in &args.keys.rest {
         let is_created = create(&client, name, args).await?;
 
-        let line = match is_created {
-            true => format!("Created key {}", quote(name)),
-            false => format!("Key {} exists already", quote(name)),
+        let line = if is_created {
+            format!("Created key {}", quote(name))
+        } else {
+            format!("Key {} exists already", quote(name))
         };
-        let result = match args.if_missing {
-            true => json!({ "name": name, "created": is_created }),
-            false => json!({ "name": name }),
+        let result = if args.if_missing {
+            json!({ "name": name, "created": is_created })
+        } else {
+            json!({ "name": name })
         };
 
         // The form of the command that MinIO KES has prints nothing.

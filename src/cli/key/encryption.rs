@@ -34,8 +34,8 @@ pub(super) async fn encrypt(args: &KeyCipherArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.keys.connection)?.client;
     let ciphertext = client.encrypt(name, message.expose(), &context).await;
     let bytes = message.expose().len() + context.len();
-    let ciphertext = explain_size(ciphertext, bytes, MESSAGE_BYTES_MAX);
-    let ciphertext = ciphertext.or_failure(&use_context("encrypt message", name))?;
+    let ciphertext = explain_size(ciphertext, bytes, MESSAGE_BYTES_MAX)
+        .or_failure(&use_context("encrypt message", name))?;
     print_values(&args.keys, &[("ciphertext", &base64::encode(&ciphertext))])
 }
 
@@ -46,8 +46,8 @@ pub(super) async fn hmac(args: &KeyHmacArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.keys.connection)?.client;
     let hmac = client.hmac(name, message.expose()).await;
-    let hmac = explain_size(hmac, message.expose().len(), MESSAGE_BYTES_MAX);
-    let hmac = hmac.or_failure(&use_context("compute HMAC", name))?;
+    let hmac = explain_size(hmac, message.expose().len(), MESSAGE_BYTES_MAX)
+        .or_failure(&use_context("compute HMAC", name))?;
     print_values(&args.keys, &[("hmac", &base64::encode(&hmac))])
 }
 
@@ -65,8 +65,8 @@ pub(super) async fn decrypt(
         plaintext,
         ciphertext.len() + context.len(),
         CIPHERTEXT_BYTES_MAX,
-    );
-    let plaintext = plaintext.or_failure(&use_context("decrypt ciphertext", name))?;
+    )
+    .or_failure(&use_context("decrypt ciphertext", name))?;
 
     match out {
         Some(path) if path.as_os_str() == "-" => Output::detect().print_bytes(plaintext.expose()),
@@ -82,12 +82,12 @@ pub(super) async fn rewrap(args: &KeyCipherArgs) -> Result<(), Failure> {
     let (name, ciphertext, context) = ciphertext_arguments("kes key rewrap", args)?;
     let client = connect::connect(&args.keys.connection)?.client;
     let rewrapped = client.rewrap(name, &ciphertext, &context).await;
-    let rewrapped = explain_size(
+    let ciphertext = explain_size(
         rewrapped,
         ciphertext.len() + context.len(),
         CIPHERTEXT_BYTES_MAX,
-    );
-    let ciphertext = rewrapped.or_failure(&use_context("rewrap ciphertext", name))?;
+    )
+    .or_failure(&use_context("rewrap ciphertext", name))?;
     print_values(&args.keys, &[("ciphertext", &base64::encode(&ciphertext))])
 }
 
@@ -99,8 +99,10 @@ pub(super) async fn dek(args: &KeyDekArgs) -> Result<(), Failure> {
     let context = arguments.base64("context", context.unwrap_or_default())?;
 
     let client = connect::connect(&args.keys.connection)?.client;
-    let key = client.generate_key(name, &context).await;
-    let key = key.or_failure(&use_context("derive key", name))?;
+    let key = client
+        .generate_key(name, &context)
+        .await
+        .or_failure(&use_context("derive key", name))?;
 
     print_values(
         &args.keys,
@@ -197,17 +199,19 @@ fn explain_size<T, E>(result: Result<T, E>, bytes: usize, limit: usize) -> Resul
 /// Returns the start of the error message for a failed `action`. Only a terminal gets the key's
 /// name, because scripts may match the message.
 fn use_context(action: &str, name: &str) -> String {
-    match io::stderr().is_terminal() {
-        true => format!("failed to {action} with {}: ", quote(name)),
-        false => format!("failed to {action}: "),
+    if io::stderr().is_terminal() {
+        format!("failed to {action} with {}: ", quote(name))
+    } else {
+        format!("failed to {action}: ")
     }
 }
 
 fn print_values(args: &NamesArgs, values: &[(&str, &str)]) -> Result<(), Failure> {
     let output = Output::detect_captured();
-    match args.json {
-        true => output.print_fields(values),
-        false => output.print(&values_text(output.terminal, values)?),
+    if args.json {
+        output.print_fields(values)
+    } else {
+        output.print(&values_text(output.terminal, values)?)
     }
 }
 

@@ -53,14 +53,15 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
     }
 
     let client = connect::connect(&args.connection)?.client;
-    let imported = client.import_key(name, key.expose(), "AES256", args.allow_dots);
-    imported
+    client
+        .import_key(name, key.expose(), "AES256", args.allow_dots)
         .await
         .or_failure(&format!("failed to import {}: ", quote(name)))?;
 
-    match args.json {
-        true => Output::detect().print_fields(&[("name", name)]),
-        false => Ok(()),
+    if args.json {
+        Output::detect().print_fields(&[("name", name)])
+    } else {
+        Ok(())
     }
 }
 

@@ -50,17 +50,18 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
                 .await
                 .or_failure(&context)?;
             note_rotation(&client, name).await;
-            match args.keys.json {
-                true => output.print_json(&json!({ "name": name, "version": version }), false)?,
-                false => {
-                    output.print(&format!("Key {} has version {version} now\n", quote(name)))?;
-                }
+            if args.keys.json {
+                output.print_json(&json!({ "name": name, "version": version }), false)?;
+            } else {
+                output.print(&format!("Key {} has version {version} now\n", quote(name)))?;
             }
             continue;
         };
 
-        let scheduled = client.schedule_rotation(name, every).await;
-        scheduled.or_failure(&context)?;
+        client
+            .schedule_rotation(name, every)
+            .await
+            .or_failure(&context)?;
         if every > 0 {
             note_rotation(&client, name).await;
         }
@@ -88,15 +89,17 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
     let client = connect::connect(&args.connection)?.client;
 
     let change = async |name: &String| {
-        let changed = match is_enabled {
-            true => client.enable_key(name, None).await,
-            false => client.disable_key(name, None).await,
+        let changed = if is_enabled {
+            client.enable_key(name, None).await
+        } else {
+            client.disable_key(name, None).await
         };
         changed.or_failure(&format!("failed to {verb} key {}: ", quote(name)))?;
 
-        let line = match is_enabled {
-            true => format!("Enabled key {}. {RESTART_ADVICE}", quote(name)),
-            false => format!("Disabled key {}", quote(name)),
+        let line = if is_enabled {
+            format!("Enabled key {}. {RESTART_ADVICE}", quote(name))
+        } else {
+            format!("Disabled key {}", quote(name))
         };
         report_change(
             args.json,
@@ -330,9 +333,10 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
             continue;
         }
 
-        let before = match is_by_hand {
-            true => deleted_keys(&client, name).await,
-            false => None,
+        let before = if is_by_hand {
+            deleted_keys(&client, name).await
+        } else {
+            None
         };
         let warning = client.delete_key(name).await.or_failure(&context)?;
         if !warning.is_empty() {
@@ -381,18 +385,22 @@ async fn confirm_removal(
         Err(_) => Some("may not be restorable afterwards"),
     };
 
-    let reasons = Vec::from_iter(used.as_deref().into_iter().chain(is_final));
-    match reasons.is_empty() {
-        true if asks => prompt_yes_no(&format!("Remove key {}?", quote(name))).await,
-        true => Ok(true),
-        false => {
-            prompt_yes_no(&format!(
-                "Key {} {}. Remove it?",
-                quote(name),
-                reasons.join(", and ")
-            ))
-            .await
-        }
+    let reasons = used
+        .as_deref()
+        .into_iter()
+        .chain(is_final)
+        .collect::<Vec<_>>();
+    if reasons.is_empty() && asks {
+        prompt_yes_no(&format!("Remove key {}?", quote(name))).await
+    } else if reasons.is_empty() {
+        Ok(true)
+    } else {
+        prompt_yes_no(&format!(
+            "Key {} {}. Remove it?",
+            quote(name),
+            reasons.join(", and ")
+        ))
+        .await
     }
 }
 
@@ -490,8 +498,11 @@ fn restorable_hours(
     let is_new = |deleted: &&DeletedKeyDescription| {
         deleted.name == name && before.iter().all(|known| known.id != deleted.id)
     };
-    let new = after.iter().filter(is_new);
-    new.filter_map(|deleted| deleted.purge_in_hours).max()
+    after
+        .iter()
+        .filter(is_new)
+        .filter_map(|deleted| deleted.purge_in_hours)
+        .max()
 }
 
 /// Formats the state, rotation schedule and last use of a key, one line each. Omits values that are

@@ -49,12 +49,11 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
         // An earlier attempt may have caused the errors below.
         Err(error) if error.is_result_unknown() => Err(error).or_failure(&context),
         Err(error) if error.is_api(400, KEY_EXISTS) && args.to.is_none() => {
-            let advice = match is_signing_key(&client, name).await {
-                true => "Remove that one, and restore the other with --id, or use",
-                false => {
-                    "Use --add to have that one decrypt what the removed key has encrypted, --add \
+            let advice = if is_signing_key(&client, name).await {
+                "Remove that one, and restore the other with --id, or use"
+            } else {
+                "Use --add to have that one decrypt what the removed key has encrypted, --add \
                      --hmac to also get the former HMACs back (AWS KMS clients need them), or"
-                }
             };
             Err(Failure::Refused(format!(
                 "{context}there is another key of this name. {advice} --as to restore the removed \
@@ -71,9 +70,10 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
             restored.or_failure(&context)?;
             let new_name = args.to.as_deref().unwrap_or(name);
             let restored = quote(new_name);
-            let line = match args.add {
-                true => format!("Key {restored} now also decrypts the data of the removed key"),
-                false => format!("Restored key {restored}"),
+            let line = if args.add {
+                format!("Key {restored} now also decrypts the data of the removed key")
+            } else {
+                format!("Restored key {restored}")
             };
             let result = json!({ "name": new_name, "id": request.id, "added": args.add });
             report_change(
@@ -222,10 +222,11 @@ pub(super) async fn resolve_deleted_key_id(
     let found: Vec<_> = deleted.iter().filter(is_meant).collect();
 
     // A removed key that has been merged into the current key has no purge time.
-    let on_their_own = found
+    let mut on_their_own: Vec<_> = found
         .iter()
-        .filter(|deleted| deleted.purge_in_hours.is_some());
-    let mut on_their_own: Vec<_> = on_their_own.copied().collect();
+        .filter(|deleted| deleted.purge_in_hours.is_some())
+        .copied()
+        .collect();
     if let ([added, ..], []) = (found.as_slice(), on_their_own.as_slice()) {
         if !with_added {
             return Err(Failure::Refused(format!(
@@ -243,14 +244,16 @@ pub(super) async fn resolve_deleted_key_id(
         ))),
         [one] => Ok(one.id.clone()),
         several => {
-            let lines = several.iter().map(|deleted| {
-                let date = time::format_in_server_zone(&deleted.deleted_at);
-                format!(
-                    "\n  {}  removed {date}",
-                    shortest_unique_id(deleted, several)
-                )
-            });
-            let lines: String = lines.collect();
+            let lines: String = several
+                .iter()
+                .map(|deleted| {
+                    let date = time::format_in_server_zone(&deleted.deleted_at);
+                    format!(
+                        "\n  {}  removed {date}",
+                        shortest_unique_id(deleted, several)
+                    )
+                })
+                .collect();
             Err(Failure::Refused(format!(
                 "{context}several keys of this name were removed; choose one with --id:{lines}"
             )))
@@ -271,8 +274,9 @@ fn shortest_unique_id<'a>(
             .filter(|other| other.id.starts_with(begins(*length)));
         same.count() <= 1
     };
-    let length = (SHORT_ID_DIGITS_MIN..deleted.id.len()).find(is_unique);
-    length.map_or(&deleted.id, begins)
+    (SHORT_ID_DIGITS_MIN..deleted.id.len())
+        .find(is_unique)
+        .map_or(&deleted.id, begins)
 }
 
 pub(crate) async fn list_deleted(
@@ -280,8 +284,10 @@ pub(crate) async fn list_deleted(
     pattern: &str,
     args: &ListArgs,
 ) -> Result<(), Failure> {
-    let deleted = client.deleted_keys(pattern).await;
-    let deleted = deleted.or_failure("failed to list removed keys: ")?;
+    let deleted = client
+        .deleted_keys(pattern)
+        .await
+        .or_failure("failed to list removed keys: ")?;
 
     let output = Output::detect();
     if args.json {
@@ -289,7 +295,7 @@ pub(crate) async fn list_deleted(
     }
 
     if args.quiet {
-        let mut names = Vec::from_iter(deleted.into_iter().map(|key| key.name));
+        let mut names = deleted.into_iter().map(|key| key.name).collect::<Vec<_>>();
         names.dedup();
         return ls::print("", names, args);
     }
@@ -340,7 +346,7 @@ fn added_key_text(key: &DeletedKeyDescription) -> String {
             ),
             None => format!("; version {} is disabled", one.version),
         });
-    format!("is part of the current key{}", String::from_iter(versions))
+    format!("is part of the current key{}", versions.collect::<String>())
 }
 
 /// Formats a number of hours for display, in days where appropriate.

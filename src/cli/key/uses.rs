@@ -117,14 +117,16 @@ fn report_unknown(keys: &[KeyDescription]) -> Result<(), Failure> {
         });
     }
 
-    keys.is_empty().then_some(()).ok_or_else(|| {
-        Failure::Refused(format!(
+    if keys.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::Refused(format!(
             "keys that are left out, because their uses were not recorded for the whole period: \
              {}. They are new, restored, merged, imported or in an external keystore; see 'Find \
              unused keys' in use/keys.md",
             keys.len()
-        ))
-    })
+        )))
+    }
 }
 
 /// Formats the two columns that scripts read.

@@ -31,6 +31,7 @@ pub(super) async fn run(client: Client, args: &KubernetesKmsArgs) -> Result<(), 
 
     let stop = signals.stop();
     let tell = |problem: &str| print_stderr(&format!("{problem}\n"));
-    let served = serve(Provider::new(client, &args.key), &socket, stop, tell).await;
-    served.map_err(|error| Failure::Refused(error.to_string()))
+    serve(Provider::new(client, &args.key), &socket, stop, tell)
+        .await
+        .map_err(|error| Failure::Refused(error.to_string()))
 }

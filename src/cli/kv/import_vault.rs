@@ -35,8 +35,10 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
     };
 
     let source = KvSource(args.source.read(COMMAND)?.open(mount)?);
-    let checked = source.check_version().await;
-    checked.map_err(|error| Failure::Refused(format!("source: {error}")))?;
+    source
+        .check_version()
+        .await
+        .map_err(|error| Failure::Refused(format!("source: {error}")))?;
 
     let cluster = connect::connect(&args.common.connection)?.client;
     let served = cluster.kv_mounts().await.or_failure("cluster: ")?;
@@ -94,9 +96,10 @@ impl Copier<'_> {
 
             let found = entries.iter().map(|entry| format!("{folder}{entry}"));
             for path in found.filter(|path| path.starts_with(prefix)) {
-                match path.ends_with('/') && path != folder {
-                    true => folders.push(path),
-                    false => paths.push(path),
+                if path.ends_with('/') && path != folder {
+                    folders.push(path);
+                } else {
+                    paths.push(path);
                 }
             }
         }
@@ -141,11 +144,10 @@ impl Copier<'_> {
             )));
         }
 
-        let versions = Vec::from_iter(
-            versions
-                .iter()
-                .map(|(time, json)| (*time, json.as_ref().map(SecretString::expose))),
-        );
+        let versions = versions
+            .iter()
+            .map(|(time, json)| (*time, json.as_ref().map(SecretString::expose)))
+            .collect::<Vec<_>>();
 
         let is_dry_run = self.args.dry_run;
         let existed = self.cluster.import_secret(&target, &versions, is_dry_run);
@@ -181,8 +183,8 @@ impl Copier<'_> {
         for number in 1..=metadata.current_version {
             let version = metadata.versions.get(&number);
             let time = version.map_or(&metadata.created_time, |version| &version.created_time);
-            let time = Timestamp::parse_rfc3339(time);
-            let time = time.ok_or_else(|| refused("source: invalid creation time"))?;
+            let time = Timestamp::parse_rfc3339(time)
+                .ok_or_else(|| refused("source: invalid creation time"))?;
 
             let json = match version.filter(|version| !version.destroyed) {
                 Some(version) => {

@@ -39,14 +39,17 @@ async fn list(args: &KvListArgs) -> Result<(), Failure> {
     arguments.finish()?;
 
     let client = connect::connect(&args.common.connection)?.client;
-    let kinds: &[_] = match args.deleted {
-        true => &[ListingKind::Removed, ListingKind::Destroyed],
-        false => &[ListingKind::Current],
+    let kinds: &[_] = if args.deleted {
+        &[ListingKind::Removed, ListingKind::Destroyed]
+    } else {
+        &[ListingKind::Current]
     };
     let mut secrets = Vec::new();
     for kind in kinds {
-        let listed = client.list_secrets(*kind, prefix).await;
-        let listed = listed.or_failure("failed to list secrets: ")?;
+        let listed = client
+            .list_secrets(*kind, prefix)
+            .await
+            .or_failure("failed to list secrets: ")?;
         warn_if_unserved(&listed);
         secrets.extend(listed.secrets);
     }
@@ -66,7 +69,11 @@ async fn list(args: &KvListArgs) -> Result<(), Failure> {
 
 /// Warns of the first listed secret whose mount the responding node doesn't serve.
 fn warn_if_unserved(listed: &SecretList) {
-    let folders = Vec::from_iter(listed.mounts.iter().map(|mount| format!("{mount}/")));
+    let folders = listed
+        .mounts
+        .iter()
+        .map(|mount| format!("{mount}/"))
+        .collect::<Vec<_>>();
     let is_served = |path: &str| folders.iter().any(|folder| path.starts_with(folder));
 
     if let Some(secret) = listed.secrets.iter().find(|one| !is_served(&one.path)) {
@@ -99,8 +106,11 @@ fn restorable_table(output: &Output, secrets: &[ListedSecret]) -> String {
 
 async fn restore(args: &KvTargetArgs) -> Result<(), Failure> {
     let target = Target::find("restore", args).await?;
-    let restored = target.client.restore_secret(&target.path, &target.request);
-    restored.await.or_failure(&target.context)?;
+    target
+        .client
+        .restore_secret(&target.path, &target.request)
+        .await
+        .or_failure(&target.context)?;
 
     let mut result = target.fields();
     result["state"] = args.version.map_or("restored", |_| "deleted").into();
@@ -123,8 +133,11 @@ async fn purge(args: &KvPurgeArgs) -> Result<(), Failure> {
         return Ok(());
     }
 
-    let purged = target.client.purge_secret(&target.path, &target.request);
-    let pending = purged.await.or_failure(&target.context)?;
+    let pending = target
+        .client
+        .purge_secret(&target.path, &target.request)
+        .await
+        .or_failure(&target.context)?;
 
     let json = args.target.common.json;
     report_purge(json, &target.description, target.fields(), &pending)
@@ -184,8 +197,11 @@ async fn removed_id(
     start: Option<&str>,
     context: &str,
 ) -> Result<String, Failure> {
-    let listed = client.list_secrets(ListingKind::Removed, path).await;
-    let mut found = listed.or_failure(context)?.secrets;
+    let mut found = client
+        .list_secrets(ListingKind::Removed, path)
+        .await
+        .or_failure(context)?
+        .secrets;
     let has_id = |id: &String| id.starts_with(start.unwrap_or_default());
     found.retain(|secret| secret.path == path && secret.id.as_ref().is_some_and(has_id));
     found.sort_by_cached_key(|secret| secret.written_at.clone());

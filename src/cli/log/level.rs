@@ -26,9 +26,10 @@ pub(crate) async fn run(args: &LogLevelArgs) -> Result<(), Failure> {
     }
 
     let output = Output::detect();
-    match args.json {
-        true => output.print_json(&levels, output.terminal),
-        false => output.print(&text(&levels)),
+    if args.json {
+        output.print_json(&levels, output.terminal)
+    } else {
+        output.print(&text(&levels))
     }
 }
 
@@ -74,12 +75,17 @@ fn text(levels: &LogLevels) -> String {
     };
 
     let is_changed = |module: &str| {
-        let mut temporary = levels.temporary.iter();
-        temporary.any(|change| change.module == module)
+        levels
+            .temporary
+            .iter()
+            .any(|change| change.module == module)
     };
-    let configured = levels.configured.iter();
-    let configured = configured.filter(|level| !is_changed(&level.module));
-    let lines = configured.chain(&levels.temporary).map(line);
+    let lines = levels
+        .configured
+        .iter()
+        .filter(|level| !is_changed(&level.module))
+        .chain(&levels.temporary)
+        .map(line);
     format!("{:<10} {}\n", "*", levels.default) + &lines.collect::<String>()
 }
 

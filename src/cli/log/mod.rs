@@ -67,9 +67,10 @@ pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
     let following = printer.follow_all(&clients, &connection.endpoints);
     tokio::select! {
         result = following => result,
-        _ = tokio::signal::ctrl_c() => match args.json {
-            true => Err(Failure::Interrupted { context: Some(String::new()) }),
-            false => Ok(()),
+        _ = tokio::signal::ctrl_c() => if args.json {
+            Err(Failure::Interrupted { context: Some(String::new()) })
+        } else {
+            Ok(())
         },
     }
 }
@@ -88,16 +89,15 @@ impl EventPrinter<'_> {
     /// Follows all servers, and returns the result of the last stream. Warns about each stream that
     /// ends before that.
     async fn follow_all(&self, clients: &[Client], servers: &[String]) -> Result<(), Failure> {
-        let streams =
-            clients
-                .iter()
-                .zip(servers)
-                .map(async |(client, server)| match self.args.error {
-                    true => (server, self.follow_errors(client, server).await),
-                    false => (server, self.follow_audit(client, server).await),
-                });
+        let streams = clients.iter().zip(servers).map(async |(client, server)| {
+            if self.args.error {
+                (server, self.follow_errors(client, server).await)
+            } else {
+                (server, self.follow_audit(client, server).await)
+            }
+        });
 
-        let mut streams = FuturesUnordered::from_iter(streams);
+        let mut streams = streams.collect::<FuturesUnordered<_>>();
         while let Some((server, result)) = streams.next().await {
             if streams.is_empty() || matches!(result, Err(Failure::Output(_))) {
                 return result;
@@ -117,12 +117,13 @@ impl EventPrinter<'_> {
         while let Some(event) = events.next().await {
             let event = event.or_failure("")?;
             warn_if_lost(event.lost, server);
-            match self.args.json {
-                true => self.print_json(&event.to_line())?,
-                false => self.print_text(
+            if self.args.json {
+                self.print_json(&event.to_line())?;
+            } else {
+                self.print_text(
                     &escape_lines_for_display(event.message.trim_end_matches('\n')),
                     server,
-                )?,
+                )?;
             }
         }
         Ok(())
@@ -143,12 +144,11 @@ impl EventPrinter<'_> {
         while let Some(event) = events.next().await {
             let event = event.or_failure("")?;
             warn_if_lost(event.lost, server);
-            match self.args.json {
-                true => self.print_json(&event.to_client_line())?,
-                false => {
-                    let line = self.output.wrap("", &audit_line(&self.output, &event));
-                    self.print_text(line.trim_end(), server)?;
-                }
+            if self.args.json {
+                self.print_json(&event.to_client_line())?;
+            } else {
+                let line = self.output.wrap("", &audit_line(&self.output, &event));
+                self.print_text(line.trim_end(), server)?;
             }
         }
         Ok(())
@@ -160,9 +160,10 @@ impl EventPrinter<'_> {
     }
 
     fn print_text(&self, text: &str, server: &str) -> Result<(), Failure> {
-        self.output.print(&match self.names_servers {
-            true => format!("{text}    server={server}\n"),
-            false => format!("{text}\n"),
+        self.output.print(&if self.names_servers {
+            format!("{text}    server={server}\n")
+        } else {
+            format!("{text}\n")
         })
     }
 }

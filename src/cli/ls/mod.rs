@@ -58,11 +58,12 @@ pub(crate) async fn fetch(
 pub(crate) fn print(header: &str, mut names: Vec<String>, args: &ListArgs) -> Result<(), Failure> {
     if args.quiet {
         names.sort_unstable();
-        return Output::detect().print(&String::from_iter(
-            names
+        return Output::detect().print(
+            &names
                 .iter()
-                .map(|name| format!("{}\n", escape_for_display(name))),
-        ));
+                .map(|name| format!("{}\n", escape_for_display(name)))
+                .collect::<String>(),
+        );
     }
 
     show(
@@ -76,9 +77,10 @@ pub(crate) fn print(header: &str, mut names: Vec<String>, args: &ListArgs) -> Re
 fn show(header: &str, mut names: Vec<String>, json: bool, output: &Output) -> Result<(), Failure> {
     names.sort_unstable();
     if json {
-        return match names.is_empty() {
-            true => output.print("null\n"),
-            false => output.print_json(&names, false),
+        return if names.is_empty() {
+            output.print("null\n")
+        } else {
+            output.print_json(&names, false)
         };
     }
     output.print(&name_list(&output.paint(Style::UNDERLINE, header), &names))

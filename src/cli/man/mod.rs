@@ -35,8 +35,9 @@ fn write_pages(command: &Command, folder: &Path) -> Result<(), FileError> {
     }
 
     let path = folder.join(format!("{}.1", name(command)));
-    let written = page(command).and_then(|page| fs::write(&path, page));
-    written.map_err(failed("write", &path))
+    page(command)
+        .and_then(|page| fs::write(&path, page))
+        .map_err(failed("write", &path))
 }
 
 fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
@@ -60,8 +61,10 @@ fn page(command: &Command) -> io::Result<Vec<u8>> {
         .manual("Keswick");
     let usage = command.clone().render_usage().to_string();
     let usage = usage.trim_start_matches("Usage:").lines().map(str::trim);
-    let help = command.get_after_help().map(ToString::to_string);
-    let help = help.unwrap_or_default();
+    let help = command
+        .get_after_help()
+        .map(ToString::to_string)
+        .unwrap_or_default();
     let (notes, examples) = help.split_once(EXAMPLES).unwrap_or((&help, ""));
 
     let mut page = Vec::new();
@@ -73,9 +76,10 @@ fn page(command: &Command) -> io::Result<Vec<u8>> {
     let mut paragraphs = Roff::new();
     for text in notes.trim().split_terminator("\n\n") {
         paragraphs.control("PP", []);
-        match text.contains("\n    ") {
-            true => preformatted(&mut paragraphs, text.lines()),
-            false => paragraphs.text([roman(text)]),
+        if text.contains("\n    ") {
+            preformatted(&mut paragraphs, text.lines())
+        } else {
+            paragraphs.text([roman(text)])
         };
     }
     paragraphs.to_writer(&mut page)?;

@@ -159,8 +159,9 @@ impl Sample {
     /// Estimates the mean response time in nanoseconds, counting each request at the upper bound of
     /// its bucket.
     fn mean_latency(&self) -> u64 {
-        let parsed = self.kes_http_response_time.iter();
-        let mut buckets: Vec<(u64, u64)> = parsed
+        let mut buckets: Vec<(u64, u64)> = self
+            .kes_http_response_time
+            .iter()
             .filter_map(|(bound, count)| Some((bound.parse().ok()?, *count)))
             .collect();
         buckets.sort_unstable();

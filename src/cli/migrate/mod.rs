@@ -161,15 +161,17 @@ pub(crate) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
     to.close().await.map_err(MigrateError::List)?;
     result?;
 
-    match args.json {
-        true => output.print_json(&summary_json(&migration), true)?,
-        false => output.print(&summary(&migration))?,
+    if args.json {
+        output.print_json(&summary_json(&migration), true)?;
+    } else {
+        output.print(&summary(&migration))?;
     }
     print_doubts(&migration);
 
-    match migration.counts.has_unmigrated_keys(plan.on_conflict) {
-        true => Err(Failure::LeftOut),
-        false => Ok(()),
+    if migration.counts.has_unmigrated_keys(plan.on_conflict) {
+        Err(Failure::LeftOut)
+    } else {
+        Ok(())
     }
 }
 
@@ -311,16 +313,19 @@ impl Migration<'_> {
     async fn run(&self) -> Result<(), Failure> {
         let is_whole = !self.dry_run && self.glob.matches_everything();
         if is_whole {
-            let noted = self.call(|| mark_incomplete(self.to, self.from)).await;
-            noted.map_err(MigrateError::List)?;
+            self.call(|| mark_incomplete(self.to, self.from))
+                .await
+                .map_err(MigrateError::List)?;
         }
 
         let names = self.names().await?;
         let known: HashSet<String> = names.iter().cloned().collect();
         if self.to.properties().ignores_case {
             let mut seen = HashSet::new();
-            let lower = names.iter().map(|name| name.to_ascii_lowercase());
-            let same = lower.filter(|name| !seen.insert(name.clone()));
+            let same = names
+                .iter()
+                .map(|name| name.to_ascii_lowercase())
+                .filter(|name| !seen.insert(name.clone()));
             self.same_names.borrow_mut().extend(same);
         }
         self.copy_all(names).await?;
@@ -345,8 +350,9 @@ impl Migration<'_> {
         let has_all_keys = is_whole && self.counts.damaged.borrow().is_empty();
         if has_all_keys && check_in_use(self.to).await.is_err() {
             self.check_complete().await?;
-            let marked = self.call(|| mark_complete(self.to)).await;
-            marked.map_err(MigrateError::Note)?;
+            self.call(|| mark_complete(self.to))
+                .await
+                .map_err(MigrateError::Note)?;
         }
 
         Ok(())
@@ -373,19 +379,20 @@ impl Migration<'_> {
         let total = self.counts.total.get().unwrap_or_default();
         self.counts.total.set(Some(total + names.len() as u64));
 
-        let names = stream::iter(names).take_while(|_| std::future::ready(!self.stopping.get()));
-        let copied = names.map(|name| async move {
-            let copied = match KeyName::parse(&name) {
-                Some(key) => self.copy(key).await,
-                // Not a valid key name, so no server can have used this entry.
-                None => {
-                    self.counts.foreign.borrow_mut().push(name);
-                    Ok(())
-                }
-            };
-            add_one(&self.counts.done);
-            copied
-        });
+        let copied = stream::iter(names)
+            .take_while(|_| std::future::ready(!self.stopping.get()))
+            .map(|name| async move {
+                let copied = match KeyName::parse(&name) {
+                    Some(key) => self.copy(key).await,
+                    // Not a valid key name, so no server can have used this entry.
+                    None => {
+                        self.counts.foreign.borrow_mut().push(name);
+                        Ok(())
+                    }
+                };
+                add_one(&self.counts.done);
+                copied
+            });
 
         let mut copied = copied.buffer_unordered(CONCURRENT_COPIES);
         let mut failed = None;
@@ -522,9 +529,10 @@ impl Migration<'_> {
         match created {
             // An earlier attempt may have stored the key before it reached the quota.
             Err(StoreError::Exists) if attempts > 1 => {
-                match is_written_value(self.call(|| self.to.get_newest(name)).await, value)? {
-                    true => Ok(()),
-                    false => Err(StoreError::Exists),
+                if is_written_value(self.call(|| self.to.get_newest(name)).await, value)? {
+                    Ok(())
+                } else {
+                    Err(StoreError::Exists)
                 }
             }
             created => created,

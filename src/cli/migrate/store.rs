@@ -32,12 +32,14 @@ pub(crate) async fn open_source(
                 checked => Ok(checked),
             }
         };
-        let checked = QuotaWaiter::default().run(check).await;
-        let checked = checked.unwrap_or_else(|error| Err(error.into()));
-        checked.map_err(|error| MigrateError::Open {
-            config: path.to_owned(),
-            reason: error.to_string(),
-        })?;
+        QuotaWaiter::default()
+            .run(check)
+            .await
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(|error| MigrateError::Open {
+                config: path.to_owned(),
+                reason: error.to_string(),
+            })?;
     }
 
     Ok(store)
@@ -77,9 +79,10 @@ async fn open(
                 .to_owned(),
         )),
         keystore => {
-            let opened = match must_exist {
-                true => open::open_existing(keystore).await,
-                false => open::open(keystore).await,
+            let opened = if must_exist {
+                open::open_existing(keystore).await
+            } else {
+                open::open(keystore).await
             };
             opened.map_err(|error| match error {
                 NodeError::Config(error) => error.into(),

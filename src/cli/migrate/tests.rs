@@ -109,8 +109,10 @@ async fn migrate(
     on_conflict: OnConflict,
 ) -> Result<u64, String> {
     let migration = migration(from, to, pattern, on_conflict);
-    let run = migration.run().await;
-    run.map_err(|failure| failure.to_string())?;
+    migration
+        .run()
+        .await
+        .map_err(|failure| failure.to_string())?;
     Ok(migration.counts.migrated.get())
 }
 
@@ -183,8 +185,9 @@ async fn a_conflict_stops_skips_or_replaces() {
 async fn a_key_is_not_replaced_by_one_whose_name_differs_in_case() {
     let from = store(&[("KEY", "1"), ("key", "2"), ("other", "3")]).await;
     let to = MemoryStore::ignoring_case();
-    let stopped = migrate(&from, &to, "*", OnConflict::Replace).await;
-    let text = stopped.expect_err("refused");
+    let text = migrate(&from, &to, "*", OnConflict::Replace)
+        .await
+        .expect_err("refused");
     assert!(text.contains("differs only in case"), "{text}");
     assert_eq!(value(&to, "key").await.as_deref(), Some("1"));
     assert_eq!(migrate(&from, &to, "key", OnConflict::Replace).await, Ok(1));

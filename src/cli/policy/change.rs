@@ -72,8 +72,8 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     let file = arguments.required("policy file")?;
     arguments.finish()?;
 
-    let policy = files::read_input(Path::new(file)).map_err(PolicyFileError::from);
-    let policy = policy
+    let policy = files::read_input(Path::new(file))
+        .map_err(PolicyFileError::from)
         .and_then(|content| parse(&content))
         .map_err(|error| {
             let file = quote(file);
@@ -109,8 +109,10 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
         print_labeled_error("WARNING:", warning);
     }
 
-    let names = client.roles_and_admins(name).await;
-    let names = names.or_report("whether an admin has the same name");
+    let names = client
+        .roles_and_admins(name)
+        .await
+        .or_report("whether an admin has the same name");
     if names.is_some_and(|names| names.admins.contains_key(name)) {
         let warning = format!(
             "{} is also the name of an admin, whom this policy does not restrict",
@@ -130,7 +132,11 @@ fn warn_of_removed_rules(replaced: &PolicyResponse, new: &WritePolicyRequest) {
         ("allow", &replaced.allow, &new.allow),
         ("deny", &replaced.deny, &new.deny),
     ] {
-        let removed = Vec::from_iter(old.0.difference(&new.0).map(|rule| quote(rule)));
+        let removed = old
+            .0
+            .difference(&new.0)
+            .map(|rule| quote(rule))
+            .collect::<Vec<_>>();
         if !removed.is_empty() {
             let warning = format!("removed from '{section}': {}", removed.join(", "));
             print_labeled_error("WARNING:", &warning);
@@ -186,9 +192,10 @@ pub(crate) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Fa
 
     change_each(&client, &args.rest, async |name| {
         let context = format!("failed to remove policy {}: ", quote(name));
-        let removed = match only_unused {
-            true => client.delete_unused_policy(name).await,
-            false => client.delete_policy(name).await,
+        let removed = if only_unused {
+            client.delete_unused_policy(name).await
+        } else {
+            client.delete_policy(name).await
         };
         match removed {
             Err(ClientError::Api {
@@ -356,8 +363,13 @@ mod tests {
         let policy = read(shown).expect("what `kes policy show` prints");
         assert_eq!(policy.allow, ["/v1/a"].into_iter().collect());
         assert!(policy.deny.is_empty());
-        let utf16 = "\u{feff}".encode_utf16().chain(shown.encode_utf16());
-        let utf16 = SecretBytes::new(utf16.flat_map(u16::to_le_bytes).collect());
+        let utf16 = SecretBytes::new(
+            "\u{feff}"
+                .encode_utf16()
+                .chain(shown.encode_utf16())
+                .flat_map(u16::to_le_bytes)
+                .collect(),
+        );
         assert_eq!(
             parse(&utf16).expect("a file of Windows").allow,
             policy.allow

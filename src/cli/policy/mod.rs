@@ -73,9 +73,10 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     let policy = client.describe_policy(name).await.or_failure("")?;
 
     let output = Output::detect().with_color(args.color.color);
-    let identities = match info.identities || (io::stdout().is_terminal() && !args.json) {
-        true => identities_with(&client, name, info.identities).await?,
-        false => None,
+    let identities = if info.identities || (io::stdout().is_terminal() && !args.json) {
+        identities_with(&client, name, info.identities).await?
+    } else {
+        None
     };
 
     if args.json {
@@ -103,14 +104,14 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     }
 
     if let Some(identities) = identities {
-        let lines = Vec::from_iter(
-            identities
-                .iter()
-                .map(|identity| escape_for_display(identity)),
-        );
-        match lines.is_empty() {
-            true => text.push_str(&row("Identities", "none")),
-            false => text.push_str(&row("Identities", &lines.join(&format!("\n{:12}", "")))),
+        let lines = identities
+            .iter()
+            .map(|identity| escape_for_display(identity))
+            .collect::<Vec<_>>();
+        if lines.is_empty() {
+            text.push_str(&row("Identities", "none"));
+        } else {
+            text.push_str(&row("Identities", &lines.join(&format!("\n{:12}", ""))));
         }
     }
 
@@ -179,9 +180,10 @@ async fn show(args: &PolicyShowArgs) -> Result<(), Failure> {
     };
 
     let output = Output::detect();
-    match args.json || !output.terminal {
-        true => output.print_json(&rules, true),
-        false => output.print(&rules_text(&output, &rules)),
+    if args.json || !output.terminal {
+        output.print_json(&rules, true)
+    } else {
+        output.print(&rules_text(&output, &rules))
     }
 }
 

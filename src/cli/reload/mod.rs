@@ -64,17 +64,19 @@ pub(crate) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
     let summary = Summary::new(&connection.endpoints, &results);
 
     let output = Output::detect();
-    match args.json {
-        true => output.print_json(&summary, output.terminal)?,
-        false => output.print(&summary.to_text())?,
+    if args.json {
+        output.print_json(&summary, output.terminal)?;
+    } else {
+        output.print(&summary.to_text())?;
     }
 
     let message =
         "not all servers have applied their files; the former settings may still be in effect";
-    summary
-        .ok
-        .then_some(())
-        .ok_or_else(|| Failure::Refused(message.to_owned()))
+    if summary.ok {
+        Ok(())
+    } else {
+        Err(Failure::Refused(message.to_owned()))
+    }
 }
 
 impl Summary {
@@ -83,8 +85,8 @@ impl Summary {
             endpoint: endpoint.clone(),
             ..result.as_ref().map_or_else(Row::of_error, Row::of_report)
         });
-        let reports = Vec::from_iter(results.iter().flatten());
-        let servers = Vec::from_iter(rows.chain(missing_members(&reports)));
+        let reports = results.iter().flatten().collect::<Vec<_>>();
+        let servers = rows.chain(missing_members(&reports)).collect::<Vec<_>>();
 
         let settings = reports
             .iter()
@@ -99,8 +101,7 @@ impl Summary {
     fn to_text(&self) -> String {
         let rows = self.servers.iter().flat_map(Row::lines);
         let warnings = self.warnings.iter().map(|text| format!("warning: {text}"));
-        let lines = rows.chain(warnings);
-        lines
+        rows.chain(warnings)
             .map(|line| format!("{}\n", escape_for_display(&line)))
             .collect()
     }
@@ -112,23 +113,26 @@ fn missing_members(reports: &[&ReloadReport]) -> Vec<Row> {
     // Compare the IDs, because nodes of different clusters may have the same name. A node that is
     // still starting knows only its name, and its own row is a failure already.
     let has_responded = |id: &str, name: &str| {
-        let mut reports = reports.iter();
         reports
+            .iter()
             .any(|report| report.node_id == id || report.node_id.is_empty() && report.node == name)
     };
 
-    let members = reports.iter().flat_map(|report| &report.members);
-    let missing = members.filter(|(id, name)| !has_responded(id, name));
-    let mut rows = Vec::from_iter(BTreeMap::from_iter(missing).into_values().map(|name| {
-        Row {
+    let mut rows = reports
+        .iter()
+        .flat_map(|report| &report.members)
+        .filter(|(id, name)| !has_responded(id, name))
+        .collect::<BTreeMap<_, _>>()
+        .into_values()
+        .map(|name| Row {
             node: name.clone(),
             result: Outcome::NotReached,
             message:
                 "no result came from this member; if it runs, include its own address in --server"
                     .to_owned(),
             ..Row::default()
-        }
-    }));
+        })
+        .collect::<Vec<_>>();
     rows.sort_by(|one, other| one.node.cmp(&other.node));
     rows
 }

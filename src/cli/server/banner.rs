@@ -150,9 +150,10 @@ impl Banner {
 
     /// Returns the admin identity, or `<disabled>` if no client key can match the configured value.
     pub(super) fn admin_text(&self) -> String {
-        match Identity::from(self.admin.as_str()).is_key_hash() {
-            true => self.admin.clone(),
-            false => "<disabled>".to_owned(),
+        if Identity::from(self.admin.as_str()).is_key_hash() {
+            self.admin.clone()
+        } else {
+            "<disabled>".to_owned()
         }
     }
 }

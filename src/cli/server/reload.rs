@@ -86,7 +86,10 @@ impl ReloadTriggers {
 
             // The operator may have fixed the cause of a rejected login.
             rejected_credentials::forget_logins();
-            let callers = Vec::from_iter(waiting.iter().map(|request| &request.caller));
+            let callers = waiting
+                .iter()
+                .map(|request| &request.caller)
+                .collect::<Vec<_>>();
             let report = reload(node, path, trigger, &callers, banner, consoles).await;
             for request in waiting {
                 // Ignore the error: the request was cancelled.

@@ -137,8 +137,10 @@ impl Folder {
 
     /// Iterates over the snapshots of `cluster`, newest first.
     fn snapshots_of(&self, cluster: &str) -> impl Iterator<Item = &SnapshotName> {
-        let all = self.snapshots.iter().rev();
-        all.filter(move |file| file.cluster == cluster)
+        self.snapshots
+            .iter()
+            .rev()
+            .filter(move |file| file.cluster == cluster)
     }
 
     /// Returns the newest snapshot of `cluster` that has no mark, if there is one.
@@ -277,8 +279,8 @@ mod tests {
             format!("kes-{cluster}-{year}0101T000000Z{suffix}")
         };
         let shorten = |file: &SnapshotName| {
-            let mut files = files.split(' ');
             files
+                .split(' ')
                 .find(|short| expand(short) == file.name)
                 .expect("a file")
         };

@@ -78,21 +78,22 @@ pub(crate) async fn report_other_snapshots(
     let Some((time, file, node)) = files.newest else {
         return;
     };
-    match time_of(path, modified).is_some_and(|restored| time > restored) {
-        true => print_labeled_error(
+    if time_of(path, modified).is_some_and(|restored| time > restored) {
+        print_labeled_error(
             "WARNING:",
             &format!(
                 "{node} has a newer snapshot of this cluster: {file}. 'kes cluster snapshot merge' \
                  adds its keys. {REHEARSAL_ADVICE}"
             ),
-        ),
-        false => print_labeled_error(
+        );
+    } else {
+        print_labeled_error(
             "NOTE:",
             &format!(
                 "{node} writes its snapshots beside those of the original cluster, whose latest is \
                  {file}. {REHEARSAL_ADVICE}"
             ),
-        ),
+        );
     }
 }
 
@@ -128,9 +129,12 @@ fn time_of(path: &Path, modified: Option<i64>) -> Option<i64> {
 }
 
 async fn earlier_files(client: &Client, began: Instant) -> EarlierFiles {
-    let surveys = client.survey_all(false).await.into_iter();
-    let responses =
-        Vec::from_iter(surveys.map(|survey| (String::new(), survey.map_err(survey_failure))));
+    let responses = client
+        .survey_all(false)
+        .await
+        .into_iter()
+        .map(|survey| (String::new(), survey.map_err(survey_failure)))
+        .collect::<Vec<_>>();
     let observed = Observations::new(&responses, Timestamp::now().seconds);
 
     let mut files = EarlierFiles {

@@ -109,8 +109,13 @@ fn with_key(
 
 /// Returns the keys of the root key file `text`, or `None` if one of them is not plain.
 fn plain_keyring(text: &SecretString) -> Option<Keyring> {
-    let keys = text.expose().lines().map(|line| RootKey::parse(line).ok());
-    Keyring::new(keys.collect::<Option<_>>()?).ok()
+    Keyring::new(
+        text.expose()
+            .lines()
+            .map(|line| RootKey::parse(line).ok())
+            .collect::<Option<_>>()?,
+    )
+    .ok()
 }
 
 /// Opens the root keys in `file`, or else those of the node with `config`. Only warns of a key that
@@ -125,8 +130,14 @@ pub(crate) async fn open(
         .iter()
         .filter_map(|key| Some(key.as_ref().err()?.to_string()))
         .collect::<Vec<_>>();
-    let keys = opened.iter().flatten().map(|opened| opened.key.clone());
-    let keyring = Keyring::new(keys.collect()).map_err(|_| problems.join("; "))?;
+    let keyring = Keyring::new(
+        opened
+            .iter()
+            .flatten()
+            .map(|opened| opened.key.clone())
+            .collect(),
+    )
+    .map_err(|_| problems.join("; "))?;
 
     for problem in &problems {
         print_labeled_error("WARNING:", problem);

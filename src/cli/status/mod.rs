@@ -50,9 +50,10 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
     }
 
     let (status, latency) = connection.client.status().await.or_failure("")?;
-    let mut apis = match args.api {
-        true => Some(connection.client.apis().await.or_failure("")?),
-        false => None,
+    let mut apis = if args.api {
+        Some(connection.client.apis().await.or_failure("")?)
+    } else {
+        None
     };
     if let Some(apis) = &mut apis {
         apis.sort_by(|a, b| (&a.path, &a.method).cmp(&(&b.path, &b.method)));
@@ -95,23 +96,26 @@ async fn show_all(args: &StatusArgs, client: &Client) -> Result<(), Failure> {
     if let Some(interval) = args.watch.interval() {
         let frame = || async {
             let table = Table::fetch(client).await;
-            match args.json {
-                true => table.to_json(false).unwrap_or_default(),
-                false => table.to_text(&output),
+            if args.json {
+                table.to_json(false).unwrap_or_default()
+            } else {
+                table.to_text(&output)
             }
         };
         return watch(interval, &output, frame).await;
     }
 
     let table = Table::fetch(client).await;
-    match args.json {
-        true => output.print(&table.to_json(output.terminal && !args.short)?)?,
-        false => output.print(&table.to_text(&output))?,
+    if args.json {
+        output.print(&table.to_json(output.terminal && !args.short)?)?;
+    } else {
+        output.print(&table.to_text(&output))?;
     }
 
-    match table.is_ok() {
-        true => Ok(()),
-        false => Err(Failure::NotReady),
+    if table.is_ok() {
+        Ok(())
+    } else {
+        Err(Failure::NotReady)
     }
 }
 

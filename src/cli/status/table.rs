@@ -52,8 +52,7 @@ impl Table {
     /// Queries all servers of `client` concurrently.
     pub(crate) async fn fetch(client: &Client) -> Self {
         let answers = client.status_of_all(STATUS_TIMEOUT).await;
-        let endpoints = client.endpoints().iter().map(String::as_str);
-        Self::of(endpoints.zip(answers))
+        Self::of(client.endpoints().iter().map(String::as_str).zip(answers))
     }
 
     fn of<'a>(
@@ -97,28 +96,31 @@ impl Table {
             longest.max().unwrap_or(0).max(HEADER[column].len())
         });
         let line = |cells: [&str; 10]| {
-            let padded = cells
+            cells
                 .iter()
                 .zip(widths)
-                .map(|(cell, width)| format!("{cell:<width$}"));
-            padded.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+                .map(|(cell, width)| format!("{cell:<width$}"))
+                .collect::<Vec<_>>()
+                .join("  ")
+                .trim_end()
+                .to_owned()
         };
 
         let header = format!("  {}\n", output.paint(Style::FAINT, &line(HEADER)));
-        let lines = Vec::from_iter(
-            cells
-                .iter()
-                .map(|cells| line(cells.each_ref().map(String::as_str)) + "\n"),
-        );
+        let lines = cells
+            .iter()
+            .map(|cells| line(cells.each_ref().map(String::as_str)) + "\n")
+            .collect::<Vec<_>>();
         let has_columns =
             output.fits(&header) && lines.iter().all(|line| output.fits(&format!("● {line}")));
 
         let mut text = if has_columns { header } else { String::new() };
         for ((row, cells), line) in self.endpoints.iter().zip(&cells).zip(lines) {
             let dot = output.paint(if row.ok { GOOD } else { BAD }, "●");
-            let values = match has_columns {
-                true => line,
-                false => output.record(HEADER, cells),
+            let values = if has_columns {
+                line
+            } else {
+                output.record(HEADER, cells)
             };
             text.push_str(&format!("{dot} {values}"));
             if !row.error.is_empty() {
@@ -191,7 +193,9 @@ impl Row {
 /// ready.
 pub(crate) fn all_phases(status: &StatusResponse) -> String {
     let others = status.other_phases.iter().map(String::as_str);
-    let phases = Vec::from_iter(std::iter::once(phase(status)).chain(others));
+    let phases = std::iter::once(phase(status))
+        .chain(others)
+        .collect::<Vec<_>>();
     let text = escape_for_display(&phases.join(", ")).into_owned();
 
     match &status.cluster {
@@ -237,8 +241,9 @@ mod tests {
     fn table(answers: Vec<Result<StatusResponse, ClientError>>) -> Table {
         let names = ["https://a:7373", "https://b:7373", "https://c:7373"];
         let latency = Duration::from_millis(3);
-        let answers = answers.into_iter();
-        let answers = answers.map(|answer| answer.map(|status| (status, latency)));
+        let answers = answers
+            .into_iter()
+            .map(|answer| answer.map(|status| (status, latency)));
         Table::of(names.into_iter().zip(answers))
     }
 

@@ -163,8 +163,8 @@ fn color_code(palette: ColorSupport, rgb: [u8; 3]) -> String {
         ColorSupport::Ansi256 => {
             const LEVELS: [u8; 6] = [0, 95, 135, 175, 215, 255];
             let nearest = |component: u8| {
-                let distances = (0u8..6).zip(LEVELS.map(|level| level.abs_diff(component)));
-                distances
+                (0u8..6)
+                    .zip(LEVELS.map(|level| level.abs_diff(component)))
                     .min_by_key(|(_, distance)| *distance)
                     .map_or(0, |(index, _)| index)
             };
@@ -250,11 +250,10 @@ impl Output {
             }
         };
 
-        let rows = Vec::from_iter(
-            [header.map(str::to_owned)]
-                .into_iter()
-                .chain(rows.map(|row| row.map(shown))),
-        );
+        let rows = [header.map(str::to_owned)]
+            .into_iter()
+            .chain(rows.map(|row| row.map(shown)))
+            .collect::<Vec<_>>();
 
         // One long cell must not widen all rows.
         let width = |column: usize| {
@@ -267,11 +266,10 @@ impl Output {
         let widths: [usize; N] = std::array::from_fn(width);
 
         let line = |row: &[String; N]| {
-            String::from_iter(
-                row.iter()
-                    .zip(widths)
-                    .map(|(cell, width)| format!("{cell:<width$}  ")),
-            )
+            row.iter()
+                .zip(widths)
+                .map(|(cell, width)| format!("{cell:<width$}  "))
+                .collect::<String>()
         };
         let table = rows
             .iter()

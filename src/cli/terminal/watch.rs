@@ -68,9 +68,10 @@ impl<'a> Screen<'a> {
     }
 
     fn show(&mut self, text: String) -> Result<(), Failure> {
-        match self.is_terminal {
-            true => self.output.print(&redraw_sequence(&text))?,
-            false => self.output.print(&text)?,
+        if self.is_terminal {
+            self.output.print(&redraw_sequence(&text))?;
+        } else {
+            self.output.print(&text)?;
         }
         self.last = text;
         Ok(())

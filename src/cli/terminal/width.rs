@@ -82,31 +82,39 @@ impl Output {
     /// with their names from `header`.
     pub(crate) fn record<const N: usize>(&self, header: [&str; N], row: &[String; N]) -> String {
         let width = self.width.unwrap_or(usize::MAX);
-        let named = header.iter().zip(row).skip(1);
-        let fields = Vec::from_iter(named.map(|(name, cell)| format!("{name}: {cell} ")));
+        let fields = header
+            .iter()
+            .zip(row)
+            .skip(1)
+            .map(|(name, cell)| format!("{name}: {cell} "))
+            .collect::<Vec<_>>();
 
         // Keep a field on one line if it can fit. A list may continue after a comma.
-        let words = fields
-            .iter()
-            .flat_map(|field| match INDENT + columns(field) <= width {
-                true => vec![field.as_str()],
-                false => field
+        let words = fields.iter().flat_map(|field| {
+            if INDENT + columns(field) <= width {
+                vec![field.as_str()]
+            } else {
+                field
                     .split_whitespace()
                     .flat_map(|word| word.split_inclusive(','))
-                    .collect(),
-            });
+                    .collect()
+            }
+        });
 
         let lines = fill(&" ".repeat(INDENT), words, INDENT, width);
-        let lines = row.iter().take(1).chain(&lines);
-        lines.map(|line| format!("{}\n", line.trim_end())).collect()
+        row.iter()
+            .take(1)
+            .chain(&lines)
+            .map(|line| format!("{}\n", line.trim_end()))
+            .collect()
     }
 
     /// Wraps a `help` text: its prose, its descriptions of commands and flags, and its examples.
     pub(crate) fn wrap_help(&self, help: &str) -> String {
         let is_prose = |line: &str| !line.is_empty() && !line.starts_with(' ');
-        let lines = Vec::from_iter(help.lines());
-        let parts = lines.chunk_by(|one, next| is_prose(one) && is_prose(next));
-        parts
+        let lines = help.lines().collect::<Vec<_>>();
+        lines
+            .chunk_by(|one, next| is_prose(one) && is_prose(next))
             .map(|lines| self.wrap_help_part(&lines.join("\n")))
             .collect()
     }

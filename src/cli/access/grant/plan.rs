@@ -154,11 +154,14 @@ impl Grant<'_> {
             ("removed rule", &policy.allow, &rules.allow),
             ("removed 'deny' rule", &policy.deny, &rules.deny),
         ];
-        let mut changes = Vec::from_iter(differences.iter().flat_map(|(kind, one, other)| {
-            one.0
-                .difference(&other.0)
-                .map(move |rule| format!("{kind} {rule}"))
-        }));
+        let mut changes = differences
+            .iter()
+            .flat_map(|(kind, one, other)| {
+                one.0
+                    .difference(&other.0)
+                    .map(move |rule| format!("{kind} {rule}"))
+            })
+            .collect::<Vec<_>>();
 
         if policy.kv_rules_inactive && !self.args.kv.is_empty() {
             changes.push("activated the KV rules, for all identities of the policy".to_owned());
@@ -167,14 +170,15 @@ impl Grant<'_> {
         let adds_only_sidecar = has_sidecar
             && changes.len() == 1
             && rules.allow.0.difference(&policy.allow.0).eq([SIDECAR_RULE]);
-        match changes.is_empty() || adds_only_sidecar || self.args.force {
-            true => Ok(changes),
-            false => Err(self.refused(&format!(
+        if changes.is_empty() || adds_only_sidecar || self.args.force {
+            Ok(changes)
+        } else {
+            Err(self.refused(&format!(
                 "a policy of this name has other rules; see 'kes policy show {}'. Use '--force' to \
                  replace them, with these changes:\n{}",
                 self.name,
                 indented(&changes).trim_end()
-            ))),
+            )))
         }
     }
 
@@ -198,17 +202,19 @@ impl Grant<'_> {
             Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => {
                 // A server without a cluster gets no assignment from this command, so nothing can
                 // be revived there.
-                match self.args.reuse
+                if self.args.reuse
                     || matches!(
                         self.client.cluster_status().await,
                         Err(ClientError::NotClustered)
-                    ) {
-                    true => Ok(false),
-                    false => Err(self.refused(&format!(
+                    )
+                {
+                    Ok(false)
+                } else {
+                    Err(self.refused(&format!(
                         "the API key in '{directory}' was revoked, or is for another cluster. For \
                          a new API key, choose another directory with '--out'. \
                          To give this one access, use '--reuse'"
-                    ))),
+                    )))
                 }
             }
             Err(error) => Err(error).or_failure(&self.context),

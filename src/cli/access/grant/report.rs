@@ -64,9 +64,10 @@ impl Grant<'_> {
             output.print(&self.configuration(&plan.wanted.rules))?;
         }
 
-        match outcome.is_granted {
-            true => Ok(()),
-            false => Err(no_access(&directory)),
+        if outcome.is_granted {
+            Ok(())
+        } else {
+            Err(no_access(&directory))
         }
     }
 
@@ -119,9 +120,10 @@ impl Grant<'_> {
     async fn name_login_roles(&self, plan: &Plan) -> Vec<String> {
         let roles = login_roles_of(self.client, self.name).await;
         if !roles.is_empty() {
-            let label = match plan.rule_changes.is_empty() {
-                true => "NOTE:",
-                false => "WARNING:",
+            let label = if plan.rule_changes.is_empty() {
+                "NOTE:"
+            } else {
+                "WARNING:"
             };
             let message = format!(
                 "these login roles, and their unexpired tokens, also have this policy: {}",
@@ -169,14 +171,19 @@ impl Grant<'_> {
             self.identity,
             quote(self.name),
             indented(&wanted.rules.allow.0),
-            String::from_iter(denied.into_iter().chain(default_key)),
+            denied.into_iter().chain(default_key).collect::<String>(),
             indented(loading)
         )
     }
 
     /// Returns the policy as a section of a server's configuration.
     fn configuration(&self, rules: &WritePolicyRequest) -> String {
-        let allow = String::from_iter(rules.allow.0.iter().map(|path| format!("    - {path}\n")));
+        let allow = rules
+            .allow
+            .0
+            .iter()
+            .map(|path| format!("    - {path}\n"))
+            .collect::<String>();
         format!(
             "policy:\n  {}:\n    allow:\n{allow}    identities:\n    - {}\n",
             self.name,
@@ -227,8 +234,10 @@ impl Wanted {
             current.allows(&path) && !self.allows(&path)
         };
 
-        let names = client.list_keys("*").await;
-        let names = names.or_report("whether MinIO loses existing keys");
+        let names = client
+            .list_keys("*")
+            .await
+            .or_report("whether MinIO loses existing keys");
         if let Some(name) = names.iter().flatten().find(is_withdrawn) {
             let warning = format!(
                 "with these rules, MinIO cannot read the objects of existing keys such as \

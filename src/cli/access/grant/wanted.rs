@@ -134,8 +134,11 @@ impl Wanted {
         // If the files disagree, the user has edited the one that differs from the policy.
         let in_files = files.default_keys();
         let unedited = known.as_ref().unwrap_or(&derived);
-        let edited = in_files.iter().find(|key| *key != unedited);
-        let in_files = edited.or(in_files.first()).copied();
+        let in_files = in_files
+            .iter()
+            .find(|key| *key != unedited)
+            .or(in_files.first())
+            .copied();
 
         let implied = known.as_deref().filter(|key| self.allows_key(key));
         let kept = in_files.or(recorded).or(implied);
@@ -172,9 +175,10 @@ impl Wanted {
     }
 
     pub(super) fn advice_for_denied_key(&self) -> &'static str {
-        match self.is_custom {
-            true => "let its rules allow 'generate' and 'decrypt' with that key",
-            false => "add it to '--keys'",
+        if self.is_custom {
+            "let its rules allow 'generate' and 'decrypt' with that key"
+        } else {
+            "add it to '--keys'"
         }
     }
 
@@ -212,10 +216,9 @@ fn check_patterns_are_known(
     let loses_keys = keys.is_empty() && has_rules(routes::KEY_PREFIX);
     let loses_secrets = kv.is_empty() && has_rules(SECRET_RIGHTS_PATH) && !policy.kv_rules_inactive;
 
-    match loses_keys || loses_secrets {
-        true => {
-            Err("the policy has custom rules; name its '--preset', with all '--keys' and '--kv'")
-        }
-        false => Ok(()),
+    if loses_keys || loses_secrets {
+        Err("the policy has custom rules; name its '--preset', with all '--keys' and '--kv'")
+    } else {
+        Ok(())
     }
 }

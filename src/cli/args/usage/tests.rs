@@ -292,9 +292,10 @@ fn help_is_accepted_before_any_command() {
 /// Returns the path and definition of every command without subcommands.
 fn leaf_commands(path: &str, command: &clap::Command) -> Vec<(String, clap::Command)> {
     let below = |sub: &clap::Command| leaf_commands(&format!("{path} {}", sub.get_name()), sub);
-    match command.has_subcommands() {
-        true => command.get_subcommands().flat_map(below).collect(),
-        false => vec![(path.to_owned(), command.clone())],
+    if command.has_subcommands() {
+        command.get_subcommands().flat_map(below).collect()
+    } else {
+        vec![(path.to_owned(), command.clone())]
     }
 }
 
@@ -302,8 +303,11 @@ fn leaf_commands(path: &str, command: &clap::Command) -> Vec<(String, clap::Comm
 fn every_command_has_examples_that_parse() {
     for (path, _) in leaf_commands("kes", &Cli::command()) {
         let help = help(&path);
-        let examples = help.lines().filter_map(|line| line.strip_prefix("    $ "));
-        let calls = Vec::from_iter(examples.filter_map(|line| Some(&line[line.find("kes ")?..])));
+        let calls = help
+            .lines()
+            .filter_map(|line| line.strip_prefix("    $ "))
+            .filter_map(|line| Some(&line[line.find("kes ")?..]))
+            .collect::<Vec<_>>();
         // `kes update` always fails.
         assert!(
             !calls.is_empty() || path == "kes update",
@@ -344,11 +348,10 @@ fn the_help_of_every_command_fits_80_columns_and_keeps_its_words() {
         width,
     };
     let words = |text: &str| {
-        Vec::from_iter(
-            text.replace(" \\\n", " ")
-                .split_whitespace()
-                .map(str::to_owned),
-        )
+        text.replace(" \\\n", " ")
+            .split_whitespace()
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
     };
 
     let mut pending = vec![("kes".to_owned(), Cli::command())];

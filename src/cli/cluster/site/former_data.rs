@@ -89,11 +89,12 @@ async fn member_facts(
     for response in client.survey_all(false).await {
         match response {
             Ok(survey) => {
-                let others = survey
+                let reports = survey
                     .members
                     .into_iter()
-                    .filter_map(|member| member.report);
-                let reports = Vec::from_iter(others.chain([survey.server]));
+                    .filter_map(|member| member.report)
+                    .chain([survey.server])
+                    .collect::<Vec<_>>();
                 if reports.iter().any(|report| report.name == node) {
                     members.extend(
                         reports
@@ -107,9 +108,10 @@ async fn member_facts(
         }
     }
 
-    match members.is_empty() {
-        true => Err(failure.unwrap_or_else(|| NotYet::Pending(format!("{node} does not respond")))),
-        false => Ok(members),
+    if members.is_empty() {
+        Err(failure.unwrap_or_else(|| NotYet::Pending(format!("{node} does not respond"))))
+    } else {
+        Ok(members)
     }
 }
 
@@ -127,7 +129,7 @@ pub(super) fn print_differences(snapshot: &FormerSnapshot) -> Result<(), Failure
         "{} differs from the cluster:\n{}Repeat the changes that the cluster has missed: a merge \
          only adds keys and versions. Keep the old data until then.",
         shell_word(&snapshot.file),
-        String::from_iter(lines)
+        lines.collect::<String>()
     ))
 }
 
@@ -135,7 +137,7 @@ pub(super) fn print_differences(snapshot: &FormerSnapshot) -> Result<(), Failure
 pub(super) async fn print_uncompared(client: &Client) -> Result<(), Failure> {
     let admins = match client.roles_and_admins("*").await {
         Ok(list) if list.admins.is_empty() => "none".to_owned(),
-        Ok(list) => Vec::from_iter(list.admins.into_keys()).join(", "),
+        Ok(list) => list.admins.into_keys().collect::<Vec<_>>().join(", "),
         Err(_) => "see 'kes access ls'".to_owned(),
     };
     print_line(&format!(

@@ -69,16 +69,18 @@ impl PlanFlags {
         let steps = (1..)
             .zip(steps)
             .map(|(number, step)| format!("  {number}. {step}\n"));
-        print_line(&format!("Plan:\n{}", String::from_iter(steps)))?;
+        print_line(&format!("Plan:\n{}", steps.collect::<String>()))?;
 
         if self.dry_run || self.yes {
             return Ok(self.yes);
         }
 
-        let refusal = match is_interactive_session() {
-            true if prompt_yes_no(question).await? => return Ok(true),
-            true => "nothing was changed",
-            false => "nothing was changed; add '--yes' to carry out the plan",
+        let refusal = if !is_interactive_session() {
+            "nothing was changed; add '--yes' to carry out the plan"
+        } else if prompt_yes_no(question).await? {
+            return Ok(true);
+        } else {
+            "nothing was changed"
         };
         Err(Failure::Refused(refusal.to_owned()))
     }
@@ -102,15 +104,18 @@ fn print_text(text: &str) -> Result<(), Failure> {
 /// Returns the status of the cluster. Fails without a quorum, because the status may then be
 /// outdated.
 async fn current_status(client: &Client) -> Result<ClusterStatus, Failure> {
-    let status = client.cluster_status().await;
-    let status = status.or_failure("failed to get the members of the cluster: ")?;
-    match has_quorum(&status) {
-        true => Ok(status),
-        false => Err(Failure::Refused(format!(
+    let status = client
+        .cluster_status()
+        .await
+        .or_failure("failed to get the members of the cluster: ")?;
+    if has_quorum(&status) {
+        Ok(status)
+    } else {
+        Err(Failure::Refused(format!(
             "{} reports '{}'; use a server that has a quorum, or see deploy/two-sites.md",
             status.node,
             status.health.as_str()
-        ))),
+        )))
     }
 }
 
@@ -119,8 +124,12 @@ async fn current_status(client: &Client) -> Result<ClusterStatus, Failure> {
 pub(super) async fn members_with_sites(client: &Client) -> Vec<MemberStatus> {
     let deadline = Instant::now() + Duration::from_secs(5);
     loop {
-        let status = client.cluster_status().await;
-        let members = status.or_report("the voters").unwrap_or_default().members;
+        let members = client
+            .cluster_status()
+            .await
+            .or_report("the voters")
+            .unwrap_or_default()
+            .members;
         let has_sites = members.iter().any(|member| !member.site.is_empty());
         if !has_sites
             || Instant::now() > deadline
@@ -147,9 +156,10 @@ fn rejected_leader(member: &MemberStatus) -> Failure {
 /// Returns what to do about a `member` that rejects the leader. After a takeover, such a member is
 /// always a learner.
 pub(super) fn advice_after_rejection(member: &MemberStatus) -> &'static str {
-    match member.voter || member.site.is_empty() {
-        true => "see 'An old disk' in repair/recovery.md",
-        false => "stop it, and run 'kes cluster site rejoin' on its host",
+    if member.voter || member.site.is_empty() {
+        "see 'An old disk' in repair/recovery.md"
+    } else {
+        "stop it, and run 'kes cluster site rejoin' on its host"
     }
 }
 
@@ -164,11 +174,13 @@ fn has_quorum(status: &ClusterStatus) -> bool {
 /// Reads the section `cluster` of the configuration at `path`. Fails unless it names a site.
 fn config_with_site(path: &Path) -> Result<ClusterConfig, Failure> {
     let config = config::load(path).map_err(|error| Failure::Refused(error.to_string()))?;
-    let cluster = config.cluster.filter(|cluster| !cluster.site.is_empty());
-    cluster.ok_or_else(|| {
-        Failure::Refused(format!(
-            "'{}' has no `cluster.site`; for a cluster without sites, see repair/recovery.md",
-            path.display()
-        ))
-    })
+    config
+        .cluster
+        .filter(|cluster| !cluster.site.is_empty())
+        .ok_or_else(|| {
+            Failure::Refused(format!(
+                "'{}' has no `cluster.site`; for a cluster without sites, see repair/recovery.md",
+                path.display()
+            ))
+        })
 }

@@ -93,15 +93,18 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
             .or_failure("failed to remove the member: ")?;
 
         // The server that confirms the removal may be a follower.
-        let is_removed = async || match client
-            .cluster_status()
-            .await?
-            .members
-            .iter()
-            .any(|member| member.name == *name)
-        {
-            true => Err(NotYet::Pending(format!("{name} is still a member"))),
-            false => Ok(()),
+        let is_removed = async || {
+            if client
+                .cluster_status()
+                .await?
+                .members
+                .iter()
+                .any(|member| member.name == *name)
+            {
+                Err(NotYet::Pending(format!("{name} is still a member")))
+            } else {
+                Ok(())
+            }
         };
         wait_until("Removing the member", REMOVAL_TIMEOUT, is_removed).await?;
     }
@@ -224,16 +227,17 @@ async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result
         learner: true,
     };
     let join = async || Ok(client.join_member(&request).await?);
-    let joined = wait_until(&format!("Waiting for {}", node.name), START_TIMEOUT, join).await;
-    joined.map_err(|error| {
-        error.explained(|error| {
+    wait_until(&format!("Waiting for {}", node.name), START_TIMEOUT, join)
+        .await
+        .map_err(|error| {
+            error.explained(|error| {
             format!(
                 "failed to add {}: {error}. If it runs with its old data, stop it, and repeat this \
              command",
                 node.name
             )
         })
-    })
+        })
 }
 
 /// Prints how the snapshot `files` of the member `name` differ from the cluster, and what to do
@@ -266,9 +270,10 @@ async fn compare(
     for file in files {
         let mut steps = Vec::new();
         if !status.keys_elsewhere {
-            let compared = client.merge_snapshot(file, true).await;
-            let compared =
-                compared.or_failure("failed to compare the old data with the cluster: ")?;
+            let compared = client
+                .merge_snapshot(file, true)
+                .await
+                .or_failure("failed to compare the old data with the cluster: ")?;
             let output = Output::detect();
             super::print_text(&snapshot::merge_text(&output, file, &compared, true))?;
             steps = next_steps(&compared, file, can_restore);
@@ -281,9 +286,10 @@ async fn compare(
             Some(known)
                 if known.error.is_none() && known.differences.is_empty() && steps.is_empty() =>
             {
-                let compared = match status.keys_elsewhere {
-                    true => "policies and identities",
-                    false => "keys, policies and identities",
+                let compared = if status.keys_elsewhere {
+                    "policies and identities"
+                } else {
+                    "keys, policies and identities"
                 };
                 print_line(&format!(
                     "The cluster has all {compared} of '{}'. Move this old data off the host; see \

@@ -50,7 +50,7 @@ pub(super) async fn run(args: &SwitchArgs) -> Result<(), Failure> {
     let steps = remaining_steps(&status, site).map_err(Failure::Refused)?;
     if !steps.is_empty() {
         check_ready(&status, site)?;
-        let plan = Vec::from_iter(steps.iter().map(Step::to_string));
+        let plan = steps.iter().map(Step::to_string).collect::<Vec<_>>();
         if !args
             .plan
             .confirm(&plan, &format!("Switch to site {site}?"))
@@ -77,8 +77,11 @@ async fn perform_next_step(client: &Client, site: &str) -> Result<Option<Step>, 
         return Err(NotYet::Pending(format!("{} has no quorum", status.node)));
     }
 
-    let steps = remaining_steps(&status, site).map_err(NotYet::Pending)?;
-    let Some(step) = steps.into_iter().next() else {
+    let Some(step) = remaining_steps(&status, site)
+        .map_err(NotYet::Pending)?
+        .into_iter()
+        .next()
+    else {
         return Ok(None);
     };
 
@@ -113,13 +116,19 @@ fn remaining_steps(status: &ClusterStatus, site: &str) -> Result<Vec<Step>, Stri
     };
 
     let learners = own.iter().filter(|member| !member.voter);
-    let mut steps = Vec::from_iter(learners.map(|member| Step::Promote(member.name.clone())));
+    let mut steps = learners
+        .map(|member| Step::Promote(member.name.clone()))
+        .collect::<Vec<_>>();
     if own.iter().all(|member| member.name != status.leader) {
         steps.push(Step::TransferLeadership(next_leader.name.clone()));
     }
 
-    let voters = others.iter().filter(|member| member.voter);
-    steps.extend(voters.map(|member| Step::Demote(member.name.clone())));
+    steps.extend(
+        others
+            .iter()
+            .filter(|member| member.voter)
+            .map(|member| Step::Demote(member.name.clone())),
+    );
     Ok(steps)
 }
 

@@ -31,8 +31,9 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
 
     let site = config.site;
     let run = async |mode| {
-        let recovered = Box::pin(recover(path, None, mode)).await;
-        recovered.map_err(|error| Failure::Refused(format!("{error}; nothing was changed")))
+        Box::pin(recover(path, None, mode))
+            .await
+            .map_err(|error| Failure::Refused(format!("{error}; nothing was changed")))
     };
     let node = run(RecoveryMode::Inspect).await?;
     for damage in &node.damage {
@@ -48,8 +49,13 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
         )));
     }
 
-    let others = node.remains.others.iter().map(|(id, _, _)| *id);
-    let own_site = BTreeSet::from_iter(others.filter(|id| labels.get(id) == Some(&site)));
+    let own_site = node
+        .remains
+        .others
+        .iter()
+        .map(|(id, _, _)| *id)
+        .filter(|id| labels.get(id) == Some(&site))
+        .collect::<BTreeSet<_>>();
     if own_site.len() == node.remains.others.len() {
         return print_line(&format!(
             "All members belong to site {site}; nothing was changed. Start {name}."
@@ -76,13 +82,15 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
              then, '--cancel' undoes this."
         ),
     };
-    print_line(&match args.plan.dry_run {
-        true if args.force => "Nothing was changed.".to_owned(),
-        true => "No member objects; nothing was changed.".to_owned(),
-        false => format!(
+    print_line(&if args.plan.dry_run && args.force {
+        "Nothing was changed.".to_owned()
+    } else if args.plan.dry_run {
+        "No member objects; nothing was changed.".to_owned()
+    } else {
+        format!(
             "{result}\nWhen the other site returns, run 'kes cluster site rejoin' on each of its \
              hosts before you start their nodes."
-        ),
+        )
     })
 }
 
@@ -109,7 +117,10 @@ fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
             .others
             .iter()
             .filter(|(id, _, _)| own_site.contains(id) == are_kept);
-        Vec::from_iter(members.map(|(_, member, _)| member.name.as_str())).join(", ")
+        members
+            .map(|(_, member, _)| member.name.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
     };
 
     let name = &node.remains.member.name;
@@ -129,12 +140,11 @@ fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
         ));
     }
 
-    let unknown_keys = match node.state.keys_elsewhere() {
-        true => "trust the external keystore: keys that it lacks get 404, and can be created again",
-        false => {
-            "respond with 503 to unknown keys, creates and rotations until 'kes cluster site \
+    let unknown_keys = if node.state.keys_elsewhere() {
+        "trust the external keystore: keys that it lacks get 404, and can be created again"
+    } else {
+        "respond with 503 to unknown keys, creates and rotations until 'kes cluster site \
              end-takeover'"
-        }
     };
     steps.push(unknown_keys.to_owned());
     steps
@@ -221,12 +231,14 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
         .members
         .iter()
         .filter(|member| has_rejoined(&member.name) && !members.contains_key(&member.name));
-    let mut found = Vec::from_iter(silent.map(|member| {
-        format!(
-            "{} does not respond, so its old data was not compared; start it",
-            member.name
-        )
-    }));
+    let mut found = silent
+        .map(|member| {
+            format!(
+                "{} does not respond, so its old data was not compared; start it",
+                member.name
+            )
+        })
+        .collect::<Vec<_>>();
 
     for (name, facts) in members {
         if facts.former_data.is_none() && has_rejoined(&name) {

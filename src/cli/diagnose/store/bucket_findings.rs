@@ -20,15 +20,19 @@ pub(super) fn rules(report: &StoreReport) -> Outcome {
         return Outcome::not_checked("any bucket", gap);
     }
 
-    let rules = report.settings.rules.iter().map(|(bucket, rule)| {
-        let outcome = match rule {
-            Ok(BucketRule::DefaultKey | BucketRule::Key(_)) => Outcome::passed(),
-            Ok(BucketRule::None) => without_rule(report, bucket),
-            Err(gap) => Outcome::not_checked("the encryption rule", gap),
-        };
-        in_bucket(bucket, outcome)
-    });
-    rules.collect()
+    report
+        .settings
+        .rules
+        .iter()
+        .map(|(bucket, rule)| {
+            let outcome = match rule {
+                Ok(BucketRule::DefaultKey | BucketRule::Key(_)) => Outcome::passed(),
+                Ok(BucketRule::None) => without_rule(report, bucket),
+                Err(gap) => Outcome::not_checked("the encryption rule", gap),
+            };
+            in_bucket(bucket, outcome)
+        })
+        .collect()
 }
 
 fn without_rule(report: &StoreReport, bucket: &str) -> Outcome {

@@ -95,11 +95,12 @@ fn key_server(report: &StoreReport) -> Outcome {
 
 /// Judges whether MinIO reaches each address of its key server.
 fn endpoints(report: &StoreReport, server: &KeyServer) -> Outcome {
-    let down = server
+    let down: Vec<_> = server
         .endpoints
         .iter()
-        .filter(|(_, is_online)| !**is_online);
-    let down: Vec<_> = down.map(|(url, _)| url.as_str()).collect();
+        .filter(|(_, is_online)| !**is_online)
+        .map(|(url, _)| url.as_str())
+        .collect();
     let has_no_status = down.len() == server.endpoints.len();
 
     if server.is_static || (down.is_empty() && !has_no_status) {
@@ -160,8 +161,9 @@ fn start_failure(report: &StoreReport, logs: &Logs) -> Outcome {
         )
     };
     let message = format!("MinIO has logged '{logged}': {effect}");
-    let action = report.repair_of_objects(report.settings.default_key());
-    let action = action.unwrap_or(usual_action);
+    let action = report
+        .repair_of_objects(report.settings.default_key())
+        .unwrap_or(usual_action);
     Outcome::failed(Finding::new(
         Critical,
         "store_config_unreadable",

@@ -74,8 +74,10 @@ impl FormerKeys {
         }
 
         // A removed key has lost its protection, so only its name is left as a sign.
-        let removed = client.deleted_keys("*").await?.into_iter();
-        self.removed = removed
+        self.removed = client
+            .deleted_keys("*")
+            .await?
+            .into_iter()
             .map(|key| key.name)
             .filter(|name| is_named_as_default(name, default_key))
             .filter(|name| !known.contains_key(&**name) && names.binary_search(name).is_err())
@@ -87,10 +89,14 @@ impl FormerKeys {
     /// Judges the keys that were found. They are warnings, because no server records former
     /// default keys.
     pub(super) fn outcome(&self) -> Outcome {
-        let disabled = self.disabled.iter();
-        let disabled = disabled.map(|name| warning(name, "disabled", "enable"));
-        let removed = self.removed.iter();
-        let removed = removed.map(|name| warning(name, "removed", "restore"));
+        let disabled = self
+            .disabled
+            .iter()
+            .map(|name| warning(name, "disabled", "enable"));
+        let removed = self
+            .removed
+            .iter()
+            .map(|name| warning(name, "removed", "restore"));
         let outcome: Outcome = disabled.chain(removed).collect();
 
         match &self.gap {

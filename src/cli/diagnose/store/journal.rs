@@ -92,9 +92,9 @@ impl Journal {
         }
 
         let mut reader = BufReader::new(&self.file);
-        let header = next_line::<ScanHeader>(&mut reader).map_err(failed("read", &self.path))?;
-        let (header, mut length) =
-            header.ok_or_else(|| self.refusal("is not the progress of a scan: name a new file"))?;
+        let (header, mut length) = next_line::<ScanHeader>(&mut reader)
+            .map_err(failed("read", &self.path))?
+            .ok_or_else(|| self.refusal("is not the progress of a scan: name a new file"))?;
         if let Some(difference) = header.difference(current) {
             let problem = format!("{difference}. Delete the file to start again");
             return Err(self.refusal(&problem));

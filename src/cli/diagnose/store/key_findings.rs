@@ -147,21 +147,24 @@ fn default_key(report: &StoreReport, key: &KeyDescription) -> Outcome {
         ))
     });
 
-    let unusable = key.versions.iter().filter(|version| is_retired(version));
-    let unusable = unusable.map(|version| {
-        let message = format!(
-            "version {} of the default key is {}: MinIO may need it at its next start, for its \
+    let unusable = key
+        .versions
+        .iter()
+        .filter(|version| is_retired(version))
+        .map(|version| {
+            let message = format!(
+                "version {} of the default key is {}: MinIO may need it at its next start, for its \
              users, settings, tiers and replication",
-            version.version, version.state
-        );
-        let action = repair_of_version(name, version).unwrap_or_default();
-        Outcome::failed(Finding::new(
-            Critical,
-            "store_key_unusable",
-            message,
-            action,
-        ))
-    });
+                version.version, version.state
+            );
+            let action = repair_of_version(name, version).unwrap_or_default();
+            Outcome::failed(Finding::new(
+                Critical,
+                "store_key_unusable",
+                message,
+                action,
+            ))
+        });
 
     let erased = numbers(key, |version| version.state == "erased").map(|numbers| {
         Outcome::passed().with_note(
@@ -196,8 +199,12 @@ fn is_retired(version: &KeyVersionDescription) -> bool {
 
 /// Lists the versions of `key` that `is_wanted` accepts. Returns `None` if there is none.
 fn numbers(key: &KeyDescription, is_wanted: fn(&KeyVersionDescription) -> bool) -> Option<String> {
-    let wanted = key.versions.iter().filter(|version| is_wanted(version));
-    let numbers: Vec<_> = wanted.map(|version| version.version.to_string()).collect();
+    let numbers: Vec<_> = key
+        .versions
+        .iter()
+        .filter(|version| is_wanted(version))
+        .map(|version| version.version.to_string())
+        .collect();
     (!numbers.is_empty()).then(|| numbers.join(", "))
 }
 

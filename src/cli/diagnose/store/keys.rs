@@ -41,9 +41,8 @@ pub(super) async fn look_up(
     client: &Client,
     names: BTreeSet<&str>,
 ) -> BTreeMap<String, ClusterKey> {
-    let lookups = stream::iter(names)
-        .map(|name| async move { (name.to_owned(), ClusterKey::of(client, name).await) });
-    lookups
+    stream::iter(names)
+        .map(|name| async move { (name.to_owned(), ClusterKey::of(client, name).await) })
         .buffer_unordered(CONCURRENT_REQUESTS)
         .collect()
         .await
@@ -163,11 +162,11 @@ impl ClusterKey {
         }
 
         let key = self.current.as_ref().ok()?.as_ref()?;
-        let mut refused = key
+        let for_version = key
             .versions
             .iter()
-            .filter(|version| self.refused_versions.contains(&version.version));
-        let for_version = refused.find_map(|version| repair_of_version(name, version));
+            .filter(|version| self.refused_versions.contains(&version.version))
+            .find_map(|version| repair_of_version(name, version));
 
         let for_removed_key = || format!("{MERGE}. Otherwise, {}", addition_of_removed_key(name));
         for_version.or_else(|| self.has_removed_key.then(for_removed_key))
@@ -224,8 +223,9 @@ mod tests {
 
     #[test]
     fn the_harmless_merge_comes_before_the_final_addition_of_a_removed_key() {
-        let steps = ClusterKey::protected("a", true).repair_of_objects("a");
-        let steps = steps.unwrap();
+        let steps = ClusterKey::protected("a", true)
+            .repair_of_objects("a")
+            .unwrap();
 
         let (before, after) = steps.split_once("kes key restore --add a").unwrap();
         assert!(before.contains("merge --dry-run"));

@@ -61,8 +61,9 @@ pub(super) async fn read(store: &InspectedStore) -> Logs {
 
 async fn read_server(store: &InspectedStore, url: &str) -> Result<LogView, Gap> {
     let server = store.at_server(url)?;
-    let log = timeout(SERVER_TIMEOUT, server.log()).await;
-    log.map_err(|_| Gap::new(Obstacle::Unreachable, "timed out"))?
+    timeout(SERVER_TIMEOUT, server.log())
+        .await
+        .map_err(|_| Gap::new(Obstacle::Unreachable, "timed out"))?
 }
 
 /// Returns the servers whose log is full. Such a server has sent as many entries as it was asked
@@ -79,8 +80,11 @@ fn full_servers(views: &[(String, LogView)]) -> Vec<String> {
         let own = view.entries.iter().filter(|entry| !shared.contains(*entry));
         own.count() >= LOG_ENTRIES_MAX
     };
-    let full = views.iter().filter(|(_, view)| is_full(view));
-    full.map(|(url, _)| url.clone()).collect()
+    views
+        .iter()
+        .filter(|(_, view)| is_full(view))
+        .map(|(url, _)| url.clone())
+        .collect()
 }
 
 #[cfg(test)]

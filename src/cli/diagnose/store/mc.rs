@@ -45,10 +45,10 @@ pub(super) fn resolve(alias: &str, variable: Variables<'_>) -> Result<(Login, Ro
     let directories = directories(variable);
     let (login, mut authorities) = match from_variables(alias, variable)? {
         Some(login) => {
-            let mut of_each = directories
+            let authorities = directories
                 .iter()
-                .map(|directory| authorities_of(directory));
-            let authorities = of_each.find(|files| !files.is_empty());
+                .map(|directory| authorities_of(directory))
+                .find(|files| !files.is_empty());
             (login, authorities.unwrap_or_default())
         }
         None => {
@@ -149,8 +149,11 @@ fn from_directories<'a>(
         }
     }
 
-    let files = directories.iter().map(file_in);
-    let files: Vec<_> = files.map(|file| file.display().to_string()).collect();
+    let files: Vec<_> = directories
+        .iter()
+        .map(file_in)
+        .map(|file| file.display().to_string())
+        .collect();
     Err(refused(&format!(
         "'{alias}' is no alias in {}, and MC_HOST_{alias} is not set",
         files.join(" or ")

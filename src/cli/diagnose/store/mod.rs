@@ -53,8 +53,8 @@ const OTHER_REQUESTS: usize = 1 + outages::PARALLEL_PROBES;
 pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> {
     let (access, scope) = target::parse(text, &process_variable)?;
     let is_insecure = access.roots == Roots::Unverified;
-    let store = InspectedStore::new(access, usize::from(args.parallel) + OTHER_REQUESTS);
-    let store = store.map_err(|error| mc::refused(&error.to_string()))?;
+    let store = InspectedStore::new(access, usize::from(args.parallel) + OTHER_REQUESTS)
+        .map_err(|error| mc::refused(&error.to_string()))?;
     let client = connect::connect(&args.connection)?.client;
     if args.out.is_some() && args.out == args.resume {
         return Err(mc::refused("'--out' and '--resume' need different files"));
@@ -214,10 +214,12 @@ async fn drop_ended_replications(store: &InspectedStore, buckets: &mut [BucketSc
 }
 
 fn keys_of_unreadable_objects(buckets: &[BucketScan]) -> BTreeSet<&str> {
-    let states = buckets.iter().flat_map(|bucket| bucket.groups.keys());
-    let keys = states.filter_map(|state| match state {
-        ObjectState::Unreadable { key, .. } => key.as_deref(),
-        _ => None,
-    });
-    keys.collect()
+    buckets
+        .iter()
+        .flat_map(|bucket| bucket.groups.keys())
+        .filter_map(|state| match state {
+            ObjectState::Unreadable { key, .. } => key.as_deref(),
+            _ => None,
+        })
+        .collect()
 }

@@ -51,11 +51,10 @@ impl ProblemFile {
     }
 
     pub(super) fn finish(self) -> Result<(), FileError> {
-        let file = self
-            .file
+        self.file
             .into_inner()
-            .map_err(io::IntoInnerError::into_error);
-        file.and_then(OutputFile::finish)
+            .map_err(io::IntoInnerError::into_error)
+            .and_then(OutputFile::finish)
             .map_err(failed("write", &self.path))
     }
 }

@@ -274,15 +274,18 @@ impl<'a> Scanner<'a> {
             bucket: bucket.borrow().name.clone(),
             ..PageRecord::default()
         };
-        let pending = versions.into_iter().map(|version| Pending {
-            version,
-            has_failed: false,
-        });
-        let mut pending: VecDeque<_> = pending.collect();
+        let mut pending: VecDeque<_> = versions
+            .into_iter()
+            .map(|version| Pending {
+                version,
+                has_failed: false,
+            })
+            .collect();
 
         while !pending.is_empty() {
-            let failures = self.read_until_failure(bucket, &mut pending, parallel, &mut page);
-            let failures = failures.await?;
+            let failures = self
+                .read_until_failure(bucket, &mut pending, parallel, &mut page)
+                .await?;
             if failures.is_empty() {
                 break;
             }
@@ -355,10 +358,10 @@ impl<'a> Scanner<'a> {
 
     /// Reads `item` once. If this may be its last attempt, also names the key that has failed.
     async fn attempt(&self, bucket: &str, item: &Pending) -> Option<ObjectReading> {
-        let reading = self
+        let mut reading = self
             .store
-            .read_object(bucket, &item.version, self.reads_tiers);
-        let mut reading = reading.await?;
+            .read_object(bucket, &item.version, self.reads_tiers)
+            .await?;
         if item.has_failed
             && let ObjectState::Unreadable { key, .. } = &mut reading.state
         {

@@ -56,9 +56,11 @@ impl StoreSettings {
             key_problems: BTreeMap::new(),
         };
         if has_kms {
-            let problems = stream::iter(settings.keys().into_keys())
-                .map(|name| async move { (name.to_owned(), store.key_problem(name).await) });
-            settings.key_problems = problems.buffer_unordered(parallel).collect().await;
+            settings.key_problems = stream::iter(settings.keys().into_keys())
+                .map(|name| async move { (name.to_owned(), store.key_problem(name).await) })
+                .buffer_unordered(parallel)
+                .collect()
+                .await;
         }
         settings
     }
@@ -78,8 +80,10 @@ impl StoreSettings {
     /// Returns a key that MinIO has used successfully, preferably its default key.
     pub(super) fn working_key(&self) -> Option<&str> {
         let others = self.key_problems.keys().map(String::as_str);
-        let mut keys = self.default_key().into_iter().chain(others);
-        keys.find(|name| matches!(self.key_problems.get(*name), Some(Ok(None))))
+        self.default_key()
+            .into_iter()
+            .chain(others)
+            .find(|name| matches!(self.key_problems.get(*name), Some(Ok(None))))
     }
 
     /// Returns whether MinIO reaches no key server, so that its errors say nothing about its keys.

@@ -31,9 +31,9 @@ pub(super) fn parse(text: &str, variables: Variables<'_>) -> Result<(StoreAccess
 
     let (access, alias, path) = match text.split_once("://") {
         Some(("s3", path)) => {
-            let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
-            let endpoint =
-                endpoint.ok_or_else(|| refused("an s3:// URL needs AWS_ENDPOINT_URL"))?;
+            let endpoint = variable("AWS_ENDPOINT_URL_S3")
+                .or_else(|| variable("AWS_ENDPOINT_URL"))
+                .ok_or_else(|| refused("an s3:// URL needs AWS_ENDPOINT_URL"))?;
             (
                 of_aws_variables(endpoint, &variable)?,
                 None,

@@ -250,9 +250,8 @@ impl Copier<'_> {
             }
 
             // The source refuses to encrypt with this version.
-            let ciphertext =
-                format.seal_test_message(version.key.bytes(), TEST_MESSAGE, TEST_MESSAGE);
-            let ciphertext = ciphertext
+            let ciphertext = format
+                .seal_test_message(version.key.bytes(), TEST_MESSAGE, TEST_MESSAGE)
                 .ok_or_else(|| CopyError::Single("failed to encrypt a test message".to_owned()))?;
             self.source
                 .check_decrypts(name, number, &ciphertext, TEST_MESSAGE)

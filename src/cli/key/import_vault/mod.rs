@@ -30,12 +30,12 @@ const DESCRIBED_KEYS_MAX: usize = 5000;
 
 /// Runs `kes key import-vault`.
 pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
-    let mounts = BTreeSet::from_iter(
-        args.mount
-            .iter()
-            .flat_map(|list| list.split(','))
-            .map(|mount| mount.trim().trim_matches('/')),
-    );
+    let mounts = args
+        .mount
+        .iter()
+        .flat_map(|list| list.split(','))
+        .map(|mount| mount.trim().trim_matches('/'))
+        .collect::<BTreeSet<_>>();
 
     let source = args.source.read(COMMAND)?;
     let sources: Vec<_> = mounts
@@ -46,16 +46,14 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
     let cluster = &connect::connect(&args.connection)?.client;
     compare_mounts(cluster, &mounts).await;
 
-    let copiers =
-        BTreeMap::from_iter(
-            mounts
-                .into_iter()
-                .zip(sources.into_iter().map(|source| Copier {
-                    source,
-                    cluster,
-                    args,
-                })),
-        );
+    let copiers = mounts
+        .into_iter()
+        .zip(sources.into_iter().map(|source| Copier {
+            source,
+            cluster,
+            args,
+        }))
+        .collect::<BTreeMap<_, _>>();
 
     let patterns = parse_patterns(args)?;
     let names = select_names(&copiers, &patterns).await?;
@@ -108,10 +106,10 @@ async fn note_keys_deleted_at_source(
         return not_checked(&"the cluster has too many other keys; select fewer with a pattern");
     }
 
-    let described = stream::iter(&others)
+    let mut described = stream::iter(&others)
         .map(|name| cluster.describe_key_with_versions(name))
-        .buffered(CONCURRENT_COPIES);
-    let mut described = described.zip(stream::iter(&others));
+        .buffered(CONCURRENT_COPIES)
+        .zip(stream::iter(&others));
 
     let mut imported = Vec::new();
     while let Some((key, name)) = described.next().await {
@@ -144,7 +142,7 @@ async fn compare_mounts(cluster: &Client, copied: &BTreeSet<&str>) {
         return;
     };
 
-    let served = BTreeSet::from_iter(served.iter().map(String::as_str));
+    let served = served.iter().map(String::as_str).collect::<BTreeSet<_>>();
     for mount in served.difference(copied) {
         print_note(&format!(
             "the cluster also serves the mount {}; if the source has it, add it with --mount",
@@ -167,14 +165,17 @@ async fn select_names<'a>(
 ) -> Result<Vec<(String, &'a str)>, Failure> {
     let mut names = Vec::new();
     for (mount, copier) in copiers {
-        let listed = copier.source.names().await;
-        let listed = listed.map_err(|error| Failure::Refused(format!("source: {error}")))?;
-        let listed = listed.ok_or_else(|| {
-            Failure::Refused(format!(
-                "the source has no keys at the mount {}",
-                quote(mount)
-            ))
-        })?;
+        let listed = copier
+            .source
+            .names()
+            .await
+            .map_err(|error| Failure::Refused(format!("source: {error}")))?
+            .ok_or_else(|| {
+                Failure::Refused(format!(
+                    "the source has no keys at the mount {}",
+                    quote(mount)
+                ))
+            })?;
         names.extend(listed.into_iter().map(|name| (name, *mount)));
     }
 
@@ -191,20 +192,23 @@ async fn select_names<'a>(
     names.sort();
 
     let repeated = names.windows(2).filter(|pair| pair[0].0 == pair[1].0);
-    let conflicts = Vec::from_iter(repeated.map(|pair| {
-        format!(
-            "\n  {} at {} and {}",
-            quote(&pair[0].0),
-            quote(pair[0].1),
-            quote(pair[1].1)
-        )
-    }));
-    match conflicts.is_empty() {
-        true => Ok(names),
-        false => Err(Failure::Refused(format!(
+    let conflicts = repeated
+        .map(|pair| {
+            format!(
+                "\n  {} at {} and {}",
+                quote(&pair[0].0),
+                quote(pair[0].1),
+                quote(pair[1].1)
+            )
+        })
+        .collect::<Vec<_>>();
+    if conflicts.is_empty() {
+        Ok(names)
+    } else {
+        Err(Failure::Refused(format!(
             "conflict: all mounts of the cluster have the same keys, but these names occur twice \
              at the source. Nothing was changed; see 'Conflicts' in deploy/from-vault.md{}",
             conflicts.concat()
-        ))),
+        )))
     }
 }

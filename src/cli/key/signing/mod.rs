@@ -97,7 +97,11 @@ pub(super) async fn verify(
     let (versions, tried) = match args.key_version.or(signature.version) {
         Some(version) => (vec![version], format!("version {version}")),
         None => (
-            Vec::from_iter(public_keys.iter().rev().map(|key| key.version)),
+            public_keys
+                .iter()
+                .rev()
+                .map(|key| key.version)
+                .collect::<Vec<_>>(),
             "any enabled version".to_owned(),
         ),
     };
@@ -106,12 +110,13 @@ pub(super) async fn verify(
     for version in versions {
         request.version = Some(version);
         if client.verify(name, &request).await.or_failure(&context)? {
-            return match args.keys.json {
-                true => output.print_json(&json!({ "valid": true, "version": version }), false),
-                false => output.print(&format!(
+            return if args.keys.json {
+                output.print_json(&json!({ "valid": true, "version": version }), false)
+            } else {
+                output.print(&format!(
                     "The signature is valid for version {version} of {}\n",
                     quote(name)
-                )),
+                ))
             };
         }
     }
@@ -144,12 +149,12 @@ pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
 
     let key = public_keys
         .iter()
-        .rfind(|key| args.key_version.is_none_or(|wanted| wanted == key.version));
-    let key = key.ok_or_else(|| {
-        Failure::Refused(format!(
-            "{context}the version does not exist or is not enabled; see 'kes key info'"
-        ))
-    })?;
+        .rfind(|key| args.key_version.is_none_or(|wanted| wanted == key.version))
+        .ok_or_else(|| {
+            Failure::Refused(format!(
+                "{context}the version does not exist or is not enabled; see 'kes key info'"
+            ))
+        })?;
 
     if args.key_version.is_none() && key.version != FIRST_VERSION {
         print_note(&format!(
@@ -160,12 +165,13 @@ pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
 
     let output = Output::detect();
     let text = pem::encode_public_key(&key.der);
-    match args.keys.json {
-        true => output.print_json(
+    if args.keys.json {
+        output.print_json(
             &json!({ "type": key_type.as_str(), "version": key.version, "public_key": text }),
             false,
-        ),
-        false => output.print(&text),
+        )
+    } else {
+        output.print(&text)
     }
 }
 

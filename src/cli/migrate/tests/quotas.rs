@@ -59,8 +59,11 @@ impl Service {
                 client_id: "client".to_owned(),
                 client_secret: SecretString::new(azure::CLIENT_SECRET.to_owned()),
             };
-            let store = AzureStore::open(AzureConfig { endpoint, login }, environment).await;
-            return Arc::new(store.expect("a vault"));
+            return Arc::new(
+                AzureStore::open(AzureConfig { endpoint, login }, environment)
+                    .await
+                    .expect("a vault"),
+            );
         }
         let store = GcpStore::new(GcpSettings {
             project_id: gcp::PROJECT.to_owned(),
@@ -98,8 +101,9 @@ enum Method {
 impl Method {
     async fn migrate(self, from: &Arc<dyn KeyStore>, to: &Arc<dyn KeyStore>) {
         if let Self::Command = self {
-            let migrated = migrate(&**from, &**to, "*", OnConflict::Fail).await;
-            migrated.expect("migrated");
+            migrate(&**from, &**to, "*", OnConflict::Fail)
+                .await
+                .expect("migrated");
         } else {
             let live = LiveMigration::open(Arc::clone(from), Arc::clone(to), &Handle::current());
             let deadline = Instant::now() + Duration::from_secs(2 * 3600);
@@ -119,8 +123,10 @@ fn key_names(count: usize) -> impl Iterator<Item = String> {
 async fn keystore_with_keys(count: usize) -> Arc<dyn KeyStore> {
     let store = MemoryStore::new();
     for key in key_names(count) {
-        let created = store.create(name(&key), encoded_test_key(&key)).await;
-        created.expect("created");
+        store
+            .create(name(&key), encoded_test_key(&key))
+            .await
+            .expect("created");
     }
     Arc::new(store)
 }
