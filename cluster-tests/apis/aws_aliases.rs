@@ -35,7 +35,11 @@ fn tag(name: &str) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_alias_refers_to_its_key_at_every_node_and_after_a_restart() {
     let (mut cluster, admin) = start(3).await;
-    let ports = Vec::from_iter(cluster.nodes.iter().map(|node| node.port));
+    let ports = cluster
+        .nodes
+        .iter()
+        .map(|node| node.port)
+        .collect::<Vec<_>>();
     let call = async |node: usize, operation, body: Value| {
         expect(&admin, ports[node], operation, &body, 200).await
     };

@@ -34,8 +34,10 @@ async fn a_scheduled_deletion_can_be_cancelled_or_is_rejected() {
         let told = answer.json();
         if let Some(days) = days {
             assert_eq!(answer.status, 200, "{told}");
-            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-            let now = now.expect("a time").as_secs();
+            let now = SystemTime::now()
+                .duration_since(SystemTime::UNIX_EPOCH)
+                .expect("a time")
+                .as_secs();
             let left = told["DeletionDate"].as_u64().expect("a date") - now;
             assert_eq!(left.div_ceil(24 * 3600), days, "{told}");
             assert_eq!(told["PendingWindowInDays"], days, "{told}");

@@ -101,10 +101,11 @@ async fn wildcard_rules_do_not_grant_the_aws_kms_clients_key() {
         Request::new("PUT", &path).body(json!({"message": "aGk="}).to_string())
     };
     let status = async |client: &str, request: Request| {
-        let answer = ClientSettings::named(server.port, client)
+        ClientSettings::named(server.port, client)
             .request(&request)
-            .await;
-        answer.expect("an answer").status
+            .await
+            .expect("an answer")
+            .status
     };
     assert_eq!(status("allowall", hmac("predefined-key")).await, 200);
     assert_eq!(status("allowall", hmac("aws-kms-clients")).await, 403);

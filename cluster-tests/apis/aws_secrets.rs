@@ -31,9 +31,10 @@ fn change(run: &TestDirectory, port: u16, flags: &[&str]) -> Result<String, Stri
     let args = [&["identity", "aws", "-k"], flags].concat();
     let done = tokio::task::block_in_place(|| run.kes(port, &api_key("admin"), &args));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    match done.status.success() {
-        true => Ok(text(&done.stdout)),
-        false => Err(text(&done.stderr)),
+    if done.status.success() {
+        Ok(text(&done.stdout))
+    } else {
+        Err(text(&done.stderr))
     }
 }
 
@@ -82,7 +83,11 @@ async fn all_nodes_of_a_cluster_follow_a_replacement() {
     cluster.start_all();
     cluster.until_all_ready().await;
     cluster.nodes[0].until_key_exists("aws-kms-clients").await;
-    let ports = Vec::from_iter(cluster.nodes.iter().map(|node| node.port));
+    let ports = cluster
+        .nodes
+        .iter()
+        .map(|node| node.port)
+        .collect::<Vec<_>>();
     let (old, new) = replace_secrets(&cluster.nodes[0].run, &ports).await;
     for (name, hours) in [
         ("aws-kms-clients", json!(24)),

@@ -79,8 +79,11 @@ impl Provider {
 
     /// Starts a provider with the environment of `run` and the arguments `more`.
     fn start_in(run: Arc<TestDirectory>, ports: &[u16], more: &[&str]) -> Self {
-        let servers = ports.iter().map(|port| format!("127.0.0.1:{port}"));
-        let servers = servers.collect::<Vec<_>>().join(",");
+        let servers = ports
+            .iter()
+            .map(|port| format!("127.0.0.1:{port}"))
+            .collect::<Vec<_>>()
+            .join(",");
         let socket = run.path("kms.sock");
         let log = std::fs::File::create(run.path("err")).expect("a file");
         let args = [&["kubernetes-kms", "--socket", "kms.sock"], more].concat();
@@ -113,8 +116,10 @@ impl Provider {
         let mut request = Request::new(request);
         // The timeout that an API server uses.
         request.set_timeout(Duration::from_secs(3));
-        let answer = client.unary(request, path, codec).await;
-        answer.map(tonic::Response::into_inner)
+        client
+            .unary(request, path, codec)
+            .await
+            .map(tonic::Response::into_inner)
     }
 
     async fn health(&self) -> Result<StatusResponse, Status> {
@@ -170,8 +175,9 @@ impl Drop for Provider {
 async fn connect(
     socket: PathBuf,
 ) -> std::io::Result<hyper_util::rt::TokioIo<tokio::net::UnixStream>> {
-    let connected = tokio::net::UnixStream::connect(socket).await;
-    connected.map(hyper_util::rt::TokioIo::new)
+    tokio::net::UnixStream::connect(socket)
+        .await
+        .map(hyper_util::rt::TokioIo::new)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -329,10 +335,11 @@ async fn timed_the_largest_plaintext_is_decrypted_again() {
             plaintext: vec![0; bytes],
             uid: "1".to_owned(),
         };
-        let result = provider
+        provider
             .call::<_, EncryptResponse>("Encrypt", request)
-            .await;
-        result.ok().map(|_| Value::Null)
+            .await
+            .ok()
+            .map(|_| Value::Null)
     };
     let (bytes, _) = super::largest_inputs::largest(749_950, encrypt).await;
 

@@ -73,8 +73,8 @@ impl Client {
 
         let response = ClientSettings::named(self.port, "admin")
             .request(&request)
-            .await;
-        let response = response.map_err(|error| error.to_string())?;
+            .await
+            .map_err(|error| error.to_string())?;
         match (response.status, self.api, self.items) {
             (200, "key", _) => Ok(json!([response.json()])),
             (200, _, 1) => Ok(json!([response.json()["data"].take()])),
@@ -122,7 +122,9 @@ impl Client {
             }
             item
         });
-        self.send(path, &Vec::from_iter(items)).await.expect(path)
+        self.send(path, &items.collect::<Vec<_>>())
+            .await
+            .expect(path)
     }
 
     async fn check_decryption(&self, path: &str, item: Value, field: &str) {

@@ -51,8 +51,11 @@ async fn clients_authenticate_with_tokens() {
     let encrypted = client.send_ok("PUT", "transit/encrypt/k", &encrypt).await;
 
     // The KES API still requires a certificate, and decrypts the same ciphertext.
-    let answer = client.dial.get("/v1/key/describe/k").await;
-    let answer = answer.expect("an answer");
+    let answer = client
+        .dial
+        .get("/v1/key/describe/k")
+        .await
+        .expect("an answer");
     assert_eq!(answer.status, 400, "{}", answer.text());
     let ciphertext = encrypted["ciphertext"].as_str().expect("a text");
     let ciphertext = ciphertext.strip_prefix("vault:v1:").expect("its prefix");
@@ -315,8 +318,9 @@ async fn rotate_once_possible(client: &Client) {
 
     let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
     loop {
-        let answer = client.send("PUT", "transit/keys/first/rotate", &Value::Null);
-        let answer = answer.await;
+        let answer = client
+            .send("PUT", "transit/keys/first/rotate", &Value::Null)
+            .await;
         if answer.status == 200 {
             break;
         }

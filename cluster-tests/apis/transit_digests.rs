@@ -201,13 +201,14 @@ async fn hashes_and_random_bytes_have_their_own_policy_paths() {
 fn comparable(value: &Value) -> Value {
     match value {
         Value::Array(items) => items.iter().map(comparable).collect(),
-        Value::Object(fields) => {
-            Value::from_iter(fields.iter().map(|(name, value)| match name.as_str() {
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(name, value)| match name.as_str() {
                 "hmac" | "random_bytes" => (name, value.as_str().map(str::len).into()),
                 "error" => (name, true.into()),
                 _ => (name, comparable(value)),
-            }))
-        }
+            })
+            .collect::<Value>(),
         value => value.clone(),
     }
 }

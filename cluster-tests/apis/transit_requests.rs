@@ -37,7 +37,7 @@ async fn a_batch_has_one_result_for_each_item_in_order() {
     let (_server, client) = start().await;
     let text = |number: usize| encode_base64(number.to_string().as_bytes());
     let item = |number| json!({ "plaintext": text(number), "context": text(number), "reference": number.to_string() });
-    let mut items = Vec::from_iter((0..10_000).map(item));
+    let mut items = (0..10_000).map(item).collect::<Vec<_>>();
     for operation in ["encrypt", "rewrap", "decrypt"] {
         items = batch(&client, operation, &items).await;
         for (number, result) in items.iter_mut().enumerate() {
@@ -49,7 +49,7 @@ async fn a_batch_has_one_result_for_each_item_in_order() {
                 .remove("key_version");
         }
     }
-    assert!(items == Vec::from_iter((0..10_000).map(item)));
+    assert!(items == (0..10_000).map(item).collect::<Vec<_>>());
 
     items.push(item(0));
     for (body, problem) in [
@@ -352,11 +352,10 @@ async fn a_listing_joins_the_list_rules_of_its_client() {
     }
     let admin = ClientSettings::named(server.port, "admin");
     let rules = |patterns: &str| {
-        Vec::from_iter(
-            patterns
-                .split(' ')
-                .map(|pattern| format!("/v1/key/list/{pattern}")),
-        )
+        patterns
+            .split(' ')
+            .map(|pattern| format!("/v1/key/list/{pattern}"))
+            .collect::<Vec<_>>()
     };
     client.token = api_key("unknown");
 

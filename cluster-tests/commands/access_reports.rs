@@ -31,7 +31,7 @@ fn prints(cluster: &NewCluster, script: &str, texts: &[&str]) -> String {
 /// Runs `kes` with the words of `line`, which must succeed, and returns its standard error.
 #[track_caller]
 fn warnings(node: &Node, line: &str) -> String {
-    let output = node.kes(&Vec::from_iter(line.split(' ').chain(["-k"])));
+    let output = node.kes(&line.split(' ').chain(["-k"]).collect::<Vec<_>>());
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
@@ -137,8 +137,10 @@ fn different_changes_of_a_key_have_different_records() {
         Some(requests_in(&directory)).filter(|records| records.contains_key("/v1/key/purge/k"))
     });
     let details = |operation: &str, name: &str| {
-        let records = records[&format!("/v1/key/{operation}/k")].iter();
-        Value::from_iter(records.map(|record| record[name].clone()))
+        records[&format!("/v1/key/{operation}/k")]
+            .iter()
+            .map(|record| record[name].clone())
+            .collect::<Value>()
     };
     assert_eq!(details("schedule", "every_hours"), json!(["2160", "0"]));
     assert_eq!(

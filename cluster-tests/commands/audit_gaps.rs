@@ -126,7 +126,7 @@ impl Scenario {
             .filter_map(|line| Some(line.strip_prefix("Gap:  ")?.split_once(':')?.0.to_owned()));
         eprintln!("  found {count} of {uses} uses, gaps {gaps:?}");
 
-        assert_eq!(&BTreeSet::from_iter(named), gaps, "{remarks}");
+        assert_eq!(&named.collect::<BTreeSet<_>>(), gaps, "{remarks}");
         assert_eq!(output.status.code(), Some(i32::from(!gaps.is_empty())));
         assert!(count == uses || count < uses && !gaps.is_empty(), "{table}");
     }

@@ -78,7 +78,11 @@ fn a_second_server_does_not_write_to_the_file_of_the_first() {
     cluster.succeeds(r#"kes cluster add --directory "$1" --files-only node4; grep node4/audit.jsonl "$1/node4/config.yml""#);
     cluster.succeeds(r#"kes init --audit --from "$1" new; for n in 1 3; do grep new/node$n/audit.jsonl new/node$n/config.yml; done"#);
     for (node, state) in [(&nodes[0], "on"), (&nodes[2], "off")] {
-        let banner = Vec::from_iter(node.stdout().split_whitespace()).join(" ");
+        let banner = node
+            .stdout()
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ");
         assert!(
             banner.contains(&format!("Audit log {state} Snapshots on")),
             "{banner}"

@@ -30,10 +30,11 @@ impl Fact {
     /// Returns whether the output of `snapshot show` has this change.
     fn is_in(&self, content: &Value) -> bool {
         match self {
-            Self::Version(name, version) => {
-                let mut keys = content["keys"].as_array().expect("keys").iter();
-                keys.any(|key| key["name"] == **name && key["version"].as_u64() >= Some(*version))
-            }
+            Self::Version(name, version) => content["keys"]
+                .as_array()
+                .expect("keys")
+                .iter()
+                .any(|key| key["name"] == **name && key["version"].as_u64() >= Some(*version)),
             Self::Revoked(name) => content["policies"].get(name).is_none(),
         }
     }
@@ -218,8 +219,11 @@ impl Game {
         let promised = began.checked_sub(lag).expect("a time");
 
         self.check_folder();
-        let newest = self.seen.keys().rfind(|name| name.ends_with(".snapshot"));
-        let newest = newest.expect("a snapshot");
+        let newest = self
+            .seen
+            .keys()
+            .rfind(|name| name.ends_with(".snapshot"))
+            .expect("a snapshot");
         assert_eq!(report["newest"], format!("copies/{newest}"));
 
         let content = self.json(&format!(
@@ -233,8 +237,8 @@ impl Game {
 
     /// Checks that each new snapshot is complete, and that no file has changed or disappeared.
     fn check_folder(&mut self) {
-        let entries = fs::read_dir(self.cluster.run.path("copies")).expect("a folder");
-        let names = entries
+        let names = fs::read_dir(self.cluster.run.path("copies"))
+            .expect("a folder")
             .map(|entry| {
                 entry
                     .expect("an entry")

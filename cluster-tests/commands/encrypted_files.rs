@@ -24,14 +24,16 @@ fn read(cluster: &NewCluster, name: &str) -> Vec<u8> {
 
 /// Returns the names in the directory `out`, including temporary files.
 fn outputs(cluster: &NewCluster) -> Vec<String> {
-    let entries = fs::read_dir(cluster.run.path("out")).expect("a directory");
-    Vec::from_iter(entries.map(|entry| {
-        entry
-            .expect("an entry")
-            .file_name()
-            .to_string_lossy()
-            .into_owned()
-    }))
+    fs::read_dir(cluster.run.path("out"))
+        .expect("a directory")
+        .map(|entry| {
+            entry
+                .expect("an entry")
+                .file_name()
+                .to_string_lossy()
+                .into_owned()
+        })
+        .collect()
 }
 
 #[test]
@@ -86,7 +88,7 @@ fn a_damaged_or_foreign_file_leaves_no_output() {
         header + ENCRYPTED_CHUNK,
         good.len() - 1,
     ];
-    let mut damaged = Vec::from_iter(cuts.map(|length| good[..length].to_vec()));
+    let mut damaged = cuts.map(|length| good[..length].to_vec()).to_vec();
     damaged.extend([60, header - 30, header - 1, header, good.len() - 1].map(flipped));
     damaged.push([&good[..], b"x"].concat());
     damaged.push([&good[..header], &good[header + ENCRYPTED_CHUNK..]].concat());
@@ -97,7 +99,10 @@ fn a_damaged_or_foreign_file_leaves_no_output() {
         ]
         .concat(),
     );
-    let mut cases = Vec::from_iter(damaged.into_iter().map(|file| (file, "was changed")));
+    let mut cases = damaged
+        .into_iter()
+        .map(|file| (file, "was changed"))
+        .collect::<Vec<_>>();
     let other_recipient = format!(
         "age-encryption.org/v1\n-> other a\n\n--- {}\n{}",
         "A".repeat(43),

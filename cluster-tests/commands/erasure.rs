@@ -31,8 +31,9 @@ impl<'a> Scanner<'a> {
     fn new(cluster: &'a NewCluster) -> Self {
         let status = cluster.succeeds("kes cluster status --json");
         let status: Value = serde_json::from_str(&status).expect("JSON");
-        let id = u128::from_str_radix(status["cluster_id"].as_str().expect("an ID"), 16);
-        let cluster_id = id.expect("hexadecimal digits").to_be_bytes();
+        let cluster_id = u128::from_str_radix(status["cluster_id"].as_str().expect("an ID"), 16)
+            .expect("hexadecimal digits")
+            .to_be_bytes();
 
         let text = cluster.succeeds(r#"sed -n 's/^kes:root:v1://p' "$1/node1/root.key""#);
         let root = URL_SAFE_NO_PAD.decode(text.trim()).expect("a root key");
@@ -46,12 +47,13 @@ impl<'a> Scanner<'a> {
 
     /// Returns the files that have `version`, which is `NAME` for the first one, and else `NAME.NUMBER`.
     fn files_with(&self, version: &str) -> Vec<String> {
-        let files = files_below(&self.cluster.run.path(DIRECTORY)).into_iter();
-        let found = files.filter(|(_, content)| {
-            let starts = memchr::memchr_iter(SEALED[0], content);
-            let mut records = starts.filter_map(|at| content[at..].strip_prefix(&SEALED));
-            records.any(|record| record.len() > 28 && self.decrypts(record, version))
-        });
+        let found = files_below(&self.cluster.run.path(DIRECTORY))
+            .into_iter()
+            .filter(|(_, content)| {
+                memchr::memchr_iter(SEALED[0], content)
+                    .filter_map(|at| content[at..].strip_prefix(&SEALED))
+                    .any(|record| record.len() > 28 && self.decrypts(record, version))
+            });
         found.map(|(path, _)| path).collect()
     }
 

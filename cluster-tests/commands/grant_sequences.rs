@@ -84,8 +84,10 @@ impl Game<'_> {
                 sed -i 's/^kes_directory=.*/kes_directory=minio-access/' copy
                 env -i bash -ac '. ./copy; env'"
             ));
-            let pairs = listed.lines().filter_map(|line| line.split_once('='));
-            let own = pairs.filter(|(name, _)| name.starts_with("MINIO_") || *name == "NO_PROXY");
+            let own = listed
+                .lines()
+                .filter_map(|line| line.split_once('='))
+                .filter(|(name, _)| name.starts_with("MINIO_") || *name == "NO_PROXY");
             own.map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .collect()
         })
@@ -120,7 +122,9 @@ impl Game<'_> {
 
     /// Repeats the grant, or replaces the API key, with or without the former directory at hand.
     fn grant(&mut self) {
-        let mut options = Vec::from_iter((0..self.rng.below(3)).map(|_| *self.rng.pick(&OPTIONS)));
+        let mut options = (0..self.rng.below(3))
+            .map(|_| *self.rng.pick(&OPTIONS))
+            .collect::<Vec<_>>();
         options.dedup_by_key(|option| option.split(' ').next());
         let grant = format!("kes access grant minio {}", options.join(" "));
         let replace = "rm -r minio-access; mv new minio-access";
@@ -137,9 +141,10 @@ impl Game<'_> {
         let (has_succeeded, printed) = self.run(&script);
         let after = self.variables();
         self.history += &printed;
-        match has_succeeded {
-            true => self.check(&before, &after, &printed, is_first_grant),
-            false => assert!(before == after, "{}", self.history),
+        if has_succeeded {
+            self.check(&before, &after, &printed, is_first_grant);
+        } else {
+            assert!(before == after, "{}", self.history);
         }
 
         if !after[0].contains_key(ENDPOINT) {

@@ -77,8 +77,9 @@ fn a_node_on_another_machine_gets_its_own_certificate() {
     assert_eq!(read("node4/root.key"), read("node1/root.key"));
     assert_ne!(read("node4/server.key"), read("node1/server.key"));
     assert!(read("node4/server.crt").ends_with(&read("servers.crt")));
-    let expected = read("node1/config.yml").replace("name: node1", "name: \"node4\"");
-    let expected = expected.replace("advertise: \"a.test", "advertise: \"[2001:db8::4]");
+    let expected = read("node1/config.yml")
+        .replace("name: node1", "name: \"node4\"")
+        .replace("advertise: \"a.test", "advertise: \"[2001:db8::4]");
     assert_eq!(read("node4/config.yml"), expected);
     assert!(expected.ends_with("    node4: \"[2001:db8::4]:7374\"\n"));
     let servers = cluster.succeeds(". kes-cluster/admin.env; echo \"$KES_SERVER\"");

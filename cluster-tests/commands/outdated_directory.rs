@@ -175,8 +175,7 @@ fn the_authority_of_init_is_dropped_for_the_own_ca() {
         .push(rcgen::DnType::CommonName, "company");
     let [ca_key, key] = [(); 2].map(|()| rcgen::KeyPair::generate().expect("a key"));
     let ca = params.self_signed(&ca_key).expect("signed").pem();
-    let names = rcgen::CertificateParams::new([1, 2, 3].map(|n| format!("127.0.0.1{n}")));
-    let certificate = names
+    let certificate = rcgen::CertificateParams::new([1, 2, 3].map(|n| format!("127.0.0.1{n}")))
         .expect("names")
         .signed_by(&key, &rcgen::Issuer::new(params, ca_key));
 

@@ -48,10 +48,9 @@ fn application(cluster: &NewCluster, port: u16) -> ClientSettings {
 /// Returns the status and the text of the response. Also works in an asynchronous test, where it blocks.
 fn send(client: &ClientSettings, request: &Request) -> (u16, String) {
     let exchange = || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
+        tokio::runtime::Builder::new_current_thread()
             .enable_all()
-            .build();
-        runtime
+            .build()
             .expect("a runtime")
             .block_on(client.request(request))
     };

@@ -73,7 +73,9 @@ async fn a_signal_aborts_the_upload_of_a_large_snapshot() {
         _ => FakeResponse::empty(204),
     });
     let (cluster, _server) = NewCluster::running();
-    let rules = Vec::from_iter((0..170).map(|number| format!("/v1/key/describe/{number:063}")));
+    let rules = (0..170)
+        .map(|number| format!("/v1/key/describe/{number:063}"))
+        .collect::<Vec<_>>();
     cluster.run.write(
         "large.json",
         serde_json::json!({ "allow": rules }).to_string(),

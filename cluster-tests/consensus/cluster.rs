@@ -132,8 +132,9 @@ async fn a_retried_delete_of_a_missing_key_reports_not_found() {
     let leader = cluster.leader().await;
     let node = (leader + 1) % 3;
     cluster.nodes[leader].kill();
-    let delete = cluster.nodes[node].call("DELETE", "/v1/key/delete/absent");
-    let delete = delete.await;
+    let delete = cluster.nodes[node]
+        .call("DELETE", "/v1/key/delete/absent")
+        .await;
     assert_eq!(delete.status, 404, "{}", delete.text());
     let delete = cluster.nodes[node].call("DELETE", "/v1/key/delete/k").await;
     assert_eq!(delete.status, 200, "{}", delete.text());
@@ -439,15 +440,21 @@ async fn a_member_without_the_root_key_is_shown_as_sealed() {
     let shown = cluster.nodes[0].kes(&["cluster", "status", "-k"]);
     let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
     let health = |name: &str| {
-        let mut lines = shown.lines().map(str::trim_start);
-        let line = lines.find(|line| line.starts_with(name));
+        let line = shown
+            .lines()
+            .map(str::trim_start)
+            .find(|line| line.starts_with(name));
         line.and_then(|line| line.split_whitespace().last().map(str::to_owned))
     };
     assert_eq!(health("late ").as_deref(), Some("sealed"), "{shown}");
     assert_eq!(health("node1 ").as_deref(), Some("ok"), "{shown}");
     let request = Request::new("GET", "/v1/metrics").header("accept", "text/plain;version=0.0.4");
-    let metrics = cluster.nodes[1].dial().request(&request).await;
-    let metrics = metrics.expect("metrics").text();
+    let metrics = cluster.nodes[1]
+        .dial()
+        .request(&request)
+        .await
+        .expect("metrics")
+        .text();
     assert!(
         metrics.contains("\nkes_phase{phase=\"sealed\"} 1\n"),
         "{metrics}"
@@ -522,8 +529,7 @@ async fn leader_changes_and_unresponsive_members_are_logged() {
     let mut cluster = Cluster::start(3).await;
     let former = cluster.leader().await;
     let name = cluster.nodes[former].name.clone();
-    let others = (0..3).filter(|index| *index != former);
-    let others: Vec<usize> = others.collect();
+    let others: Vec<usize> = (0..3).filter(|index| *index != former).collect();
     // A forwarded change proves that the follower has a connection to the leader, whose end it will notice.
     for index in &others {
         let path = format!("/v1/key/create/from-{index}");

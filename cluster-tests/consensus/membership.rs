@@ -17,8 +17,9 @@ fn error_output(output: &Output) -> String {
 async fn voters(cluster: &Cluster, index: usize) -> Vec<String> {
     let status = cluster.nodes[index].status().await.expect("a status");
     let members = status["members"].as_array().cloned().unwrap_or_default();
-    let voters = members.iter().filter(|member| member["voter"] == true);
-    voters
+    members
+        .iter()
+        .filter(|member| member["voter"] == true)
         .filter_map(|member| Some(member["name"].as_str()?.to_owned()))
         .collect()
 }
@@ -45,8 +46,11 @@ async fn a_removal_that_leaves_no_majority_is_refused() {
     assert!(error_output(&refused).contains(&expected), "{refused:?}");
     // The leader is not allowed to leave either.
     let leaves = Request::new("POST", "/v1/cluster/leave");
-    let refused = cluster.nodes[leader].dial().request(&leaves).await;
-    let refused = refused.expect("an answer");
+    let refused = cluster.nodes[leader]
+        .dial()
+        .request(&leaves)
+        .await
+        .expect("an answer");
     assert_eq!(refused.status, 409, "{}", refused.text());
     assert_eq!(voters(&cluster, leader).await.len(), 3);
     assert_creates(&cluster, leader, "after-refusals").await;
@@ -117,8 +121,11 @@ async fn a_forced_removal_ends_when_the_missing_node_is_back() {
     {
         wait.assert_time_left("the change has not begun");
         let delete = Request::new("DELETE", "/v1/key/delete/meanwhile");
-        let deleted = cluster.nodes[leader].dial().request(&delete).await;
-        deleted.expect("an answer");
+        cluster.nodes[leader]
+            .dial()
+            .request(&delete)
+            .await
+            .expect("an answer");
     }
 
     cluster.nodes[dead].start();
@@ -217,8 +224,10 @@ async fn a_member_that_moved_is_joined_at_its_new_address() {
     assert!(joined.status.success(), "{joined:?}");
     let status = cluster.nodes[asked].status().await.expect("a status");
     let members = status["members"].as_array().cloned().unwrap_or_default();
-    let member = members.iter().find(|member| member["name"] == *name);
-    let member = member.expect("the member");
+    let member = members
+        .iter()
+        .find(|member| member["name"] == *name)
+        .expect("the member");
     assert_eq!(member["address"], *address, "{status}");
     assert_eq!(member["voter"], true, "{status}");
     // Kill another node, so that the quorum depends on the moved node.
@@ -309,8 +318,9 @@ async fn a_lost_second_voter_can_be_replaced_by_an_empty_node() {
     assert_creates(&cluster, 0, "before").await;
     let status = cluster.nodes[0].status().await.expect("a status");
     let members = status["members"].as_array().cloned().unwrap_or_default();
-    let lost = members.iter().find(|member| member["name"] == "node2");
-    let id = lost
+    let id = members
+        .iter()
+        .find(|member| member["name"] == "node2")
         .and_then(|member| member["id"].as_str())
         .expect("an id");
     cluster.nodes[1].kill();

@@ -16,10 +16,13 @@ async fn start() -> Cluster {
 
 pub(super) async fn voters(node: &Node) -> Vec<String> {
     let status = node.status().await.expect("a status");
-    let members = status["members"].as_array().expect("members").iter();
-    let voters = members.filter(|member| member["voter"] == true);
-    let mut names =
-        Vec::from_iter(voters.map(|member| member["name"].as_str().expect("a name").to_owned()));
+    let mut names = status["members"]
+        .as_array()
+        .expect("members")
+        .iter()
+        .filter(|member| member["voter"] == true)
+        .map(|member| member["name"].as_str().expect("a name").to_owned())
+        .collect::<Vec<_>>();
     names.sort();
     names
 }
@@ -173,7 +176,7 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
     std::fs::create_dir(first.run.path("data.removed-2")).expect("a directory");
     let (run, port, line) = (first.run.clone(), second.port, rejoin.clone());
     let rejoining = std::thread::spawn(move || {
-        let args = Vec::from_iter(line.split(' ').chain(["-k"]));
+        let args = line.split(' ').chain(["-k"]).collect::<Vec<_>>();
         run.kes(port, &api_key("admin"), &args)
     });
     wait_for("the reset", WAIT_TIMEOUT, || {

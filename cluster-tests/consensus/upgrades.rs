@@ -89,9 +89,10 @@ async fn a_rolling_upgrade_can_be_reverted_until_the_last_node_is_upgraded() {
     let mut rng = Rng::new(fault_seed());
     let load = Load::start(&cluster.dials(), "k", 4, &mut rng);
     let first = rng.below(3);
-    let order = match rng.chance(50) {
-        true => [first, (first + 1) % 3, (first + 2) % 3],
-        false => [first, (first + 2) % 3, (first + 1) % 3],
+    let order = if rng.chance(50) {
+        [first, (first + 1) % 3, (first + 2) % 3]
+    } else {
+        [first, (first + 2) % 3, (first + 1) % 3]
     };
     // The second node is downgraded and then upgraded again.
     let steps = [
@@ -229,8 +230,11 @@ async fn last_by_id(cluster: &Cluster) -> usize {
     let members = status["members"].as_array().expect("members");
     let last = members.iter().max_by_key(|member| member["id"].as_str());
     let name = &last.expect("a member")["name"];
-    let found = cluster.nodes.iter().position(|node| *name == *node.name);
-    found.expect("a node")
+    cluster
+        .nodes
+        .iter()
+        .position(|node| *name == *node.name)
+        .expect("a node")
 }
 
 /// As leader, the outdated node would accept changes that it can't apply, and respond to each with 503.

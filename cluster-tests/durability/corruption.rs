@@ -38,7 +38,7 @@ fn change_random_byte(data: &Path, rng: &mut Rng) -> String {
 /// Saves the data of the stopped `node`, and returns the report of `kes cluster recover`.
 fn save(node: &Node) -> Value {
     let command = "cluster recover --config server.yml --save saved.snapshot";
-    let saved = node.kes(&Vec::from_iter(command.split(' ')));
+    let saved = node.kes(&command.split(' ').collect::<Vec<_>>());
     assert!(saved.status.success(), "{saved:?}");
     std::fs::remove_file(node.run.path("saved.snapshot")).expect("a snapshot file");
     serde_json::from_slice(&saved.stdout).expect("JSON")
@@ -95,9 +95,11 @@ async fn a_single_node_loses_no_key_to_a_changed_byte() {
 
     // Without the end of the second copy of its log, the node can't prove that it has everything.
     std::fs::write(data.join("db/db"), []).expect("a writable file");
-    let mirror = files_below(&data.join("db")).into_iter();
-    let mirror = mirror.filter(|(path, _)| path.contains("/mirror-")).max();
-    let (path, content) = mirror.expect("a log mirror");
+    let (path, content) = files_below(&data.join("db"))
+        .into_iter()
+        .filter(|(path, _)| path.contains("/mirror-"))
+        .max()
+        .expect("a log mirror");
     std::fs::write(path, &content[..content.len() - 1]).expect("a writable file");
     let message = node.try_start().expect_err("a refusal");
     assert!(message.contains("may be missing"), "{message}");

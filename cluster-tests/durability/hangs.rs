@@ -104,7 +104,11 @@ async fn a_node_with_a_hung_disk_decrypts_and_rejects_changes_without_an_effect(
 async fn a_follower_that_cannot_connect_to_its_leader_is_a_standby() {
     let mut cluster = Cluster::prepare(3);
     // Only the connections that the first node opens pass the proxies.
-    let ports = Vec::from_iter(cluster.nodes.iter().map(|node| node.cluster_port));
+    let ports = cluster
+        .nodes
+        .iter()
+        .map(|node| node.cluster_port)
+        .collect::<Vec<_>>();
     let network = Network::start(&ports, &mut Rng::new(1));
     let routes = [1, 2].map(|to| {
         format!(

@@ -20,10 +20,9 @@ fn directory(node: &Node) -> PathBuf {
 fn latest_with(node: &Node, name: &str) -> String {
     let copy = node.run.path("latest").to_str().expect("text").to_owned();
     wait_for("a snapshot with the key", WAIT_TIMEOUT, || {
-        let files = fs::read_dir(directory(node))
+        let latest = fs::read_dir(directory(node))
             .expect("a directory")
-            .map(|entry| entry.expect("an entry").path());
-        let latest = files
+            .map(|entry| entry.expect("an entry").path())
             .filter(|file| file.extension().is_some_and(|found| found == "snapshot"))
             .max()?;
         let content = fs::read(latest)

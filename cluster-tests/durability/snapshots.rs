@@ -74,8 +74,10 @@ impl SingleNodeCluster {
 
     /// Returns the contents of the files in the cluster's directory whose names start with `prefix`.
     fn files_named(&self, prefix: &str) -> Vec<Vec<u8>> {
-        let files = named_files_below(self.run.dir(), |_| false, |name| name.starts_with(prefix));
-        files.into_iter().map(|(_, content)| content).collect()
+        named_files_below(self.run.dir(), |_| false, |name| name.starts_with(prefix))
+            .into_iter()
+            .map(|(_, content)| content)
+            .collect()
     }
 
     async fn call(&self, method: &str, path: &str, body: &str) -> Response {

@@ -35,10 +35,10 @@ async fn send_request_as(
         Value::Null => Request::new(method, path),
         body => Request::new(method, path).body(body.to_string()),
     };
-    let answer = ClientSettings::named(server.port, name)
+    ClientSettings::named(server.port, name)
         .request(&request)
-        .await;
-    answer.expect("an answer")
+        .await
+        .expect("an answer")
 }
 
 async fn send_request(server: &Server, method: &str, path: &str, body: &Value) -> Response {
@@ -282,8 +282,9 @@ async fn an_edge_server_reports_that_the_central_server_rejects_its_identity() {
 
     // Revoke the edge server's identity after it has started.
     let edge = edge_of(&central);
-    let without = central_config().replace(&identity(EDGE), &identity("empty"));
-    let without = without.replace("  no-rules:\n    identities:\n", "  no-rules:\n    deny:\n");
+    let without = central_config()
+        .replace(&identity(EDGE), &identity("empty"))
+        .replace("  no-rules:\n    identities:\n", "  no-rules:\n    deny:\n");
     central.run.write(
         "central.yml",
         central.run.fill_placeholders(&without, central.port),

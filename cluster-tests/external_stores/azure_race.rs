@@ -17,8 +17,10 @@ const CONCURRENT_RACES: usize = 25;
 
 /// Returns the number of key names to race for, which `KES_RACE_NAMES` overrides.
 fn race_count() -> usize {
-    let asked = std::env::var("KES_RACE_NAMES").ok();
-    asked.and_then(|text| text.parse().ok()).unwrap_or(60)
+    std::env::var("KES_RACE_NAMES")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(60)
 }
 
 /// Starts three nodes in front of `vault`.
@@ -102,11 +104,12 @@ async fn nodes_that_race_for_a_name_have_one_key() {
             race_count() + 1,
             "and the predefined key"
         );
-        let several = state
+        let several: Vec<&String> = state
             .secrets
             .iter()
-            .filter(|(_, versions)| versions.len() != 1);
-        let several: Vec<&String> = several.map(|(name, _)| name).collect();
+            .filter(|(_, versions)| versions.len() != 1)
+            .map(|(name, _)| name)
+            .collect();
         assert!(several.is_empty(), "written more than once: {several:?}");
     }
     for node in &mut cluster.nodes {

@@ -55,8 +55,8 @@ fn start_fake_over_tls<S: keswick_test_services::Service + Default>(
 }
 
 fn cases() -> Vec<Case> {
-    let key = KeyPair::generate_for(&PKCS_RSA_SHA256).expect("a key");
-    let key = key
+    let key = KeyPair::generate_for(&PKCS_RSA_SHA256)
+        .expect("a key")
         .serialize_pem()
         .replace("\r\n", "\n")
         .replace('\n', "\\n");
@@ -202,8 +202,11 @@ async fn run_lifecycle(case: &Case) {
     let config = documented_config(case, service);
     set_environment(&run, case, service);
     let (variable, wrong, expected) = case.wrong;
-    let right = case.environment.iter().find(|(name, _)| *name == variable);
-    let (_, right) = right.expect("a variable that is set");
+    let (_, right) = case
+        .environment
+        .iter()
+        .find(|(name, _)| *name == variable)
+        .expect("a variable that is set");
     run.set_variable(variable, wrong);
     let said = startup_error(&run, &config);
     assert!(said.contains(expected), "{}: {said}", case.heading);
@@ -305,8 +308,10 @@ async fn keystore_requests_carry_the_trace_context_of_the_client_request() {
             ("00", TRACE, "01"),
             "{place}"
         );
-        let sent = spans.iter().find(|span| hex(&span.id) == parts[2]);
-        let sent = sent.unwrap_or_else(|| panic!("{place} is of no span: {spans:#?}"));
+        let sent = spans
+            .iter()
+            .find(|span| hex(&span.id) == parts[2])
+            .unwrap_or_else(|| panic!("{place} is of no span: {spans:#?}"));
         let above = spans.iter().find(|span| span.id == sent.parent);
         assert_eq!(above.map(|span| &*span.name), Some("keystore create"));
     }

@@ -166,9 +166,10 @@ async fn no_name_has_two_values_and_no_key_is_lost() {
         let mut site = Site::start(&mut keystore, rng.chance(65), &mut rng).await;
         site.clients.until_more_changes(3).await;
         for _ in 0..STEPS {
-            match site.prefix.is_none() || rng.chance(30) {
-                true => play_migration(&mut site, &mut rng).await,
-                false => play_mishap(&mut site, pick_mishap(&mut rng, true)).await,
+            if site.prefix.is_none() || rng.chance(30) {
+                play_migration(&mut site, &mut rng).await;
+            } else {
+                play_mishap(&mut site, pick_mishap(&mut rng, true)).await;
             }
             site.clients.until_more_changes(2).await;
         }

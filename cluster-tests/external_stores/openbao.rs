@@ -283,8 +283,10 @@ async fn tokens_are_revoked_on_reload_and_shutdown() {
     let tokens = || {
         let listed = bao.root_request("GET", "auth/token/accessors?list=true", &json!(null));
         let listed = listed["data"]["keys"].as_array().expect("accessors");
-        let listed = listed.iter().map(|accessor| accessor.to_string());
-        listed.collect::<BTreeSet<_>>()
+        listed
+            .iter()
+            .map(|accessor| accessor.to_string())
+            .collect::<BTreeSet<_>>()
     };
     let before = tokens();
     let mut server = Server::with_config(&run, "server.yml", &config);

@@ -17,7 +17,10 @@ fn renew_certificates(run: &TestDirectory, clients: &[(String, String)]) {
     run.write("bao-ca.crt", former + &bao.0);
     run.write(
         "bao-clients.crt",
-        String::from_iter(clients.iter().map(|(certificate, _)| certificate.as_str())),
+        clients
+            .iter()
+            .map(|(certificate, _)| certificate.as_str())
+            .collect::<String>(),
     );
     for (name, (certificate, key)) in [("bao", &bao), ("bao-client", &clients[0])] {
         run.write(&format!("{name}.key"), key);

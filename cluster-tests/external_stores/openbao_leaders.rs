@@ -116,8 +116,10 @@ impl User {
         let mut is_first = true;
         loop {
             self.next = (self.next + 1) % self.servers.len();
-            let answer = self.servers[self.next].request(request).await;
-            let answer = answer.expect("an answer");
+            let answer = self.servers[self.next]
+                .request(request)
+                .await
+                .expect("an answer");
             if !matches!(answer.status, 502 | 503) {
                 return (answer, is_first);
             }

@@ -152,8 +152,8 @@ fn assert_output(output: &Output, code: i32, texts: &[&str]) {
 
 #[track_caller]
 fn assert_has_the_keys(run: &TestDirectory, directory: &str) {
-    let files = std::fs::read_dir(run.path(directory)).expect("a directory");
-    let mut names = files
+    let mut names = std::fs::read_dir(run.path(directory))
+        .expect("a directory")
         .map(|file| {
             file.expect("a file")
                 .file_name()

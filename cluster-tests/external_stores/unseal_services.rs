@@ -47,10 +47,7 @@ fn settings(services: &[&Service]) -> String {
 
 /// Returns the signal that pauses (`is_away`) or resumes a process.
 fn pause_or_resume_signal(is_away: bool) -> Signal {
-    match is_away {
-        true => Signal::STOP,
-        false => Signal::CONT,
-    }
+    if is_away { Signal::STOP } else { Signal::CONT }
 }
 
 fn openbao(run: &Arc<TestDirectory>) -> Service {
@@ -97,9 +94,12 @@ fn hsm() -> Service {
 /// Returns a switch that makes `service` respond to every request with `refusal`, or work again.
 fn outage_switch<S: 'static>(service: RunningFake<S>, refusal: FakeResponse) -> Box<dyn Fn(bool)> {
     let refusal = Fault::Answer(refusal);
-    Box::new(move |is_away| match is_away {
-        true => service.server.inject(&refusal, 10_000),
-        false => service.server.clear_faults(),
+    Box::new(move |is_away| {
+        if is_away {
+            service.server.inject(&refusal, 10_000);
+        } else {
+            service.server.clear_faults();
+        }
     })
 }
 
@@ -179,11 +179,13 @@ async fn move_root_key(services: &[Service]) {
     let mut former: Option<&Service> = None;
     for service in services {
         let is_over = Arc::new(AtomicBool::new(false));
-        let users = dials.iter().map(|dial| {
-            let user = use_key(dial.clone(), Arc::clone(&is_over));
-            tokio::spawn(user)
-        });
-        let users: Vec<_> = users.collect();
+        let users: Vec<_> = dials
+            .iter()
+            .map(|dial| {
+                let user = use_key(dial.clone(), Arc::clone(&is_over));
+                tokio::spawn(user)
+            })
+            .collect();
         let during: Vec<&Service> = former.into_iter().chain([service]).collect();
         let (during, after) = (settings(&during), settings(&[service]));
         for node in &mut cluster.nodes {

@@ -77,9 +77,10 @@ impl Fault {
 
     /// Picks a random fault of one disk or of all disks.
     pub(super) fn pick_disk_fault(rng: &mut Rng, leader: usize, size: usize) -> Self {
-        let nodes = match rng.chance(40) {
-            true => (0..size).collect(),
-            false => vec![pick_victim(rng, leader, size)],
+        let nodes = if rng.chance(40) {
+            (0..size).collect()
+        } else {
+            vec![pick_victim(rng, leader, size)]
         };
         Self::Disks(nodes, *rng.pick(&DiskFault::RANDOM))
     }
@@ -132,8 +133,9 @@ impl Fault {
 
 /// Picks a random node. At least half of the time, it is the leader.
 pub(super) fn pick_victim(rng: &mut Rng, leader: usize, size: usize) -> usize {
-    match rng.chance(50) {
-        true => leader,
-        false => rng.below(size),
+    if rng.chance(50) {
+        leader
+    } else {
+        rng.below(size)
     }
 }

@@ -78,8 +78,11 @@ impl KeyClient {
     pub(super) async fn removed_keys(&mut self, node: usize, name: &str) -> Option<Vec<u128>> {
         let request = Request::new("GET", &format!("/v1/key/deleted/{name}"));
         let listing = self.send(node, &request).await?.expect("a listing");
-        let keys = listing["keys"].as_array().expect("keys").iter();
-        let restorable = keys.filter(|key| key["purge_in_hours"].is_number());
+        let restorable = listing["keys"]
+            .as_array()
+            .expect("keys")
+            .iter()
+            .filter(|key| key["purge_in_hours"].is_number());
         let id = |key: &Value| u128::from_str_radix(text_of(&key["id"]), 16).expect("an ID");
         Some(restorable.map(id).collect())
     }
@@ -136,15 +139,21 @@ impl KeyClient {
                 (self.aws.request("Decrypt", &body), "/Plaintext")
             }
         };
-        let response = self.send(node, &request).await?;
-        Some(response.map(|body| assert_eq!(body.pointer(field), Some(&json!(TEXT)), "{body}")))
+        Some(
+            self.send(node, &request)
+                .await?
+                .map(|body| assert_eq!(body.pointer(field), Some(&json!(TEXT)), "{body}")),
+        )
     }
 
     /// Computes the HMAC of the fixed text.
     pub(super) async fn hmac(&mut self, node: usize, name: &str) -> Option<Definite<Vec<u8>>> {
         let request = kes("hmac", name, &json!({ "message": TEXT }));
-        let response = self.send(node, &request).await?;
-        Some(response.map(|body| decode_base64(text_of(&body["hmac"]))))
+        Some(
+            self.send(node, &request)
+                .await?
+                .map(|body| decode_base64(text_of(&body["hmac"]))),
+        )
     }
 
     async fn send(&mut self, node: usize, request: &Request) -> Option<Definite<Value>> {

@@ -130,8 +130,11 @@ impl OperatedCluster {
         let (node, mut diverged) = (owner.rng.below(NODES), None);
         if let Some(name) = lost.rotated.as_ref().filter(|_| owner.rng.chance(50)) {
             owner.client.rotate(node, name).await;
-            let encrypted = owner.client.encrypt(node, Api::Kes, name).await;
-            diverged = encrypted.map(|ciphertext| (name, ciphertext.expect("a ciphertext")));
+            diverged = owner
+                .client
+                .encrypt(node, Api::Kes, name)
+                .await
+                .map(|ciphertext| (name, ciphertext.expect("a ciphertext")));
         }
         self.load.record_possible_former_keys();
         tokio::task::block_in_place(|| self.stage.merge(node, &lost.disk));

@@ -85,16 +85,18 @@ impl DiskOrMembershipFault {
 
     /// Picks a random mishap of one of `kinds`. At least half of the time, the victim is the leader.
     pub(super) fn pick_random(rng: &mut Rng, kinds: &[&str], leader: usize) -> Self {
-        let victim = match rng.chance(50) {
-            true => leader,
-            false => rng.below(NODES),
+        let victim = if rng.chance(50) {
+            leader
+        } else {
+            rng.below(NODES)
         };
         let other = (victim + 1 + rng.below(NODES - 1)) % NODES;
         match *rng.pick(kinds) {
             "old-disks" => {
-                let nodes = match rng.chance(65) {
-                    true => vec![victim],
-                    false => vec![victim, other],
+                let nodes = if rng.chance(65) {
+                    vec![victim]
+                } else {
+                    vec![victim, other]
                 };
                 let all_down = rng.chance(50);
                 Self::OldDisks(OldDisks {
@@ -132,10 +134,7 @@ impl DiskOrMembershipFault {
             },
             "lost-disk" => Self::LostDisk(victim),
             "exchange" => Self::Exchange {
-                goes: match rng.chance(30) {
-                    true => NODES,
-                    false => victim,
-                },
+                goes: if rng.chance(30) { NODES } else { victim },
                 how: *rng.pick(&[
                     MemberDeparture::Leaves,
                     MemberDeparture::IsRemoved,

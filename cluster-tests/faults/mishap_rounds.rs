@@ -235,8 +235,9 @@ impl OperatedCluster {
 
     async fn start_without_keystore(&mut self, nodes: &[usize], is_empty: bool, rng: &mut Rng) {
         self.stop_nodes(nodes, rng.chance(50));
-        let mounts = nodes.iter().map(|node| self.stage.keystore(*node));
-        let mounts: Vec<_> = mounts
+        let mounts: Vec<_> = nodes
+            .iter()
+            .map(|node| self.stage.keystore(*node))
             .map(|mount| UnmountedVolume::unmount(mount, is_empty))
             .collect();
         let refused = tokio::task::block_in_place(|| self.stage.start(nodes));

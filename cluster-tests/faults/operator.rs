@@ -101,9 +101,10 @@ impl OperatedCluster {
         let endpoints = self.stage.endpoints();
         let before = std::mem::take(&mut self.prefix);
         self.prefix = format!("{before}x");
-        let load = match goes_on {
-            true => Load::start_after(&before, &endpoints, &self.prefix, CLIENTS, rng),
-            false => Load::start(&endpoints, &self.prefix, CLIENTS, rng),
+        let load = if goes_on {
+            Load::start_after(&before, &endpoints, &self.prefix, CLIENTS, rng)
+        } else {
+            Load::start(&endpoints, &self.prefix, CLIENTS, rng)
         };
         let outcome = std::mem::replace(&mut self.load, load).stop().await;
         self.tally.figures.add(outcome.history.operation_counts());
@@ -113,9 +114,10 @@ impl OperatedCluster {
     /// Stops `nodes`: gracefully if `in_order`, otherwise by killing them.
     pub(super) fn stop_nodes(&mut self, nodes: &[usize], in_order: bool) {
         for node in nodes {
-            match in_order {
-                true => self.stage.stop(*node),
-                false => self.stage.kill(*node),
+            if in_order {
+                self.stage.stop(*node);
+            } else {
+                self.stage.kill(*node);
             }
         }
     }

@@ -107,9 +107,10 @@ pub(super) async fn run_mishap_rounds(keystore: Keystore, test: &'static str) {
         None => MISHAP_SEEDS.to_vec(),
     };
     let kinds = std::env::var("KES_MISHAPS").unwrap_or_default();
-    let kinds: Vec<&str> = match kinds.is_empty() {
-        true => DiskOrMembershipFault::default_kinds(keystore == Keystore::External),
-        false => kinds.split(',').collect(),
+    let kinds: Vec<&str> = if kinds.is_empty() {
+        DiskOrMembershipFault::default_kinds(keystore == Keystore::External)
+    } else {
+        kinds.split(',').collect()
     };
     run_seeded_rounds(test, &seeds, async |rng, story| {
         mishap_rounds::run_round(keystore, &kinds, rng, story).await

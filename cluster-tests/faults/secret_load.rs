@@ -54,15 +54,17 @@ impl SecretLoad {
         let stops = Arc::<AtomicBool>::default();
         let mut rng = Rng::new(round);
 
-        let nodes = endpoints.iter().flat_map(|node| [node; CLIENTS_PER_NODE]);
-        let clients = nodes.map(|node| {
-            tokio::spawn(run_client(
-                node.clone(),
-                path.clone(),
-                rng.fork(),
-                Arc::clone(&stops),
-            ))
-        });
+        let clients = endpoints
+            .iter()
+            .flat_map(|node| [node; CLIENTS_PER_NODE])
+            .map(|node| {
+                tokio::spawn(run_client(
+                    node.clone(),
+                    path.clone(),
+                    rng.fork(),
+                    Arc::clone(&stops),
+                ))
+            });
         Self {
             clients: clients.collect(),
             path,
@@ -293,10 +295,13 @@ fn the_check_finds_stale_reads_and_lost_repeated_or_wrongly_rejected_writes() {
         let calls = [write("a", Some(0), Written::As(1))]
             .into_iter()
             .chain(calls);
-        let times = (0..).map(|seconds| origin + Duration::from_secs(seconds));
-        let history = Vec::from_iter(times.zip(calls).map(|(time, call)| (time, time, call)));
+        let history = (0..)
+            .map(|seconds| origin + Duration::from_secs(seconds))
+            .zip(calls)
+            .map(|(time, call)| (time, time, call))
+            .collect::<Vec<_>>();
 
-        let versions = Vec::from_iter(versions.chars().map(String::from));
+        let versions = versions.chars().map(String::from).collect::<Vec<_>>();
         assert_eq!(
             check_history(&history, &versions).is_ok(),
             is_linearizable,

@@ -69,8 +69,11 @@ impl TestCluster {
 
     /// Returns the node's `kes cluster status`, or `Null` if the node doesn't respond.
     async fn status(&self, node: usize) -> Value {
-        let status = timeout(STATUS_TIMEOUT, self.cluster.nodes[node].status()).await;
-        status.ok().flatten().unwrap_or_default()
+        timeout(STATUS_TIMEOUT, self.cluster.nodes[node].status())
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_default()
     }
 
     /// Starts `size` nodes and waits until they are ready. `stale_reads` overrides how long a node serves keys without
@@ -224,17 +227,23 @@ impl TestCluster {
     /// Starts those of `nodes` that are down, concurrently. Returns the nodes that refuse to start, with their error
     /// messages.
     pub(super) fn start(&mut self, nodes: &[usize]) -> Vec<(usize, String)> {
-        let all = self.cluster.nodes.iter_mut().enumerate();
-        let down = all.filter(|(index, node)| nodes.contains(index) && !node.is_running());
+        let down = self
+            .cluster
+            .nodes
+            .iter_mut()
+            .enumerate()
+            .filter(|(index, node)| nodes.contains(index) && !node.is_running());
         std::thread::scope(|scope| {
             let started: Vec<_> = down
                 .map(|(index, node)| (index, scope.spawn(move || node.try_start())))
                 .collect();
-            let refused = started.into_iter().filter_map(|(index, start)| {
-                let refusal = start.join().expect("a start").err()?;
-                Some((index, refusal))
-            });
-            refused.collect()
+            started
+                .into_iter()
+                .filter_map(|(index, start)| {
+                    let refusal = start.join().expect("a start").err()?;
+                    Some((index, refusal))
+                })
+                .collect()
         })
     }
 
@@ -255,17 +264,21 @@ impl TestCluster {
     /// reported.
     pub(super) fn logged_explanation(&mut self, node: usize) -> Option<String> {
         let name = self.cluster.nodes[node].name.clone();
-        let running = self.cluster.nodes.iter_mut().enumerate();
-        let running = running.filter(|(_, node)| node.is_running());
-        let mut said = running.flat_map(|(index, other)| {
-            let stderr = other.server().stderr();
-            let lines = stderr.lines().filter(|line| {
-                // Only Raft errors name the cause. Request errors just show that something is wrong.
-                let is_reason = line.contains("level=ERROR") && line.contains("module=raft");
-                is_reason && (index == node || line.contains(&name))
+        let mut said = self
+            .cluster
+            .nodes
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, node)| node.is_running())
+            .flat_map(|(index, other)| {
+                let stderr = other.server().stderr();
+                let lines = stderr.lines().filter(|line| {
+                    // Only Raft errors name the cause. Request errors just show that something is wrong.
+                    let is_reason = line.contains("level=ERROR") && line.contains("module=raft");
+                    is_reason && (index == node || line.contains(&name))
+                });
+                lines.map(str::to_owned).collect::<Vec<_>>()
             });
-            lines.map(str::to_owned).collect::<Vec<_>>()
-        });
         said.next_back()
     }
 
@@ -288,9 +301,10 @@ impl TestCluster {
             MembershipCommand::Leave => args.extend(["leave", "-k"]),
         }
         let output = tokio::task::block_in_place(|| self.cluster.nodes[node].kes(&args));
-        match output.status.success() {
-            true => Ok(()),
-            false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(String::from_utf8_lossy(&output.stderr).into_owned())
         }
     }
 

@@ -149,7 +149,7 @@ async fn a_predefined_key_that_was_lost_and_created_again_decrypts_all_data_afte
         run.kes(
             server.port,
             &api_key("admin"),
-            &Vec::from_iter(command.split(' ')),
+            &command.split(' ').collect::<Vec<_>>(),
         )
     };
     let (mut server, _, lost) = start_and_encrypt("first.yml").await;

@@ -287,8 +287,11 @@ async fn a_node_that_was_suspended_does_not_use_a_key_that_was_removed() {
         send_ok(&other, "PUT", "/v1/key/create/k", &Value::Null).await;
         let mut clients = Vec::new();
         for _ in 0..8 {
-            let client = cluster.nodes[suspended].dial().connect().await;
-            let mut client = client.expect("connect");
+            let mut client = cluster.nodes[suspended]
+                .dial()
+                .connect()
+                .await
+                .expect("connect");
             let used = client.exchange(&generate).await.expect("an answer");
             assert_eq!(used.status, 200, "{}", used.text());
             clients.push(client);

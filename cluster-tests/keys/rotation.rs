@@ -98,9 +98,10 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
 async fn use_key(dials: Vec<ClientSettings>, all: Arc<AtomicBool>, ends: Arc<AtomicBool>) -> usize {
     let mut rounds = 0;
     while !ends.load(Ordering::Relaxed) {
-        let count = match all.load(Ordering::Relaxed) {
-            true => dials.len(),
-            false => dials.len() - 1,
+        let count = if all.load(Ordering::Relaxed) {
+            dials.len()
+        } else {
+            dials.len() - 1
         };
         let (from, to) = (rounds % count, (rounds / count) % count);
         let path = "/v1/key/encrypt/k";
@@ -137,11 +138,12 @@ async fn timed_a_node_that_missed_a_rotation_never_decrypts_incorrectly() {
         encrypt(dial, "k").await;
     }
     let (all, ends) = (Arc::new(AtomicBool::new(false)), Arc::default());
-    let clients = (0..4).map(|_| {
-        let load = use_key(dials.clone(), Arc::clone(&all), Arc::clone(&ends));
-        tokio::spawn(load)
-    });
-    let clients: Vec<_> = clients.collect();
+    let clients: Vec<_> = (0..4)
+        .map(|_| {
+            let load = use_key(dials.clone(), Arc::clone(&all), Arc::clone(&ends));
+            tokio::spawn(load)
+        })
+        .collect();
     for version in 3..6 {
         cluster.nodes[2].server().pause();
         let started = Instant::now();
@@ -334,9 +336,10 @@ async fn concurrent_rotations_on_all_nodes_succeed_with_different_versions() {
             // A rotation that has waited this long for its turn is rejected, and has no effect.
             let turn = Wait::up_to(Duration::from_secs(5));
             let response = dial.request(&request).await.expect("a response");
-            match turn.is_over() && response.text().contains("overloaded") {
-                true => wait.retry(response.text()).await,
-                false => break response,
+            if turn.is_over() && response.text().contains("overloaded") {
+                wait.retry(response.text()).await;
+            } else {
+                break response;
             }
         };
         assert_eq!(response.status, 200, "{}", response.text());
@@ -344,5 +347,5 @@ async fn concurrent_rotations_on_all_nodes_succeed_with_different_versions() {
     });
     let mut versions = futures_util::future::join_all(rotations).await;
     versions.sort_unstable();
-    assert_eq!(versions, Vec::from_iter(2..20));
+    assert_eq!(versions, (2..20).collect::<Vec<_>>());
 }

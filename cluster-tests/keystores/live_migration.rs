@@ -56,9 +56,10 @@ async fn a_migration_is_rolled_back_before_the_cut_over_while_keys_are_used() {
     for (new, is_in_the_middle) in [("half", true), ("whole", false)] {
         journey.configure(&old.replace("old", new), Some(old));
         let obstacle = is_in_the_middle.then(|| MigrationBlocker::in_target(&run.path(new)));
-        match is_in_the_middle {
-            true => drop(journey.until_partly_copied().await),
-            false => journey.until_complete().await,
+        if is_in_the_middle {
+            drop(journey.until_partly_copied().await);
+        } else {
+            journey.until_complete().await;
         }
         journey.configure(old, None);
         assert_eq!(journey.migration().await, Value::Null);

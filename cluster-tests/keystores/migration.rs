@@ -14,9 +14,10 @@ use crate::harness::server::free_port;
 
 /// Returns the names of the keys in `directory`.
 pub(super) fn stored_key_names(directory: &Path) -> BTreeSet<String> {
-    let entries = std::fs::read_dir(directory).expect("a directory");
-    let names = entries.map(|entry| entry.expect("an entry").file_name());
-    let names = names.map(|name| name.into_string().expect("text"));
+    let names = std::fs::read_dir(directory)
+        .expect("a directory")
+        .map(|entry| entry.expect("an entry").file_name())
+        .map(|name| name.into_string().expect("text"));
     // The names of the keystore's own metadata entries end in '-'.
     names
         .filter(|name| !name.starts_with('.') && !name.ends_with('-'))
@@ -169,7 +170,11 @@ async fn a_cut_over_compares_all_keys_again() {
     let operate = |cluster: &Cluster, step: &str| {
         let output = cluster.nodes[1].kes(&["cluster", "migrate", step, "-k"]);
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        output.status.success().then_some(()).ok_or(stderr)
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(stderr)
+        }
     };
     operate(&cluster, "to-keystore").expect("begun");
     until_step(&cluster.nodes[0], "complete").await;

@@ -65,10 +65,12 @@ async fn hmac(dial: &ClientSettings, name: &str) -> (u16, Value) {
 }
 
 fn names(directory: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(directory).expect("a directory");
-    let names = entries.map(|entry| entry.expect("an entry").file_name());
-    let names = names.map(|name| name.into_string().expect("text"));
-    names.filter(|name| !name.starts_with('.')).collect()
+    std::fs::read_dir(directory)
+        .expect("a directory")
+        .map(|entry| entry.expect("an entry").file_name())
+        .map(|name| name.into_string().expect("text"))
+        .filter(|name| !name.starts_with('.'))
+        .collect()
 }
 
 #[test]

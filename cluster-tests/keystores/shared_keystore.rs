@@ -29,10 +29,12 @@ async fn start() -> (Cluster, std::path::PathBuf) {
 
 /// Returns the names of the keys in the directory, ignoring temporary files that killed nodes left behind.
 fn stored_key_names(directory: &Path) -> HashSet<String> {
-    let entries = std::fs::read_dir(directory).expect("a directory");
-    let names = entries.map(|entry| entry.expect("an entry").file_name());
-    let names = names.map(|name| name.into_string().expect("text"));
-    names.filter(|name| !name.starts_with(".tmp-")).collect()
+    std::fs::read_dir(directory)
+        .expect("a directory")
+        .map(|entry| entry.expect("an entry").file_name())
+        .map(|name| name.into_string().expect("text"))
+        .filter(|name| !name.starts_with(".tmp-"))
+        .collect()
 }
 
 /// Responses that the clients received.

@@ -38,7 +38,7 @@ async fn start(nodes: usize, prepare: impl FnOnce(&mut Cluster)) -> Cluster {
 /// Runs `kes`, and asserts its exit code and parts of its output.
 #[track_caller]
 fn assert_kes(node: &Node, line: &str, code: i32, texts: &[&str]) {
-    let output = node.kes(&Vec::from_iter(line.split_whitespace().chain(["-k"])));
+    let output = node.kes(&line.split_whitespace().chain(["-k"]).collect::<Vec<_>>());
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(
         output.status.code() == Some(code) && texts.iter().all(|text| printed.contains(text)),

@@ -174,7 +174,7 @@ async fn a_request_beyond_a_limit_gets_400_and_changes_nothing() {
     );
     assert_eq!(finding["severity"], "warning");
 
-    let too_many = json!({"versions": Vec::from_iter(1..=101)});
+    let too_many = json!({"versions": (1..=101).collect::<Vec<_>>()});
     assert_eq!(kv.send("POST destroy/a", too_many).await.0, 400);
     assert_eq!(kv.get("a?version=5001").await, "400");
 
@@ -258,10 +258,22 @@ async fn concurrent_writes_get_a_version_each_and_nothing_is_served_without_a_qu
         cluster.add_cluster_setting("without_quorum: decrypt");
     })
     .await;
-    let clients = Vec::from_iter(cluster.nodes.iter().map(KvClient::admin));
-    let values = Vec::from_iter((10..22).map(|number| number.to_string()));
-    let writes = clients.iter().cycle().zip(&values);
-    join_all(writes.map(async |(kv, value)| kv.put("a", &[value]).await)).await;
+    let clients = cluster
+        .nodes
+        .iter()
+        .map(KvClient::admin)
+        .collect::<Vec<_>>();
+    let values = (10..22)
+        .map(|number| number.to_string())
+        .collect::<Vec<_>>();
+    join_all(
+        clients
+            .iter()
+            .cycle()
+            .zip(&values)
+            .map(async |(kv, value)| kv.put("a", &[value]).await),
+    )
+    .await;
 
     let mut stored = clients[0].versions::<13>("a").await;
     stored.sort();

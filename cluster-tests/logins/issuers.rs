@@ -163,9 +163,9 @@ async fn only_the_review_decides_and_failed_reviews_are_limited() {
 
     // Other JWTs from the same address still log in. One in 256 shares the limit of the rejected JWT.
     *result.lock().expect("a result") = accepted(ACCOUNT, "kms");
-    let others = Vec::from_iter(
-        (0..20).map(|_| IssuerKey::new("k", "ES256").sign(&json!({"sub": ACCOUNT}))),
-    );
+    let others = (0..20)
+        .map(|_| IssuerKey::new("k", "ES256").sign(&json!({"sub": ACCOUNT})))
+        .collect::<Vec<_>>();
     let responses = join_all(others.iter().map(|jwt| log_in(server.port, jwt))).await;
     let logins = responses.iter().filter(|response| response.status == 200);
     assert!(logins.count() >= 15);

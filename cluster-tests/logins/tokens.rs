@@ -251,12 +251,11 @@ async fn a_token_is_audited_and_gains_neither_time_nor_rights() {
     for path in ["/v1/auth/ci/login", "/v1/key/encrypt/predefined-key"] {
         wait_for(path, WAIT_TIMEOUT, || {
             let log = run.read("audit.jsonl");
-            let mut records = log
-                .lines()
-                .filter_map(|line| serde_json::from_str::<Value>(line).ok());
-            records.find(|record| {
-                record["path"] == path && record["identity"] == r#"login:ci:app:a"b\:c"#
-            })
+            log.lines()
+                .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+                .find(|record| {
+                    record["path"] == path && record["identity"] == r#"login:ci:app:a"b\:c"#
+                })
         });
     }
 }

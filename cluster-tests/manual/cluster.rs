@@ -31,12 +31,14 @@ impl Operator<'_> {
             .to_string();
         let backups = self.reader.run.path("backups").display().to_string();
         let (api, peers) = (self.port, self.port + 1);
-        let mut places = Vec::from_iter(NODES.map(|node| {
-            (
-                format!("node{node}.example.org"),
-                format!("127.0.0.1{node}"),
-            )
-        }));
+        let mut places = NODES
+            .map(|node| {
+                (
+                    format!("node{node}.example.org"),
+                    format!("127.0.0.1{node}"),
+                )
+            })
+            .collect::<Vec<_>>();
         for (there, here) in [
             ("kes init", format!("kes init --port {api}")),
             (&format!("\":{api}"), format!("\"127.0.0.1{node}:{api}")),
@@ -316,6 +318,9 @@ fn rehearse_restore(real: &Reader<'_>) {
 /// Returns the credentials for clients of the AWS KMS API.
 fn aws_secrets(operator: &mut Operator<'_>) -> Vec<String> {
     let printed = operator.follow("connect/aws-kms.md", "kes access grant");
-    let lines = printed.lines().filter(|line| line.starts_with("AWS_"));
-    lines.map(str::to_owned).collect()
+    printed
+        .lines()
+        .filter(|line| line.starts_with("AWS_"))
+        .map(str::to_owned)
+        .collect()
 }

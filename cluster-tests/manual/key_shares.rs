@@ -24,11 +24,10 @@ pub(super) fn follow(manual: &Manual) {
         PAGE,
         "kes cluster root-key split --shares 5 --threshold 3 --out",
     );
-    let shares = Vec::from_iter(
-        printed
-            .split_whitespace()
-            .filter(|word| word.starts_with("kes:share:")),
-    );
+    let shares = printed
+        .split_whitespace()
+        .filter(|word| word.starts_with("kes:share:"))
+        .collect::<Vec<_>>();
     reader.assert_works(&format!(
         "kes init; cp root.key kes-cluster/node1/
          sed -i 's/127.0.0.1:7373/{api}/; s/127.0.0.1:7374/{peers}/' kes-cluster/node1/config.yml kes-cluster/admin.env

@@ -98,12 +98,15 @@ impl Manual {
     pub(super) fn block(&self, page: &str, start: &str) -> String {
         let mut blocks = self.blocks.lock().unwrap_or_else(PoisonError::into_inner);
         let is_it = |block: &&Block| block.page == page && block.text.starts_with(start);
-        let text = blocks.iter().find(is_it).map(|block| block.text.clone());
-        let text = text.unwrap_or_else(|| panic!("{page} has no block '{start}'"));
-        let same = blocks
+        let text = blocks
+            .iter()
+            .find(is_it)
+            .map(|block| block.text.clone())
+            .unwrap_or_else(|| panic!("{page} has no block '{start}'"));
+        blocks
             .iter_mut()
-            .filter(|block| block.page == page && block.text == text);
-        same.for_each(|block| block.is_followed = true);
+            .filter(|block| block.page == page && block.text == text)
+            .for_each(|block| block.is_followed = true);
         text
     }
 
@@ -115,9 +118,12 @@ impl Manual {
 
     /// Returns the page and first line of every shell block that no test has used.
     pub(super) fn untested_blocks(self) -> Vec<(String, String)> {
-        let blocks = self.blocks.into_inner();
-        let blocks = blocks.unwrap_or_else(PoisonError::into_inner).into_iter();
-        let left = blocks.filter(|block| block.language == "sh" && !block.is_followed);
+        let left = self
+            .blocks
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner)
+            .into_iter()
+            .filter(|block| block.language == "sh" && !block.is_followed);
         let line = |text: &str| text.lines().next().unwrap_or_default().to_owned();
         left.map(|block| (block.page, line(&block.text))).collect()
     }

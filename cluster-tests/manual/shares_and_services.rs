@@ -117,7 +117,7 @@ impl<'a> Site<'a> {
 
     fn split(&mut self, page: &str, flags: &str) {
         let printed = self.reader.run_block(page, &format!("{SPLIT} {flags}"));
-        self.shares = Vec::from_iter(printed.lines().take(3)).join("\n");
+        self.shares = printed.lines().take(3).collect::<Vec<_>>().join("\n");
     }
 
     /// Makes the lines of `files` the root key file of each node.

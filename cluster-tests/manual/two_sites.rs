@@ -85,13 +85,15 @@ fn take_over_without_a_key(reader: &mut Reader<'_>) {
 }
 
 fn return_first_site(reader: &mut Reader<'_>) {
-    let reports = String::from_iter((1..=3).map(|node| {
-        run_and_start(
-            reader,
-            "sudo --preserve-env -u kes kes cluster site rejoin",
-            node,
-        )
-    }));
+    let reports = (1..=3)
+        .map(|node| {
+            run_and_start(
+                reader,
+                "sudo --preserve-env -u kes kes cluster site rejoin",
+                node,
+            )
+        })
+        .collect::<String>();
     let file = reports
         .lines()
         .find_map(|line| line.split_once("snapshot merge "))

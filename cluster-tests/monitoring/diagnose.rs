@@ -30,10 +30,11 @@ const CAUSED_BY_LOAD: [&str; 4] = [
 /// Sends a request for `/v1/key/PATH` as `client`, and returns the status of the response.
 async fn put(server: &Server, client: &str, path: &str, body: &Value) -> u16 {
     let request = Request::new("PUT", &format!("/v1/key/{path}")).body(body.to_string());
-    let response = ClientSettings::named(server.port, client)
+    ClientSettings::named(server.port, client)
         .request(&request)
-        .await;
-    response.expect("a response").status
+        .await
+        .expect("a response")
+        .status
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -332,8 +333,9 @@ async fn an_edited_audit_log_causes_no_outage_and_a_broken_one_hides_no_other_fa
         200
     );
     until_finding(&server, "audit_changed", "kes audit verify");
-    let older = std::fs::read_dir(run.path("log")).expect("a directory");
-    let mut older = older.filter_map(|entry| std::fs::read_to_string(entry.ok()?.path()).ok());
+    let mut older = std::fs::read_dir(run.path("log"))
+        .expect("a directory")
+        .filter_map(|entry| std::fs::read_to_string(entry.ok()?.path()).ok());
     assert!(older.any(|content| content.contains("edited")));
 
     for directory in ["log", "hkeys"] {
@@ -429,11 +431,11 @@ async fn a_bundle_has_the_files_of_all_nodes_and_no_secret() {
 /// Returns the content of the file `name` in a bundle.
 fn file_in(archive: &str, name: &str) -> String {
     let mut archive = tar::Archive::new(archive.as_bytes());
-    let mut entries = archive
+    let entry = archive
         .entries()
         .expect("an archive")
-        .map(|entry| entry.expect("an entry"));
-    let entry = entries.find(|entry| entry.path().expect("a path").ends_with(name));
+        .map(|entry| entry.expect("an entry"))
+        .find(|entry| entry.path().expect("a path").ends_with(name));
     let mut content = String::new();
     entry
         .expect(name)

@@ -107,8 +107,11 @@ async fn timed_a_cluster_reports_its_phase_through_startup_quorum_loss_and_recov
     assert_eq!(bad.status.code(), Some(1), "{text}");
     assert!(began.elapsed() < Duration::from_secs(15), "{text}");
     for (port, state) in ports.iter().zip(["up", "down", "down"]) {
-        let line = text.lines().find(|line| line.contains(port.as_str()));
-        let mut words = line.unwrap_or_default().split_whitespace();
+        let mut words = text
+            .lines()
+            .find(|line| line.contains(port.as_str()))
+            .unwrap_or_default()
+            .split_whitespace();
         assert_eq!(words.nth(2), Some(state), "{text}");
     }
 
@@ -158,8 +161,11 @@ async fn until_phase(connection: &mut Connection, phase: &str) -> Value {
     let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let request = Request::new("GET", "/v1/status");
-        let answer = connection.exchange(&request).await;
-        let status = answer.expect("an answer").json();
+        let status = connection
+            .exchange(&request)
+            .await
+            .expect("an answer")
+            .json();
         if status["phase"] == phase {
             return status;
         }

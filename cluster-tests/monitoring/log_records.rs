@@ -43,8 +43,11 @@ const RELOAD_NOTICE: &str = "SIGHUP signal received. Reloading configuration..."
 
 /// Parses the records in `stderr`, asserting that it contains nothing else except `RELOAD_NOTICE`.
 fn records(stderr: &str) -> Vec<Value> {
-    let lines = stderr.lines().filter(|line| *line != RELOAD_NOTICE);
-    lines.map(check_schema).collect()
+    stderr
+        .lines()
+        .filter(|line| *line != RELOAD_NOTICE)
+        .map(check_schema)
+        .collect()
 }
 
 /// Returns whether `record` can result from starting on a busy machine: the first connections between nodes time out,
@@ -154,11 +157,10 @@ async fn log_levels_change_per_module_by_reload_and_temporarily_by_command() {
     let denied = Request::new("GET", "/v1/status")
         .header("traceparent", &format!("00-{TRACE}-00f067aa0ba902b7-01"));
     let told = || {
-        let records = records(&server.stderr());
-        let debug = records
+        records(&server.stderr())
             .into_iter()
-            .filter(|record| record["level"] == "DEBUG");
-        debug.collect::<Vec<_>>()
+            .filter(|record| record["level"] == "DEBUG")
+            .collect::<Vec<_>>()
     };
     let deny = || async {
         let answer = stranger.request(&denied).await.expect("an answer");
@@ -211,11 +213,10 @@ async fn a_failed_request_is_one_record_with_its_identifiers() {
         .header("traceparent", &format!("00-{TRACE}-00f067aa0ba902b7-01"));
     assert_eq!(admin.request(&broken).await.expect("an answer").status, 400);
     let of_request = || {
-        let records = records(&server.stderr());
-        let of_it = records
+        records(&server.stderr())
             .into_iter()
-            .filter(|record| record["trace"]["id"] == TRACE);
-        of_it.collect::<Vec<_>>()
+            .filter(|record| record["trace"]["id"] == TRACE)
+            .collect::<Vec<_>>()
     };
     wait_for("a record", WAIT_TIMEOUT, || {
         (!of_request().is_empty()).then_some(())

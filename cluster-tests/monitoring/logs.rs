@@ -18,8 +18,10 @@ async fn subscribe(dial: &ClientSettings, path: &str) -> Connection {
     stream
         .send(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())
         .await;
-    let head = stream.read_head(Instant::now() + WAIT_TIMEOUT).await;
-    let head = head.unwrap_or_else(|end| panic!("{path}: no head without an event: {end}"));
+    let head = stream
+        .read_head(Instant::now() + WAIT_TIMEOUT)
+        .await
+        .unwrap_or_else(|end| panic!("{path}: no head without an event: {end}"));
     assert_eq!(head.status, 200, "{path}");
     assert_eq!(
         head.header("content-type"),

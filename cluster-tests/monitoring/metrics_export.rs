@@ -20,12 +20,14 @@ fn export_config(endpoint: &str, more: &str) -> String {
 async fn scrape(dial: &ClientSettings) -> NodeMetricValues {
     let request = Request::new("GET", "/v1/metrics").header("accept", "text/plain;version=0.0.4");
     let answer = dial.request(&request).await.expect("metrics").text();
-    let lines = answer.lines().filter(|line| !line.starts_with('#'));
-    let series = lines.map(|line| {
-        let (name, value) = line.rsplit_once(' ').expect("a value");
-        (name.to_owned(), value.parse().expect("a number"))
-    });
-    series.collect()
+    answer
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(|line| {
+            let (name, value) = line.rsplit_once(' ').expect("a value");
+            (name.to_owned(), value.parse().expect("a number"))
+        })
+        .collect()
 }
 
 /// Waits for an export of `node` that includes everything done so far, and returns its values.
@@ -60,8 +62,8 @@ fn assert_export_matches_scrapes(
     let unknown: Vec<_> = exported_names.difference(&names(told)).cloned().collect();
     assert!(missing.is_empty(), "{missing:?}");
     assert!(unknown.is_empty(), "{unknown:?}");
-    let still = told.iter().filter(|(name, _)| is_still(name));
-    still
+    told.iter()
+        .filter(|(name, _)| is_still(name))
         .map(|(name, value)| assert_eq!(exported[name], *value, "{name}"))
         .count()
 }
@@ -184,8 +186,9 @@ async fn timed_failed_exports_are_counted_logged_once_and_block_nothing() {
 
         server.until_logged(&["failed to export metrics"]);
         let text = server.stderr();
-        let lines = text.lines();
-        let told = lines.filter(|line| line.contains("failed to export metrics"));
+        let told = text
+            .lines()
+            .filter(|line| line.contains("failed to export metrics"));
         assert_eq!(told.count(), 1, "{text}");
         let begun = Instant::now();
         server.signal(rustix::process::Signal::TERM);

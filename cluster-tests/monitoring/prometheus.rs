@@ -102,14 +102,13 @@ fn encrypt_request(name: &str) -> Request {
 
 /// Returns the alert rules with durations that are short enough for a test.
 fn shorten_alert_durations(rules: &str) -> String {
-    let lines = rules
-        .lines()
-        .map(|line| match line.trim().starts_with("for: ") {
-            true => "        for: 1s".to_owned(),
+    let lines = rules.lines().map(|line| {
+        if line.trim().starts_with("for: ") {
+            "        for: 1s".to_owned()
+        } else {
             // Lower the audit queue threshold too: a slow machine can't accept 512 clients before their requests time
             // out.
-            false => line
-                .replace("[5m]", "[15s]")
+            line.replace("[5m]", "[15s]")
                 .replace("[1m]", "[15s]")
                 .replace("[15m]", "[2m]")
                 .replace("}) > 60", "}) > 2")
@@ -118,8 +117,9 @@ fn shorten_alert_durations(rules: &str) -> String {
                     "paused_seconds_total{job=\"kes\"}[15s]) > 5",
                     "paused_seconds_total{job=\"kes\"}[15s]) > 2",
                 )
-                .replace(">= 800000", &format!(">= {MANY_KEYS}")),
-        });
+                .replace(">= 800000", &format!(">= {MANY_KEYS}"))
+        }
+    });
     lines.collect::<Vec<_>>().join("\n")
 }
 
@@ -275,8 +275,9 @@ fn queries() -> Vec<(String, String)> {
     let mut queries = Vec::new();
     for panel in panels.filter(|panel| panel["type"] != "row") {
         for target in panel["targets"].as_array().expect("targets") {
-            let query = target["expr"].as_str().expect("a query");
-            let query = query
+            let query = target["expr"]
+                .as_str()
+                .expect("a query")
                 .replace("$__rate_interval", "15s")
                 .replace("$instance", ".*");
             queries.push((panel["title"].as_str().expect("a title").to_owned(), query));
@@ -674,8 +675,9 @@ async fn fill_audit_queue(stage: &mut MonitoredSetup, survivor: usize) -> bool {
 
 /// Fills the audit queue, and opens more log subscriptions than the server allows.
 async fn overload(stage: &mut MonitoredSetup) {
-    let survivor = (0..3).find(|index| stage.cluster.nodes[*index].is_running());
-    let survivor = survivor.expect("a node");
+    let survivor = (0..3)
+        .find(|index| stage.cluster.nodes[*index].is_running())
+        .expect("a node");
     let node = &mut stage.cluster.nodes[survivor];
     let name = format!("  name: {}\n", node.name);
     node.replace_in_config(&name, &format!("{name}  timing: {{ election: 5s }}\n"));

@@ -53,8 +53,8 @@ fn is_complete_trace(spans: &[Span]) -> bool {
 }
 
 fn id_of(hex: &str) -> Vec<u8> {
-    let digits = (0..hex.len()).step_by(2);
-    digits
+    (0..hex.len())
+        .step_by(2)
         .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex"))
         .collect()
 }
@@ -88,8 +88,8 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
     let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[follower]);
 
     // The follower forwards concurrent creates in batches, so the traced one is rarely the first of its batch.
-    let unsampled = (0..8).map(|number| (format!("unsampled-{number}"), "00"));
-    let creates = unsampled
+    let creates = (0..8)
+        .map(|number| (format!("unsampled-{number}"), "00"))
         .chain([("my-key".to_owned(), "01")])
         .map(async |(name, flags)| {
             send_traced_request(follower, "PUT", &format!("/v1/key/create/{name}"), flags).await
@@ -144,8 +144,8 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
         for step in ["raft.append", "raft.commit", "raft.apply"] {
             let found = spans
                 .iter()
-                .find(|span| span.name == step && span.node == node.name);
-            let found = found.unwrap_or_else(|| panic!("{step} at {}: {spans:#?}", node.name));
+                .find(|span| span.name == step && span.node == node.name)
+                .unwrap_or_else(|| panic!("{step} at {}: {spans:#?}", node.name));
             let mut expected = to_leader.to_vec();
             if node.name != at_leader {
                 expected.extend(replicated);
@@ -157,8 +157,8 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
     }
     let forwarded = spans
         .iter()
-        .find(|span| span.kind == CLIENT && span.node == at_follower);
-    let forwarded = forwarded.expect("the call of the leader");
+        .find(|span| span.kind == CLIENT && span.node == at_follower)
+        .expect("the call of the leader");
     assert_eq!(forwarded.attribute("server.address"), "127.0.0.1");
     assert_eq!(
         forwarded.attribute("server.port"),
@@ -211,10 +211,12 @@ async fn a_request_through_an_edge_is_one_tree_with_the_central_server() {
     assert!(is_whole(&spans), "{spans:#?}");
     let served = spans
         .iter()
-        .find(|span| span.service == "central" && span.kind == SERVER);
-    let served = served.expect("the request of the edge");
-    let asked = spans.iter().find(|span| span.id == served.parent);
-    let asked = asked.unwrap_or_else(|| panic!("an orphan: {spans:#?}"));
+        .find(|span| span.service == "central" && span.kind == SERVER)
+        .expect("the request of the edge");
+    let asked = spans
+        .iter()
+        .find(|span| span.id == served.parent)
+        .unwrap_or_else(|| panic!("an orphan: {spans:#?}"));
     assert_eq!((asked.service.as_str(), asked.kind), ("edge", CLIENT));
     assert_eq!(asked.attribute("server.port"), central.port.to_string());
     let path: Vec<&str> = path_to(&spans, served)
@@ -278,8 +280,10 @@ impl TracedServer {
             .await
             .expect("metrics")
             .text();
-        let line = metrics.lines().find_map(|line| line.strip_prefix(name));
-        let value = line.unwrap_or_else(|| panic!("no {name}: {metrics}"));
+        let value = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix(name))
+            .unwrap_or_else(|| panic!("no {name}: {metrics}"));
         value.trim().parse().expect("a number")
     }
 

@@ -81,9 +81,9 @@ pub(super) enum Continuation {
 impl Procedure {
     /// Returns all procedures, sorted by name.
     pub(super) fn load_all() -> Vec<Self> {
-        let files = std::fs::read_dir(directory()).expect("the procedures");
-        let files = files.map(|file| file.expect("a file").path());
-        let mut names: Vec<_> = files
+        let mut names: Vec<_> = std::fs::read_dir(directory())
+            .expect("the procedures")
+            .map(|file| file.expect("a file").path())
             .filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned()))
             .filter(|name| name != COMMON_ADVICE)
             .collect();
@@ -95,9 +95,11 @@ impl Procedure {
         let mut procedure: Self = read(&name);
         for step in &mut procedure.steps {
             if let Some(other) = &step.from {
-                let mut steps = read::<Self>(other).steps.into_iter();
-                let found = steps.find(|found| found.name == step.name);
-                *step = found.unwrap_or_else(|| panic!("{other} has no step {}", step.name));
+                *step = read::<Self>(other)
+                    .steps
+                    .into_iter()
+                    .find(|found| found.name == step.name)
+                    .unwrap_or_else(|| panic!("{other} has no step {}", step.name));
             }
         }
         procedure.advice.extend(read::<Self>(COMMON_ADVICE).advice);
@@ -130,7 +132,7 @@ fn directory() -> PathBuf {
 }
 
 fn read<T: DeserializeOwned>(name: &str) -> T {
-    let text = std::fs::read_to_string(directory().join(format!("{name}.toml")));
-    let text = text.unwrap_or_else(|error| panic!("{name}.toml: {error}"));
+    let text = std::fs::read_to_string(directory().join(format!("{name}.toml")))
+        .unwrap_or_else(|error| panic!("{name}.toml: {error}"));
     toml::from_str(&text).unwrap_or_else(|error| panic!("{name}.toml: {error}"))
 }

@@ -101,8 +101,10 @@ impl<'a> Operator<'a> {
             Some(Mistake::LeftOut) => nodes.clear(),
             Some(Mistake::Repeated) => nodes = nodes.repeat(2),
             Some(Mistake::WrongNode) => {
-                let other = (1..=3).rev().find(|node| !nodes.contains(node));
-                let wrong = other.unwrap_or(nodes[0]);
+                let wrong = (1..=3)
+                    .rev()
+                    .find(|node| !nodes.contains(node))
+                    .unwrap_or(nodes[0]);
                 nodes.pop();
                 nodes.push(wrong);
             }
@@ -154,10 +156,9 @@ impl<'a> Operator<'a> {
             };
             self.wait.assert_time_left("the messages lead nowhere");
             let advice = match &error {
-                SiteError::Failed(message) => {
-                    let advice = procedure.advice_for(message);
-                    advice.unwrap_or_else(|| panic!("nothing says what to do: {message}"))
-                }
+                SiteError::Failed(message) => procedure
+                    .advice_for(message)
+                    .unwrap_or_else(|| panic!("nothing says what to do: {message}")),
                 SiteError::NotReady(messages) => match procedure.advice_for(messages) {
                     Some(advice) => advice,
                     None => continue,
@@ -167,9 +168,10 @@ impl<'a> Operator<'a> {
                 self.followed.push(&advice.message);
             }
             self.site.note(format!("FOLLOW {}", advice.message));
-            let nodes = match advice.on.is_empty() {
-                true => &[node],
-                false => &advice.on[..],
+            let nodes = if advice.on.is_empty() {
+                &[node]
+            } else {
+                &advice.on[..]
             };
             self.perform_on(&advice.run, nodes)?;
             match &advice.then {
@@ -185,8 +187,9 @@ impl<'a> Operator<'a> {
 
 /// Returns the nodes on which `step` is performed. A step that needs no node runs in the directory of the first one.
 fn nodes_of(step: &Step) -> Vec<usize> {
-    match step.on.is_empty() {
-        true => vec![1],
-        false => step.on.clone(),
+    if step.on.is_empty() {
+        vec![1]
+    } else {
+        step.on.clone()
     }
 }

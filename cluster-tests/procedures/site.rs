@@ -160,8 +160,8 @@ impl Site {
         let remaining = self
             .interruption
             .map(|at| at.saturating_duration_since(now));
-        let result = poll(remaining.unwrap_or(WAIT_TIMEOUT), || probe(self));
-        result.unwrap_or_else(|| Err(SiteError::Failed("the action has not ended".to_owned())))
+        poll(remaining.unwrap_or(WAIT_TIMEOUT), || probe(self))
+            .unwrap_or_else(|| Err(SiteError::Failed("the action has not ended".to_owned())))
     }
 
     /// Starts the server unless it is running. Waits until the server responds, waits for a root key, or exits.
@@ -227,8 +227,10 @@ impl Site {
     /// Builds a shell command for the host `node`, with the variables that `advice.toml` describes.
     fn command(&self, script: &str, node: usize) -> Command {
         let host = self.node(node);
-        let programs = Path::new(env!("CARGO_BIN_EXE_kes")).parent();
-        let programs = programs.expect("a directory").display();
+        let programs = Path::new(env!("CARGO_BIN_EXE_kes"))
+            .parent()
+            .expect("a directory")
+            .display();
         let script = format!("PATH={programs}:$PATH; {script}");
         let mut command = host.run.program("sh", &["-euc", &script]);
         command
@@ -254,12 +256,16 @@ impl Site {
         let output = File::create(self.desk.path("output")).expect("a file");
         let mut command = self.command(script, node);
         command.stdout(output.try_clone().expect("a file"));
-        let child = command.stderr(output).process_group(0).spawn();
-        let mut child = child.expect("a shell");
+        let mut child = command
+            .stderr(output)
+            .process_group(0)
+            .spawn()
+            .expect("a shell");
         let result = self.wait(|site| {
-            Some(match child.try_wait().expect("wait")?.success() {
-                true => Ok(()),
-                false => Err(SiteError::Failed(site.desk.read("output"))),
+            Some(if child.try_wait().expect("wait")?.success() {
+                Ok(())
+            } else {
+                Err(SiteError::Failed(site.desk.read("output")))
             })
         });
         if child.try_wait().expect("wait").is_none() {
@@ -271,9 +277,10 @@ impl Site {
 
     /// Sends a request as the admin. Returns `None` if there is no response within `limit`.
     fn send(&self, node: usize, method: &str, path: &str, limit: Duration) -> Option<Response> {
-        let request = match path.contains("/hmac/") {
-            true => Request::new(method, path).body("{}"),
-            false => Request::new(method, path),
+        let request = if path.contains("/hmac/") {
+            Request::new(method, path).body("{}")
+        } else {
+            Request::new(method, path)
         };
         let dial = self.node(node).dial();
         let sent = async { tokio::time::timeout(limit, dial.request(&request)).await };
@@ -305,12 +312,15 @@ impl Site {
         }
         let status = self.send(node, "GET", "/v1/cluster/status", WAIT_TIMEOUT);
         let status = status.map(|status| status.json()).unwrap_or_default();
-        let members = status["members"].as_array().into_iter().flatten();
-        let errors = members.filter_map(|member| {
-            let (name, error) = (member["name"].as_str()?, member["error"].as_str()?);
-            Some(format!("{name}: {error}\n"))
-        });
-        let errors: String = errors.collect();
+        let errors: String = status["members"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|member| {
+                let (name, error) = (member["name"].as_str()?, member["error"].as_str()?);
+                Some(format!("{name}: {error}\n"))
+            })
+            .collect();
         let process = self.processes[node - 1].as_mut().expect("a process");
         let read = std::mem::replace(&mut process.log_read, log.len());
         SiteError::NotReady(format!("{reason}\n{errors}{}", &log[read..]))
@@ -347,9 +357,12 @@ impl Site {
             }
             Some(response) if response.status == 200 => Ok(Value::Null),
             Some(response) if response.status < 500 => {
-                let nodes = self.cluster.nodes.iter();
-                let logs = nodes.map(|node| std::fs::read_to_string(node.run.path("server.err")));
-                let logs: String = logs.flatten().collect();
+                let logs: String = self
+                    .cluster
+                    .nodes
+                    .iter()
+                    .flat_map(|node| std::fs::read_to_string(node.run.path("server.err")))
+                    .collect();
                 let reason = response.text();
                 Err(SiteError::Failed(format!("{path}: {reason}\n{logs}")))
             }

@@ -35,7 +35,10 @@ pub(super) fn render(description: &Value) -> String {
     };
     let index = tags.iter().map(|tag| {
         let routes = of_tag(tag).map(|(_, _, operation)| link(text(&operation["summary"])));
-        [link(text(&tag["name"])), Vec::from_iter(routes).join(" · ")]
+        [
+            link(text(&tag["name"])),
+            routes.collect::<Vec<_>>().join(" · "),
+        ]
     });
     page.table(["group", "routes"], index);
 
@@ -44,9 +47,9 @@ pub(super) fn render(description: &Value) -> String {
         "Success is always status 200. An error has the body `{\"message\": \"…\"}`. The routes below name only their \
          own causes.",
     );
-    let statuses = entries(&description["components"]["responses"]);
-    let statuses = statuses.filter(|(code, _)| *code != "Other");
-    let rows = statuses.map(|(code, error)| [code, text(&error["description"])].map(String::from));
+    let rows = entries(&description["components"]["responses"])
+        .filter(|(code, _)| *code != "Other")
+        .map(|(code, error)| [code, text(&error["description"])].map(String::from));
     page.table(["status", "meaning"], rows);
 
     for tag in tags {
@@ -74,8 +77,8 @@ impl<'a> Page<'a> {
     ) {
         let rows = rows
             .into_iter()
-            .map(|row| format!("\n| {} |", row.join(" | ")));
-        let rows = String::from_iter(rows);
+            .map(|row| format!("\n| {} |", row.join(" | ")))
+            .collect::<String>();
         if !rows.is_empty() {
             self.add(format!(
                 "| {} |\n|{}{rows}",
@@ -123,7 +126,7 @@ impl<'a> Page<'a> {
             let lines = examples
                 .iter()
                 .map(|(role, body)| format!("// {role}\n{body:#}\n"));
-            self.add(format!("```json\n{}```", String::from_iter(lines)));
+            self.add(format!("```json\n{}```", lines.collect::<String>()));
         }
         let errors = entries(&operation["responses"])
             .filter_map(|(code, error)| Some([code, error["x-cause"].as_str()?].map(String::from)));
@@ -134,22 +137,25 @@ impl<'a> Page<'a> {
     fn fields(&mut self, heading: &str, schema: &'a Value) {
         let is_optional =
             |name: &str| !items(&schema["required"]).iter().any(|other| other == name);
-        let mut fields = Vec::from_iter(entries(&schema["properties"]));
+        let mut fields = entries(&schema["properties"]).collect::<Vec<_>>();
         fields.sort_by_key(|(name, _)| is_optional(name));
-        let rows = Vec::from_iter(fields.into_iter().map(|(name, field)| {
-            let is_nullable = field["anyOf"].is_array() || field["type"].is_array();
-            let absence = match (is_optional(name), is_nullable) {
-                (true, _) => ", optional",
-                (false, true) => " or null",
-                (false, false) => "",
-            };
-            let kind = self.type_of(field) + absence;
-            [
-                format!("`{name}`"),
-                kind,
-                text(&field["description"]).to_owned(),
-            ]
-        }));
+        let rows = fields
+            .into_iter()
+            .map(|(name, field)| {
+                let is_nullable = field["anyOf"].is_array() || field["type"].is_array();
+                let absence = match (is_optional(name), is_nullable) {
+                    (true, _) => ", optional",
+                    (false, true) => " or null",
+                    (false, false) => "",
+                };
+                let kind = self.type_of(field) + absence;
+                [
+                    format!("`{name}`"),
+                    kind,
+                    text(&field["description"]).to_owned(),
+                ]
+            })
+            .collect::<Vec<_>>();
         self.table([heading, "type", "meaning"], rows);
     }
 
@@ -180,10 +186,9 @@ impl<'a> Page<'a> {
             self.add(format!("### {name}"));
             self.add(text(&schema["description"]));
             self.fields("field", schema);
-            let values = items(&schema["enum"])
+            let rows = items(&schema["enum"])
                 .iter()
-                .zip(items(&schema["x-enum-descriptions"]));
-            let rows = values
+                .zip(items(&schema["x-enum-descriptions"]))
                 .map(|(value, meaning)| [format!("`{}`", text(value)), text(meaning).to_owned()]);
             self.table(["value", "meaning"], rows);
         }

@@ -15,10 +15,14 @@ pub(super) fn render() -> String {
 
 /// Adds the section of `command`, such as `kes key`, and the sections of its subcommands.
 fn add_command(run: &TestDirectory, command: &str, page: &mut String) {
-    let args = Vec::from_iter(command.split(' ').skip(1).chain(["--help"]));
+    let args = command
+        .split(' ')
+        .skip(1)
+        .chain(["--help"])
+        .collect::<Vec<_>>();
     let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
     let help = String::from_utf8(output.stdout).expect("text");
-    let mut paragraphs = Vec::from_iter(help.trim_end().split("\n\n"));
+    let mut paragraphs = help.trim_end().split("\n\n").collect::<Vec<_>>();
     let usage = paragraphs[0].strip_prefix("Usage:\n").expect(&help);
     assert!(usage.trim().starts_with(command), "{command}: {help}");
     let purpose = paragraphs.remove(1);
@@ -28,10 +32,13 @@ fn add_command(run: &TestDirectory, command: &str, page: &mut String) {
     let lists = paragraphs.extract_if(.., |text| {
         text.starts_with("Commands:") || text.contains(" commands:\n  ")
     });
-    let subcommands = Vec::from_iter(lists.flat_map(|list| list.lines().skip(1)).map(|line| {
-        let (name, purpose) = line.trim().split_once(' ').expect("a command");
-        (format!("{command} {name}"), escape(purpose.trim()))
-    }));
+    let subcommands = lists
+        .flat_map(|list| list.lines().skip(1))
+        .map(|line| {
+            let (name, purpose) = line.trim().split_once(' ').expect("a command");
+            (format!("{command} {name}"), escape(purpose.trim()))
+        })
+        .collect::<Vec<_>>();
     if !subcommands.is_empty() {
         page.push_str("\n| command | purpose |\n|---|---|\n");
     }
@@ -41,13 +48,18 @@ fn add_command(run: &TestDirectory, command: &str, page: &mut String) {
     }
 
     // Every command has `--help`, so the page leaves it out.
-    let rest = paragraphs.iter().map(|paragraph| {
-        let lines = paragraph
-            .lines()
-            .filter(|line| !line.starts_with("  -h, --help "));
-        Vec::from_iter(lines).join("\n")
-    });
-    let rest = Vec::from_iter(rest.filter(|paragraph| paragraph != "Options:")).join("\n\n");
+    let rest = paragraphs
+        .iter()
+        .map(|paragraph| {
+            paragraph
+                .lines()
+                .filter(|line| !line.starts_with("  -h, --help "))
+                .collect::<Vec<_>>()
+                .join("\n")
+        })
+        .filter(|paragraph| paragraph != "Options:")
+        .collect::<Vec<_>>()
+        .join("\n\n");
     page.push_str(&format!("\n```text\n{rest}\n```\n"));
     for (name, _) in &subcommands {
         add_command(run, name, page);

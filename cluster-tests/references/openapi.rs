@@ -77,8 +77,10 @@ pub(super) fn describe() -> Value {
     for group in &source.group {
         for text in &group.route {
             let prefix = text.path.split('{').next().unwrap_or_default();
-            let index = undescribed.iter().position(|route| route.path == prefix);
-            let index = index.unwrap_or_else(|| panic!("{prefix} is no route, or is repeated"));
+            let index = undescribed
+                .iter()
+                .position(|route| route.path == prefix)
+                .unwrap_or_else(|| panic!("{prefix} is no route, or is repeated"));
             let route = undescribed.remove(index);
             let mut operation = operation(&source, group, text, route);
             operation["x-order"] = paths.len().into();
@@ -87,14 +89,21 @@ pub(super) fn describe() -> Value {
         }
         tags.push(json!({"name": group.name, "description": group.description}));
     }
-    let undescribed = Vec::from_iter(undescribed.iter().map(|route| route.path));
+    let undescribed = undescribed
+        .iter()
+        .map(|route| route.path)
+        .collect::<Vec<_>>();
     assert!(
         undescribed.is_empty(),
         "add these routes to proto/openapi/source.toml: {undescribed:?}"
     );
 
-    let statuses = source.statuses.iter().chain(&source.other_statuses);
-    let mut responses = Map::from_iter(statuses.map(|(code, text)| (code.clone(), error(text))));
+    let mut responses = source
+        .statuses
+        .iter()
+        .chain(&source.other_statuses)
+        .map(|(code, text)| (code.clone(), error(text)))
+        .collect::<Map<_, _>>();
     responses["503"]["headers"] = json!({"Retry-After": {"schema": {"type": "integer"}}});
     responses.insert("Other".to_owned(), error("Another error."));
     let mut schemas = derived_schemas();
@@ -128,8 +137,10 @@ fn operation(source: &Source, group: &Group, text: &RouteText, route: &Route) ->
     for code in source.statuses.keys() {
         responses[code] = shared(code);
     }
-    let of_group = group.errors.iter();
-    let of_group = of_group.filter(|_| text.has_group_errors.unwrap_or(true));
+    let of_group = group
+        .errors
+        .iter()
+        .filter(|_| text.has_group_errors.unwrap_or(true));
     for (code, cause) in of_group.chain(&text.errors) {
         responses[code] = error(cause);
         if let Some(usual) = source.statuses.get(code) {
@@ -191,7 +202,7 @@ fn operation(source: &Source, group: &Group, text: &RouteText, route: &Route) ->
     let in_query = flag.chain(texts).map(|(name, description, kind)| {
         json!({"name": name, "in": "query", "description": description, "schema": {"type": kind}})
     });
-    let parameters = Vec::from_iter(in_path.chain(in_query));
+    let parameters = in_path.chain(in_query).collect::<Vec<_>>();
     if !parameters.is_empty() {
         operation["parameters"] = parameters.into();
     }
@@ -273,9 +284,14 @@ fn simplify(schema: &mut Schema) {
 
 /// Converts a doc comment to one line of Markdown, without links to Rust items.
 fn plain_text(comment: &Value) -> String {
-    let words = comment.as_str().expect("a comment").split_whitespace();
-    let line = Vec::from_iter(words).join(" ");
-    let line = line.replace("[`", "`").replace("`]", "`");
+    let line = comment
+        .as_str()
+        .expect("a comment")
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
+        .replace("[`", "`")
+        .replace("`]", "`");
     line.replace("`None`", "`null`").replace("::", ".")
 }
 
@@ -293,8 +309,11 @@ pub(super) fn operations(description: &Value) -> Vec<(&str, String, &Value)> {
 
 /// Returns the members of a JSON object, or nothing for any other value.
 pub(super) fn entries(object: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    let members = object.as_object().into_iter().flatten();
-    members.map(|(name, value)| (name.as_str(), value))
+    object
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(name, value)| (name.as_str(), value))
 }
 
 /// Returns what `value` refers to with `$ref`, or `value` itself if it is not a reference.

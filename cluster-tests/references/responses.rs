@@ -44,9 +44,13 @@ impl Checker {
                 schema["additionalProperties"] = false.into();
             }
         }
-        let all = operations(&description).into_iter();
-        let ids = all.filter_map(|(_, _, operation)| operation["operationId"].as_str());
-        let untested = Mutex::new(ids.map(str::to_owned).collect());
+        let untested = Mutex::new(
+            operations(&description)
+                .into_iter()
+                .filter_map(|(_, _, operation)| operation["operationId"].as_str())
+                .map(str::to_owned)
+                .collect(),
+        );
         Self {
             description,
             untested,
@@ -64,8 +68,9 @@ impl Checker {
         let index = compiler
             .compile("urn:kes:api", &mut schemas)
             .expect("a valid schema");
-        let result = schemas.validate(value, index);
-        result.map_err(|error| format!("{value}: {error:#}"))
+        schemas
+            .validate(value, index)
+            .map_err(|error| format!("{value}: {error:#}"))
     }
 
     /// Returns an error unless `operation` lists the status of `response`, with its media type and body.
@@ -76,11 +81,11 @@ impl Checker {
             expected.ok_or("the status is not listed")?,
         );
         let Some((media_type, content)) = entries(&expected["content"]).next() else {
-            return response
-                .body
-                .is_empty()
-                .then_some(())
-                .ok_or("there is a body".into());
+            return if response.body.is_empty() {
+                Ok(())
+            } else {
+                Err("there is a body".into())
+            };
         };
         let actual = response.header("content-type").unwrap_or_default();
         if actual.split(';').next() != Some(media_type) {
@@ -98,8 +103,8 @@ impl Client<'_> {
     async fn send(&self, call: &str, body: &[u8], status: u16) -> Response {
         let Self(checker, settings) = self;
         let (id, rest) = call.split_once(' ').unwrap_or((call, ""));
-        let mut all = operations(&checker.description).into_iter();
-        let (path, method, operation) = all
+        let (path, method, operation) = operations(&checker.description)
+            .into_iter()
             .find(|(_, _, found)| found["operationId"] == id)
             .expect(id);
         let prefix = path.split('{').next().unwrap_or_default();
@@ -114,13 +119,16 @@ impl Client<'_> {
             settings.request(&change).await.expect("a response");
             let invalid = Request::new("PUT", "/v1/key/decrypt/key").body("{");
             settings.request(&invalid).await.expect("a response");
-            let line = connection
+            response.body = connection
                 .next_line(&mut ChunkedLineBuffer::default(), deadline)
-                .await;
-            response.body = line.expect("a line").into();
+                .await
+                .expect("a line")
+                .into();
         } else {
-            let complete = connection.read_body(response, false, deadline).await;
-            response = complete.expect("a body");
+            response = connection
+                .read_body(response, false, deadline)
+                .await
+                .expect("a body");
         }
 
         assert_eq!(response.status, status, "{call}: {}", response.text());
@@ -469,7 +477,7 @@ async fn real_responses_fit_the_description() {
     admin.fails("reload", 409).await;
 
     let untested = checker.untested.into_inner().expect("the IDs");
-    let only_errors = Vec::from_iter(ONLY_ERRORS.iter().map(|(id, _)| *id));
+    let only_errors = ONLY_ERRORS.iter().map(|(id, _)| *id).collect::<Vec<_>>();
     assert_eq!(Vec::from_iter(untested), only_errors);
 }
 

@@ -104,11 +104,13 @@ async fn the_service_is_changed_while_clients_use_keys() {
     send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
     let ciphertext = encrypt(&dials[0], "k").await;
     let is_over = Arc::new(AtomicBool::new(false));
-    let users = dials.iter().map(|dial| {
-        let user = use_key(dial.clone(), Arc::clone(&is_over));
-        tokio::spawn(user)
-    });
-    let users: Vec<_> = users.collect();
+    let users: Vec<_> = dials
+        .iter()
+        .map(|dial| {
+            let user = use_key(dial.clone(), Arc::clone(&is_over));
+            tokio::spawn(user)
+        })
+        .collect();
 
     let mut settings = PLAIN_ROOT_KEY.to_owned();
     let mut current = cluster.root_key.clone();

@@ -73,17 +73,21 @@ pub(super) fn unseal(
     nodes: &[ClientSettings],
     shares: &str,
 ) -> Result<Value, String> {
-    let servers = nodes.iter().map(|node| format!("127.0.0.1:{}", node.port));
-    let servers = servers.collect::<Vec<_>>().join(",");
+    let servers = nodes
+        .iter()
+        .map(|node| format!("127.0.0.1:{}", node.port))
+        .collect::<Vec<_>>()
+        .join(",");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     // With several servers, `kes` connects for only 2.5 s, and then asks the holder to enter the share again.
     let entered = wait_for("connections in time", WAIT_TIMEOUT, || {
         let args = ["cluster", "unseal", "-k", "--server", &servers];
         Some(kes(run, &args, shares)).filter(|output| !text(&output.stdout).contains("i/o timeout"))
     });
-    match entered.status.success() {
-        true => Ok(serde_json::from_slice(&entered.stdout).expect("JSON")),
-        false => Err(text(&entered.stdout) + &text(&entered.stderr)),
+    if entered.status.success() {
+        Ok(serde_json::from_slice(&entered.stdout).expect("JSON"))
+    } else {
+        Err(text(&entered.stdout) + &text(&entered.stderr))
     }
 }
 
@@ -145,8 +149,10 @@ async fn nodes_are_sealed_until_enough_shares_are_submitted() {
             ("GET", "/v1/cluster/status"),
         ] {
             for dial in [dial, &stranger] {
-                let answer = dial.request(&Request::new(method, path)).await;
-                let answer = answer.expect("an answer");
+                let answer = dial
+                    .request(&Request::new(method, path))
+                    .await
+                    .expect("an answer");
                 assert_eq!(answer.status, 503, "{path}: {}", answer.text());
             }
         }
@@ -229,8 +235,7 @@ async fn a_restarted_member_gets_the_root_key_back_from_the_others() {
     let mut command = removed.run.command(&args);
     let mut process = command.stderr(log).spawn().expect("a process");
     wait_for("a refusal", WAIT_TIMEOUT, || {
-        let nodes = cluster.nodes.iter_mut();
-        let mut logs = nodes.map(|node| node.server().stderr());
+        let mut logs = cluster.nodes.iter_mut().map(|node| node.server().stderr());
         let refused = "which is not a member of the cluster";
         logs.any(|log| log.contains(refused)).then_some(())
     });
@@ -299,11 +304,13 @@ async fn running_nodes_accept_shares_of_the_next_root_key() {
         "{refused}"
     );
     let is_over = Arc::new(AtomicBool::new(false));
-    let users = dials.iter().map(|dial| {
-        let user = use_key(dial.clone(), Arc::clone(&is_over));
-        tokio::spawn(user)
-    });
-    let users: Vec<_> = users.collect();
+    let users: Vec<_> = dials
+        .iter()
+        .map(|dial| {
+            let user = use_key(dial.clone(), Arc::clone(&is_over));
+            tokio::spawn(user)
+        })
+        .collect();
     let both = format!("{}{line}", cluster.root_key);
     for node in &mut cluster.nodes {
         node.run.write("root.key", &both);

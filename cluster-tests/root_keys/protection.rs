@@ -12,7 +12,7 @@ use crate::root_keys::key_shares::{kes, split, unseal};
 /// Runs the command `line` without a server, and asserts its exit `code` and the `texts` on its standard error.
 #[track_caller]
 fn assert_reports(run: &TestDirectory, line: &str, code: i32, texts: &[&str]) {
-    let output = kes(run, &Vec::from_iter(line.split(' ')), "");
+    let output = kes(run, &line.split(' ').collect::<Vec<_>>(), "");
     let reported = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.code() == Some(code) && texts.iter().all(|text| reported.contains(text)),

@@ -43,8 +43,9 @@ async fn a_right_that_is_revoked_during_a_slow_body_is_not_used() {
     let (server, admin) = start(&TestDirectory::new());
     let client = ClientSettings::named(server.port, "unknown");
     grant(&admin, "/v1/key/generate/*").await;
-    let request = Request::new("PUT", "/v1/key/generate/predefined-key").body("{}");
-    let request = request.encode();
+    let request = Request::new("PUT", "/v1/key/generate/predefined-key")
+        .body("{}")
+        .encode();
     let (beginning, end) = request.split_at(request.len() - 1);
     for (is_revoked, status) in [(false, 200), (true, 403)] {
         let mut connection = client.connect().await.expect("a connection");
@@ -73,8 +74,10 @@ async fn a_log_stream_ends_with_its_right() {
     assert_eq!(response.status, 200);
     revoke(&admin).await;
     post(&admin, "/v1/key/create/hidden", &json!({})).await;
-    let response = connection.read_body(response, false, deadline).await;
-    let response = response.expect("the end of the stream");
+    let response = connection
+        .read_body(response, false, deadline)
+        .await
+        .expect("the end of the stream");
     assert!(!response.text().contains("hidden"), "{}", response.text());
 }
 
@@ -189,8 +192,9 @@ async fn the_audit_log_shows_what_the_server_does_by_itself() {
     ] {
         let record = wait_for(path, WAIT_TIMEOUT, || {
             let log = run.read("audit.jsonl");
-            let mut records = log.lines().flat_map(serde_json::from_str::<Value>);
-            records.find(|record| record["path"] == path && record["method"] == "SERVER")
+            log.lines()
+                .flat_map(serde_json::from_str::<Value>)
+                .find(|record| record["path"] == path && record["method"] == "SERVER")
         });
         let found = (record["cause"].as_str(), record["version"].as_str());
         assert_eq!(found, (Some(cause), version), "{path}");
@@ -228,8 +232,9 @@ async fn a_long_path_is_truncated_in_the_error_log() {
     let (server, admin) = start(&TestDirectory::new());
     grant(&admin, "/v1/status").await;
     let name = "k".repeat(20_000);
-    let unsigned = Request::new("POST", "/").header("X-Amz-Target", "TrentService.DescribeKey");
-    let unsigned = unsigned.body(json!({ "KeyId": name }).to_string());
+    let unsigned = Request::new("POST", "/")
+        .header("X-Amz-Target", "TrentService.DescribeKey")
+        .body(json!({ "KeyId": name }).to_string());
     let denied = Request::new("GET", &format!("/v1/key/describe/{name}"));
     let client = ClientSettings::named(server.port, "unknown");
     for request in [unsigned, denied] {
@@ -237,8 +242,11 @@ async fn a_long_path_is_truncated_in_the_error_log() {
     }
     let longest = wait_for("two log messages", WAIT_TIMEOUT, || {
         let log = server.stderr();
-        let lines = log.lines().filter(|line| line.contains("kkkk"));
-        let lengths: Vec<_> = lines.map(str::len).collect();
+        let lengths: Vec<_> = log
+            .lines()
+            .filter(|line| line.contains("kkkk"))
+            .map(str::len)
+            .collect();
         lengths.get(..2)?.iter().copied().max()
     });
     assert!(longest < 2000, "{longest}");
@@ -274,8 +282,9 @@ async fn the_audit_log_shows_what_was_granted_to_whom() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_behind_a_proxy_chooses_its_address_unless_the_header_is_ignored() {
     let header = utf8_percent_encode(&client_pem("admin").0, NON_ALPHANUMERIC).to_string();
-    let request = Request::new("GET", "/v1/metrics").header("X-Tls-Client-Cert", &header);
-    let request = request.header("X-Forwarded-For", "192.0.2.99");
+    let request = Request::new("GET", "/v1/metrics")
+        .header("X-Tls-Client-Cert", &header)
+        .header("X-Forwarded-For", "192.0.2.99");
     for (is_ignored, address) in [(false, "192.0.2.99"), (true, "127.0.0.1")] {
         let run = TestDirectory::new();
         let setting = format!("  proxy:\n    ignore_forwarded_for: {is_ignored}\n");

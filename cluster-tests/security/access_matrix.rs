@@ -93,8 +93,10 @@ impl Caller {
         let mut response = connection.read_head(deadline).await.expect("a response");
         // The body of a successful response may be an endless stream.
         if matches!(response.status, 400 | 403) {
-            let complete = connection.read_body(response, false, deadline).await;
-            response = complete.expect("a body");
+            response = connection
+                .read_body(response, false, deadline)
+                .await
+                .expect("a body");
         }
         verdict_of(&response)
     }
@@ -113,11 +115,13 @@ impl Caller {
         is_expected: impl Fn(usize, &ListedRoute, Verdict) -> bool,
     ) {
         let verdicts = self.call_all(node.port, routes).await;
-        let all = routes.iter().zip(verdicts).enumerate();
-        let wrong = all.filter(|(index, (route, verdict))| !is_expected(*index, route, *verdict));
-        let wrong = wrong
+        let wrong = routes
+            .iter()
+            .zip(verdicts)
+            .enumerate()
+            .filter(|(index, (route, verdict))| !is_expected(*index, route, *verdict))
             .map(|(_, (route, verdict))| format!("{} {}: {verdict:?}", route.method, route.target));
-        assert_eq!(Vec::from_iter(wrong), [""; 0], "{column}");
+        assert_eq!(wrong.collect::<Vec<_>>(), [""; 0], "{column}");
     }
 
     /// Waits until `node` responds to a request for a data key with `verdict`.
@@ -164,12 +168,16 @@ fn verdict_of(response: &Response) -> Verdict {
 
 /// Returns the rules that allow every route for the names that match `pattern`.
 fn rules(pattern: &str) -> Vec<String> {
-    let routes = all_routes().into_iter();
-    let paths = routes.map(|route| match route.policy_path.ends_with('/') {
-        true => format!("{}{pattern}", route.policy_path),
-        false => route.policy_path.to_owned(),
-    });
-    paths.collect()
+    all_routes()
+        .into_iter()
+        .map(|route| {
+            if route.policy_path.ends_with('/') {
+                format!("{}{pattern}", route.policy_path)
+            } else {
+                route.policy_path.to_owned()
+            }
+        })
+        .collect()
 }
 
 async fn grant(node: &Node, rules: &[String]) {
@@ -191,7 +199,10 @@ async fn start(has_external_keystore: bool) -> Cluster {
         cluster.share_directory();
     }
     cluster.append_config_section(&[AWS_KMS_API, KV_API].concat());
-    let allowed = String::from_iter(rules("*").iter().map(|rule| format!("    - {rule}\n")));
+    let allowed = rules("*")
+        .iter()
+        .map(|rule| format!("    - {rule}\n"))
+        .collect::<String>();
     for node in &mut cluster.nodes {
         node.replace_in_config("    - /*\n", &allowed);
     }
@@ -309,11 +320,15 @@ async fn no_route_decides_for_the_cluster_on_a_removed_node_or_without_a_quorum(
         // A backup job gets the last snapshots.
         "/v1/cluster/backup/list",
     ];
-    let as_monitor = |_, route: &ListedRoute, verdict| match shows_state.contains(&&*route.target) {
-        true => verdict == Verdict::Handled(200),
-        // The request names no file.
-        false if route.target == "/v1/cluster/backup/fetch" => verdict == Verdict::Handled(400),
-        false => verdict == Verdict::Unavailable,
+    let as_monitor = |_, route: &ListedRoute, verdict| {
+        if shows_state.contains(&&*route.target) {
+            verdict == Verdict::Handled(200)
+        } else if route.target == "/v1/cluster/backup/fetch" {
+            // The request names no file.
+            verdict == Verdict::Handled(400)
+        } else {
+            verdict == Verdict::Unavailable
+        }
     };
     tokio::join!(
         stored.expect("no quorum", node, &guarded, as_monitor),

@@ -263,8 +263,10 @@ async fn a_secret_passed_as_a_name_is_never_logged() {
     for who in ["admin", "unknown"] {
         for route in ["identity/describe", "key/describe"] {
             let path = format!("/v1/{route}/{encoded}");
-            let answer = ClientSettings::named(server.port, who).get(&path).await;
-            let answer = answer.expect("an answer");
+            let answer = ClientSettings::named(server.port, who)
+                .get(&path)
+                .await
+                .expect("an answer");
             assert!((400..500).contains(&answer.status), "{answer:?}");
             assert!(!answer.text().contains(secret), "{}", answer.text());
         }
@@ -304,10 +306,10 @@ async fn abort_requests_mid_body(server: &Server) {
         .expect("send");
     body.send_data(bytes::Bytes::from_static(b"{"), false)
         .expect("data");
-    let seen = ClientSettings::named(server.port, "admin")
+    ClientSettings::named(server.port, "admin")
         .get("/version")
-        .await;
-    seen.expect("the server still answers");
+        .await
+        .expect("the server still answers");
     body.send_reset(h2::Reason::CANCEL);
     drop((answer, body));
     let run = Arc::clone(&server.run);

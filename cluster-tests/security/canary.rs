@@ -35,9 +35,10 @@ struct ClusterOutput {
 /// Returns whether the node has a complete Raft snapshot. Checks only file names, because a file being written may be
 /// renamed at any moment.
 fn has_snapshot(node: &Node) -> bool {
-    let entries = std::fs::read_dir(node.run.path("data/snapshots")).expect("directory");
-    let mut paths = entries.map(|entry| entry.expect("entry").path());
-    paths.any(|path| path.extension().is_some_and(|kind| kind == "snap"))
+    std::fs::read_dir(node.run.path("data/snapshots"))
+        .expect("directory")
+        .map(|entry| entry.expect("entry").path())
+        .any(|path| path.extension().is_some_and(|kind| kind == "snap"))
 }
 
 /// Adds log entries one at a time until the node has written a Raft snapshot.
@@ -174,10 +175,9 @@ async fn planted_keys_are_found_nowhere() {
 /// Checks that the search works: it finds known markers in each kind of artefact, and each encoding of each secret.
 fn assert_search_works(artefacts: &[ClusterOutput], secrets: &[Secret]) {
     let marked = |name: &str, marker: &[u8]| {
-        let named = artefacts
+        artefacts
             .iter()
-            .filter(|artefact| artefact.name.contains(name));
-        named
+            .filter(|artefact| artefact.name.contains(name))
             .filter(|artefact| contains_bytes(&artefact.content, marker))
             .count()
     };

@@ -312,8 +312,8 @@ async fn forwarded_certificates_are_verified_although_a_route_is_open() {
         let server = Server::with_config(&run, "server.yml", &config);
         let answer = ClientSettings::named(server.port, "unknown")
             .request(&as_admin)
-            .await;
-        let answer = answer.expect("an answer");
+            .await
+            .expect("an answer");
         assert_eq!(answer.status, status, "{}", answer.text());
     }
 }

@@ -40,8 +40,10 @@ type Shown = BTreeMap<String, BTreeSet<String>>;
 async fn key_routes(node: &Node) -> Vec<(String, String)> {
     let routes = send_ok(&node.dial(), "GET", "/v1/api", &Value::Null).await;
     let text = |value: &Value| value.as_str().expect("a text").to_owned();
-    let routes = routes.as_array().expect("routes").iter();
     routes
+        .as_array()
+        .expect("routes")
+        .iter()
         .map(|route| (text(&route["method"]), text(&route["path"])))
         .filter(|(_, path)| path.starts_with("/v1/key/"))
         .filter(|(_, path)| !["list", "deleted"].contains(&operation_of(path)))
@@ -83,11 +85,16 @@ fn random_rule(rng: &mut Rng, routes: &[(String, String)]) -> String {
 
 async fn write_random_policies(node: &Node, rng: &mut Rng, prefix: &str) -> Vec<String> {
     let routes = key_routes(node).await;
-    let names = Vec::from_iter((0..POLICIES).map(|number| format!("{prefix}-{number}")));
+    let names = (0..POLICIES)
+        .map(|number| format!("{prefix}-{number}"))
+        .collect::<Vec<_>>();
     for name in &names {
         let counts = [2 + rng.below(8), rng.below(3)];
-        let [allow, deny] =
-            counts.map(|count| BTreeSet::from_iter((0..count).map(|_| random_rule(rng, &routes))));
+        let [allow, deny] = counts.map(|count| {
+            (0..count)
+                .map(|_| random_rule(rng, &routes))
+                .collect::<BTreeSet<_>>()
+        });
         let rules = json!({"allow": allow, "deny": deny});
         eprintln!("{name}: {rules}");
         post(&node.dial(), &format!("/v1/policy/write/{name}"), &rules).await;
@@ -107,8 +114,10 @@ fn report(node: &Node, target: &str) -> Value {
 
 fn shown(node: &Node, target: &str) -> Shown {
     let report = report(node, target);
-    let users = report["users"].as_array().expect("users").iter();
-    users
+    report["users"]
+        .as_array()
+        .expect("users")
+        .iter()
         .map(|user| {
             let name = user["name"].as_str().expect("a name").to_owned();
             (

@@ -26,8 +26,12 @@ pub(super) fn services_of(node: &Node) -> [String; 3] {
     let credentials = node.kes(&["identity", "aws", "-k", &admin]).stdout;
     let credentials = String::from_utf8(credentials).expect("text");
     let variable = |name: &str| {
-        let line = credentials.lines().find_map(|line| line.strip_prefix(name));
-        line.expect("a variable").trim_start_matches('=').to_owned()
+        credentials
+            .lines()
+            .find_map(|line| line.strip_prefix(name))
+            .expect("a variable")
+            .trim_start_matches('=')
+            .to_owned()
     };
     let (id, secret) = (
         variable("AWS_ACCESS_KEY_ID"),

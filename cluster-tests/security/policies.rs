@@ -40,8 +40,11 @@ impl UnconfiguredClient {
 
     /// Describes a key that doesn't exist, and returns the status code.
     async fn describe(&self, port: u16) -> u16 {
-        let answer = self.dial(port).get("/v1/key/describe/absent").await;
-        answer.expect("an answer").status
+        self.dial(port)
+            .get("/v1/key/describe/absent")
+            .await
+            .expect("an answer")
+            .status
     }
 }
 

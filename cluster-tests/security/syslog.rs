@@ -68,8 +68,9 @@ async fn a_syslog_server_receives_a_copy_of_the_audit_log() {
     });
     let metrics = ClientSettings::named(server.port, "admin")
         .get("/v1/metrics")
-        .await;
-    let metrics = metrics.expect("metrics").text();
+        .await
+        .expect("metrics")
+        .text();
     assert!(metrics.contains("\nkes_audit_syslog_lost 0\n"), "{metrics}");
 
     server.signal(Signal::TERM);

@@ -299,8 +299,10 @@ impl Game {
             }
 
             let record = wait_for(&format!("the record of {change:?}"), WAIT_TIMEOUT, || {
-                let mut records = requests(&node.run).into_values().flatten();
-                records.find(|record| record["trace"] == change.trace)
+                requests(&node.run)
+                    .into_values()
+                    .flatten()
+                    .find(|record| record["trace"] == change.trace)
             });
             let story = format!(
                 "{fault:?}, {change:?}: {record}, {:?}",

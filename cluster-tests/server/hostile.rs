@@ -422,8 +422,9 @@ async fn flood_with_empty_data(
         let head = request_block(method, path);
         opening.extend(frame(HEADERS, END_HEADERS, 1 + 2 * number, &head));
     }
-    let frames = (0..1600).flat_map(|number| frame(DATA, 0, 1 + 2 * (number % streams), &[]));
-    let block: Vec<u8> = frames.collect();
+    let block: Vec<u8> = (0..1600)
+        .flat_map(|number| frame(DATA, 0, 1 + 2 * (number % streams), &[]))
+        .collect();
     flood
         .send_blocks(dial, &opening, |_| Some(block.clone()))
         .await;

@@ -126,8 +126,11 @@ async fn only_fully_valid_configurations_are_applied_under_load() {
 
 /// Returns the certificate that the server presented on `connection`.
 fn peer_certificate(connection: &Connection) -> Vec<u8> {
-    let certificates = connection.stream.get_ref().1.peer_certificates();
-    certificates
+    connection
+        .stream
+        .get_ref()
+        .1
+        .peer_certificates()
         .and_then(|list| list.first())
         .map(|first| first.to_vec())
         .expect("certificate")
@@ -146,8 +149,12 @@ async fn an_expired_server_certificate_replaces_no_valid_one() {
     put(expired_server_pem());
     let server = Server::with_config(&run, "server.yml", config);
     let shown = async || {
-        let connection = ClientSettings::named(server.port, "admin").connect().await;
-        peer_certificate(&connection.expect("connect"))
+        peer_certificate(
+            &ClientSettings::named(server.port, "admin")
+                .connect()
+                .await
+                .expect("connect"),
+        )
     };
     let first = shown().await;
     put(expired_server_pem());
@@ -203,8 +210,8 @@ fn full_pipe(path: &Path) -> File {
     use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat, open};
     let mode = Mode::from_raw_mode(0o600);
     mknodat(CWD, path, FileType::Fifo, mode, 0).expect("a pipe");
-    let pipe = open(path, OFlags::RDWR | OFlags::NONBLOCK, Mode::empty());
-    let mut pipe = File::from(pipe.expect("the pipe"));
+    let mut pipe =
+        File::from(open(path, OFlags::RDWR | OFlags::NONBLOCK, Mode::empty()).expect("the pipe"));
     let full = loop {
         if let Err(error) = pipe.write_all(&[b'.'; 4096]) {
             break error;
@@ -323,8 +330,7 @@ async fn a_new_address_of_an_api_leaves_its_clients_at_the_main_port() {
 #[test]
 fn unchanged_relative_paths_are_not_reported_as_changes() {
     let run = TestDirectory::new();
-    let config = format!("{}{AUDIT}", single_node_config(&run));
-    let config = config
+    let config = format!("{}{AUDIT}", single_node_config(&run))
         .replace("{RUN}/data", "data")
         .replace("{RUN}/audit.jsonl", "audit.jsonl");
     let server = Server::with_config(&run, "server.yml", &config);

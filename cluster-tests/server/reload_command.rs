@@ -29,8 +29,10 @@ fn reload_as(server: &Server, client: &str, flags: &[&str]) -> Value {
 }
 
 fn results(summary: &Value) -> Vec<&str> {
-    let servers = summary["servers"].as_array().expect("servers").iter();
-    servers
+    summary["servers"]
+        .as_array()
+        .expect("servers")
+        .iter()
         .map(|server| server["result"].as_str().expect("a result"))
         .collect()
 }
@@ -168,7 +170,9 @@ async fn requests_wait_for_a_hanging_reload_up_to_a_limit_and_do_not_delay_the_s
         ClientSettings::named(server.port, "admin"),
         Request::new("POST", "/v1/reload"),
     );
-    let mut requests = FuturesUnordered::from_iter((0..17).map(|_| admin.request(&request)));
+    let mut requests = (0..17)
+        .map(|_| admin.request(&request))
+        .collect::<FuturesUnordered<_>>();
     let first = requests.next().await.expect("a request");
     assert_eq!(first.expect("a response").status, 503);
     assert_eq!(

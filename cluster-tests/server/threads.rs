@@ -18,11 +18,12 @@ fn start_after(first: &str) -> Result<Server, String> {
 }
 
 fn workers(server: &Server) -> usize {
-    let threads = std::fs::read_dir(format!("/proc/{}/task", server.pid())).expect("threads");
-    let names = threads
+    std::fs::read_dir(format!("/proc/{}/task", server.pid()))
+        .expect("threads")
         .flatten()
-        .flat_map(|thread| std::fs::read_to_string(thread.path().join("comm")));
-    names.filter(|name| name.starts_with("actix-rt")).count()
+        .flat_map(|thread| std::fs::read_to_string(thread.path().join("comm")))
+        .filter(|name| name.starts_with("actix-rt"))
+        .count()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

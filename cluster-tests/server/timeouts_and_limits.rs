@@ -50,8 +50,10 @@ async fn connections_leave_file_descriptors_for_the_audit_log() {
     let args = ["server", "--config", "server.yml", "--addr", &address].map(str::to_owned);
     let command = run.shell_command("ulimit -n 128", &args);
     let server = Server::try_command(&run, port, command).expect("a server");
-    let client = ClientSettings::named(port, "admin").connect().await;
-    let mut client = client.expect("connect");
+    let mut client = ClientSettings::named(port, "admin")
+        .connect()
+        .await
+        .expect("connect");
     let silent: Vec<TcpStream> = (0..300)
         .map(|_| TcpStream::connect(server.address()).expect("connect"))
         .collect();
@@ -72,9 +74,9 @@ async fn connections_leave_file_descriptors_for_the_audit_log() {
     }
 
     let older = || {
-        let entries = std::fs::read_dir(run.dir()).expect("directory");
-        let names = entries.map(|entry| entry.expect("entry").file_name());
-        names
+        std::fs::read_dir(run.dir())
+            .expect("directory")
+            .map(|entry| entry.expect("entry").file_name())
             .filter(|name| name.to_string_lossy().starts_with("audit.jsonl.0"))
             .count()
     };
@@ -106,8 +108,10 @@ async fn idle_connections_are_closed_when_new_clients_need_their_slots() {
     let mut idle = Vec::new();
     for _ in 0..100 {
         // The limit tells an eviction from the idle timeout.
-        let connected = tokio::time::timeout(Duration::from_secs(60), admin.connect()).await;
-        let mut connection = connected.expect("a free slot").expect("a connection");
+        let mut connection = tokio::time::timeout(Duration::from_secs(60), admin.connect())
+            .await
+            .expect("a free slot")
+            .expect("a connection");
         let response = connection.exchange(&Request::new("GET", "/v1/ready")).await;
         assert_eq!(response.expect("a response").status, 200);
         idle.push(connection);
@@ -189,7 +193,10 @@ async fn a_connection_without_a_request_expires_with_408() {
 
     let (responses, end) = connection.read_all(Instant::now() + WAIT_TIMEOUT).await;
 
-    let statuses = Vec::from_iter(responses.iter().map(|response| response.status));
+    let statuses = responses
+        .iter()
+        .map(|response| response.status)
+        .collect::<Vec<_>>();
     assert_eq!(statuses, [408]);
     assert_ne!(end, ConnectionEnd::Open);
 }
@@ -274,8 +281,11 @@ async fn until_subscriber_slots_are_free(admin: &ClientSettings) {
 
 /// Returns the soft and hard limit called `name` from the text of `/proc/PID/limits`.
 fn limit_of<'a>(limits: &'a str, name: &str) -> (&'a str, &'a str) {
-    let limit = limits.lines().find_map(|line| line.strip_prefix(name));
-    let mut fields = limit.expect("a limit").split_whitespace();
+    let mut fields = limits
+        .lines()
+        .find_map(|line| line.strip_prefix(name))
+        .expect("a limit")
+        .split_whitespace();
     let mut next = || fields.next().expect("a value");
     (next(), next())
 }
@@ -311,8 +321,9 @@ fn a_server_keeps_its_memory_out_of_core_dumps_and_swap() {
     let status = std::fs::read_to_string(status).expect("status");
     let field = |name: &str| {
         let value = status.lines().find_map(|line| line.strip_prefix(name));
-        let value = value.and_then(|value| value.split_whitespace().next());
-        value.expect("a value")
+        value
+            .and_then(|value| value.split_whitespace().next())
+            .expect("a value")
     };
     // Check for CAP_IPC_LOCK and for CAP_SYS_RESOURCE, which allows raising the limit. Both only count in the initial
     // user namespace.

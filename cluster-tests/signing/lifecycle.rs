@@ -82,7 +82,7 @@ async fn commands_warn_if_clients_cannot_use_a_key() {
         ("key public k", "signs with version 1"),
         ("key version disable k 1", "need version 1"),
     ] {
-        let output = node.kes(&Vec::from_iter(line.split(' ').chain(["-k"])));
+        let output = node.kes(&line.split(' ').chain(["-k"]).collect::<Vec<_>>());
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(
             output.status.success() && text.contains(warning),

@@ -262,9 +262,10 @@ impl Clients {
                 continue;
             }
             // Each successful change and each "not found" after the creation proves that the key was deleted.
-            let later = operations.iter().map(|operation| &operation.event);
-            let later = later.filter(|event| event.start > creation.event.end);
-            let proofs = later
+            let proofs = operations
+                .iter()
+                .map(|operation| &operation.event)
+                .filter(|event| event.start > creation.event.end)
                 .filter(|event| matches!(event.answer, CallResponse::Done | CallResponse::Absent));
             let deleted = proofs.map(|event| event.end).min().unwrap_or(u128::MAX);
             let stale_for = read.start.saturating_sub(deleted) / TICKS_PER_MILLI;

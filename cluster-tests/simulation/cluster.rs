@@ -276,12 +276,10 @@ impl Cluster {
 
     /// Returns the running node that is leader in the latest term, if there is one.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let views = self
-            .nodes
+        self.nodes
             .iter()
-            .filter_map(|node| Some((node.server()?.raft.local().view(), node.index)));
-        let leaders = views.filter(|(view, _)| view.is_leader());
-        leaders
+            .filter_map(|node| Some((node.server()?.raft.local().view(), node.index)))
+            .filter(|(view, _)| view.is_leader())
             .max_by_key(|(view, _)| view.term)
             .map(|(_, index)| index)
     }

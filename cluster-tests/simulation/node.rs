@@ -149,8 +149,12 @@ impl Node {
         };
         let (status, stop) = (Rc::clone(&self.status), Rc::clone(&self.stop));
         self.spawn(async move {
-            let exit = program.run(&status, &stop).await;
-            status.replace(Status::Exited(exit.unwrap_or_else(Exit::RefusedToStart)));
+            status.replace(Status::Exited(
+                program
+                    .run(&status, &stop)
+                    .await
+                    .unwrap_or_else(Exit::RefusedToStart),
+            ));
         });
     }
 
@@ -209,8 +213,11 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             if let Status::Serving(server) = &*status.borrow() {
-                let proven = server.raft.root_keys().prove_root_keys(&next.keyring());
-                proven.expect("a certificate");
+                server
+                    .raft
+                    .root_keys()
+                    .prove_root_keys(&next.keyring())
+                    .expect("a certificate");
                 server.seals.replace(&next);
                 server.root_key_ids.publish(ids);
             }
@@ -245,8 +252,8 @@ impl Program {
         let storage = Storage::open_in(
             &disk::data_directory(self.id.node),
             disk::environment(self.id),
-        );
-        let storage = storage.map_err(|error| error.to_string())?;
+        )
+        .map_err(|error| error.to_string())?;
         let (seals, ids) = sealer(&self.root_keys);
         let (seals, root_key_ids) = (Arc::new(seals), Published::new(ids));
         let handle = storage.handle.clone();
@@ -271,8 +278,9 @@ impl Program {
                 failure.send_modify(|has_failed| *has_failed = true);
             })
         };
-        let node = ClusterNode::start(parts, &Handle::current(), guard).await;
-        let node = node.map_err(|error| error.to_string())?;
+        let node = ClusterNode::start(parts, &Handle::current(), guard)
+            .await
+            .map_err(|error| error.to_string())?;
         let raft = node.handle().clone();
         status.replace(Status::Serving(Rc::new(Server {
             store: RaftKeyStore::new(raft.clone(), Arc::clone(&seals)).with_rules(self.rules),

@@ -186,9 +186,10 @@ impl Plan {
             }
         }
         let steps = (0..rng.within(30..70)).map(|_| {
-            let kind = match rng.chance(10) {
-                true => StepKind::Scenario(*rng.pick(SCENARIOS)),
-                false => StepKind::Fault(*rng.pick(&faults)),
+            let kind = if rng.chance(10) {
+                StepKind::Scenario(*rng.pick(SCENARIOS))
+            } else {
+                StepKind::Fault(*rng.pick(&faults))
             };
             Step {
                 kind,
@@ -211,7 +212,9 @@ impl Plan {
 
     /// Returns the number of the first step that plays `scenario`, if there is one.
     pub(crate) fn step_of(&self, scenario: Scenario) -> Option<usize> {
-        let mut kinds = self.steps.iter().map(|step| step.kind);
-        kinds.position(|kind| kind == StepKind::Scenario(scenario))
+        self.steps
+            .iter()
+            .map(|step| step.kind)
+            .position(|kind| kind == StepKind::Scenario(scenario))
     }
 }

@@ -52,10 +52,9 @@ enum OnFailure {
 type Progress = BTreeMap<u64, (Millis, String)>;
 
 fn final_scenario(name: &str) -> Result<Scenario, String> {
-    let found = FINAL_SCENARIOS
+    FINAL_SCENARIOS
         .iter()
-        .find(|scenario| format!("{scenario:?}") == name);
-    found
+        .find(|scenario| format!("{scenario:?}") == name)
         .copied()
         .ok_or(format!("expected one of {FINAL_SCENARIOS:?}"))
 }
@@ -163,15 +162,18 @@ fn read_progress(path: &Path) -> Result<Progress, String> {
         )),
         _ => None,
     };
-    let lines = text.lines().zip(1..).map(|(line, number)| {
-        parse(line).ok_or_else(|| {
-            file_error(
-                path,
-                &format!("line {number} is not \"SEED MILLISECONDS DIGEST\""),
-            )
+    let progress: Progress = text
+        .lines()
+        .zip(1..)
+        .map(|(line, number)| {
+            parse(line).ok_or_else(|| {
+                file_error(
+                    path,
+                    &format!("line {number} is not \"SEED MILLISECONDS DIGEST\""),
+                )
+            })
         })
-    });
-    let progress: Progress = lines.collect::<Result<_, _>>()?;
+        .collect::<Result<_, _>>()?;
     match progress
         .iter()
         .take(3)

@@ -47,13 +47,13 @@ pub(crate) fn explain(run: Run, violation: Violation) -> String {
     let (shortest, violation) = shrink(run, violation);
     let plan = plan_of(shortest.seed).0;
     let steps = plan.steps.iter().enumerate();
-    let steps = steps.filter(|(number, _)| {
-        shortest
-            .steps
-            .as_ref()
-            .is_none_or(|steps| steps.contains(number))
-    });
     let steps: Vec<String> = steps
+        .filter(|(number, _)| {
+            shortest
+                .steps
+                .as_ref()
+                .is_none_or(|steps| steps.contains(number))
+        })
         .map(|(number, step)| format!("{number} {:?}", step.kind))
         .collect();
     format!(

@@ -36,9 +36,12 @@ pub(crate) fn power_cut_after_deletion(cluster: &mut Cluster, rng: &mut Rng) {
     cluster.run_until(STEP_LIMIT, |cluster| cluster.leader().is_some());
     let are_disks_full = rng.chance(50);
     for node in 0..cluster.nodes.len() {
-        break_disk(cluster, node, 2 * SECOND, |faults| match are_disks_full {
-            true => faults.free_bytes = Some(FULL_DISK_BYTES),
-            false => faults.slow_fsync = Some(1..400),
+        break_disk(cluster, node, 2 * SECOND, |faults| {
+            if are_disks_full {
+                faults.free_bytes = Some(FULL_DISK_BYTES);
+            } else {
+                faults.slow_fsync = Some(1..400);
+            }
         });
     }
     cluster.run_for(2 * SECOND);

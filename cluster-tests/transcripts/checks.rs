@@ -157,9 +157,10 @@ fn same_text(what: &str, expected: &str, got: &str) -> Result<(), String> {
 fn check_semantic(case: &Value, expectation: &Value, got: &ActualResponse) -> Result<(), String> {
     if expectation["end"].is_array() {
         let ends = strings(&expectation["end"]);
-        return match ends.iter().any(|end| got.end().starts_with(end.as_str())) {
-            true => Ok(()),
-            false => Err(mismatch_message("end", ends.join(" or "), got.end())),
+        return if ends.iter().any(|end| got.end().starts_with(end.as_str())) {
+            Ok(())
+        } else {
+            Err(mismatch_message("end", ends.join(" or "), got.end()))
         };
     }
     let response = got.response()?;
@@ -244,12 +245,13 @@ fn allow_header(expectation: &Value, response: &Response) -> Result<(), String> 
     let allow = response.header("allow").unwrap_or("(absent)");
     let methods: Vec<&str> = allow.split(',').map(str::trim).collect();
     let wanted = strings(&expectation["methods"]);
-    match wanted
+    if wanted
         .iter()
         .all(|method| methods.contains(&method.as_str()))
     {
-        true => Ok(()),
-        false => Err(mismatch_message("allow", wanted.join(", "), allow)),
+        Ok(())
+    } else {
+        Err(mismatch_message("allow", wanted.join(", "), allow))
     }
 }
 
@@ -267,13 +269,14 @@ fn check_route_list(recorded: &Value, response: &Response) -> Result<(), String>
         .filter(|route| !found.contains(route))
         .map(Value::to_string)
         .collect();
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(mismatch_message(
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        Err(mismatch_message(
             "routes",
             missing.join(" "),
             response.text(),
-        )),
+        ))
     }
 }
 
@@ -298,8 +301,8 @@ fn parse_metric_families(text: &str) -> (HashMap<String, (String, String)>, BTre
 
 /// Parses the samples of a metrics text, keyed by name and labels.
 pub(super) fn samples(text: &str) -> HashMap<String, f64> {
-    let lines = text.lines().filter(|line| !line.starts_with('#'));
-    lines
+    text.lines()
+        .filter(|line| !line.starts_with('#'))
         .filter_map(|line| line.rsplit_once(' '))
         .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
         .collect()
@@ -394,9 +397,10 @@ pub(super) fn stream_head(
     }
     let kind = head.header("content-type").unwrap_or("(absent)");
     let allowed = strings(&expectation["content_type"]);
-    match allowed.iter().any(|allowed| allowed == kind) {
-        true => Ok(()),
-        false => Err(mismatch_message("content-type", allowed.join(" or "), kind)),
+    if allowed.iter().any(|allowed| allowed == kind) {
+        Ok(())
+    } else {
+        Err(mismatch_message("content-type", allowed.join(" or "), kind))
     }
 }
 
@@ -519,9 +523,10 @@ pub(super) fn check_raw_responses(
             .map(|r| format!("{} {}", r.status, r.text()))
             .collect::<Vec<_>>()
     };
-    let ends = match expectation["end"].is_array() {
-        true => strings(&expectation["end"]),
-        false => vec![case["got"]["end"].as_str().unwrap_or("").to_owned()],
+    let ends = if expectation["end"].is_array() {
+        strings(&expectation["end"])
+    } else {
+        vec![case["got"]["end"].as_str().unwrap_or("").to_owned()]
     };
     if !ends.contains(&end.to_string()) {
         let got = format!("{end} after {:?}", said());

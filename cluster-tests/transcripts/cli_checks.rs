@@ -149,14 +149,16 @@ fn same_words(stream: &str, expected: &str, got: &str) -> Result<(), String> {
     let json: Result<Value, _> = serde_json::from_str(&normalize::strip_escapes(expected));
     if let Ok(json @ Value::Object(_)) = json {
         let found = serde_json::from_str(&normalize::strip_escapes(got)).unwrap_or_default();
-        return match has_members(&json, &found) {
-            true => Ok(()),
-            false => Err(mismatch_message(stream, expected, got)),
+        return if has_members(&json, &found) {
+            Ok(())
+        } else {
+            Err(mismatch_message(stream, expected, got))
         };
     }
-    match normalize::normalize_loosely(expected) == normalize::normalize_loosely(got) {
-        true => Ok(()),
-        false => Err(mismatch_message(stream, expected, got)),
+    if normalize::normalize_loosely(expected) == normalize::normalize_loosely(got) {
+        Ok(())
+    } else {
+        Err(mismatch_message(stream, expected, got))
     }
 }
 
@@ -188,9 +190,10 @@ fn help_text(case: &Value, got: &ActualOutput) -> Result<(), String> {
         .iter()
         .any(|word| word == "-h" || word == "--help");
     let code = if is_requested { 0 } else { 2 };
-    let (shown, other) = match is_requested || case["tty"] == true {
-        true => (&got.stdout, &got.stderr),
-        false => (&got.stderr, &got.stdout),
+    let (shown, other) = if is_requested || case["tty"] == true {
+        (&got.stdout, &got.stderr)
+    } else {
+        (&got.stderr, &got.stdout)
     };
     if got.exit != Some(code) || !other.is_empty() {
         return Err(mismatch_message(
@@ -210,9 +213,10 @@ fn help_text(case: &Value, got: &ActualOutput) -> Result<(), String> {
         .chain(words)
         .collect::<Vec<_>>()
         .join(" ");
-    match text.to_lowercase().contains("usage") && text.contains(&usage) {
-        true => Ok(()),
-        false => Err(mismatch_message("help", format!("usage … {usage}"), text)),
+    if text.to_lowercase().contains("usage") && text.contains(&usage) {
+        Ok(())
+    } else {
+        Err(mismatch_message("help", format!("usage … {usage}"), text))
     }
 }
 
@@ -227,25 +231,25 @@ fn identity_new(case: &Value, got: &ActualOutput) -> Result<(), String> {
     let mut parts = vec![identity_of_key(&key_of_api_key(key.as_str()))];
     let args = strings(&case["args"]);
     for flag in ["--key", "--cert"] {
-        let value = args.iter().skip_while(|arg| *arg != flag).nth(1);
-        parts.extend(value.cloned());
+        parts.extend(args.iter().skip_while(|arg| *arg != flag).nth(1).cloned());
     }
     check_contains_all(&parts, &text)
 }
 
 /// Returns the first JSON value in `text`.
 fn first_json(text: &str) -> Value {
-    let mut values = serde_json::Deserializer::from_str(text).into_iter();
-    values
+    serde_json::Deserializer::from_str(text)
+        .into_iter()
         .next()
         .and_then(Result::ok)
         .unwrap_or(Value::String("no JSON".to_owned()))
 }
 
 fn json_list(recorded: &str, got: &ActualOutput) -> Result<(), String> {
-    match first_json(recorded) == first_json(&got.stdout) {
-        true => Ok(()),
-        false => Err(mismatch_message("list", recorded, &got.stdout)),
+    if first_json(recorded) == first_json(&got.stdout) {
+        Ok(())
+    } else {
+        Err(mismatch_message("list", recorded, &got.stdout))
     }
 }
 
@@ -345,13 +349,14 @@ fn check_words(recorded: &str, expectation: &Value, got: &ActualOutput) -> Resul
 
 fn name_count(expectation: &Value, got: &ActualOutput) -> Result<(), String> {
     let names = first_json(&got.stdout).as_array().map_or(0, Vec::len);
-    match expectation["names"] == names {
-        true => Ok(()),
-        false => Err(mismatch_message(
+    if expectation["names"] == names {
+        Ok(())
+    } else {
+        Err(mismatch_message(
             "names",
             expectation["names"].to_string(),
             names.to_string(),
-        )),
+        ))
     }
 }
 
@@ -425,9 +430,10 @@ fn check_certificate(recorded: &str, pem: &str) -> Result<(), String> {
             .is_some_and(|usage| usage.value.server_auth),
         basic.map(|basic| (basic.critical, basic.value.ca)),
     );
-    let names = match recorded.contains("DNS:localhost, IP Address:127.0.0.1") {
-        true => "[\"localhost\", \"127.0.0.1\"]",
-        false => "[]",
+    let names = if recorded.contains("DNS:localhost, IP Address:127.0.0.1") {
+        "[\"localhost\", \"127.0.0.1\"]"
+    } else {
+        "[]"
     };
     let expected = format!(
         "v3 true Ed25519 true CN CN={name} issuer CN={name} days 30 usage Some((true, 1)) client true server true ca Some((true, false)) names {names}",

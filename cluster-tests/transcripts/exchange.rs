@@ -135,14 +135,23 @@ impl ServerSetupSteps {
                     keep,
                 } => {
                     let request = Request::new(method, path).body(body);
-                    let answer = replay.dial(Some(client)).request(&request).await;
-                    let answer = answer.unwrap_or_else(|end| panic!("{method} {path}: {end}"));
+                    let answer = replay
+                        .dial(Some(client))
+                        .request(&request)
+                        .await
+                        .unwrap_or_else(|end| panic!("{method} {path}: {end}"));
                     assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
                     replay.known.answers.insert(keep.to_owned(), answer.json());
                 }
                 Step::Metrics(keep) => {
-                    let answer = replay.dial(Some("admin")).get("/v1/metrics").await;
-                    let samples = checks::samples(&answer.expect("metrics").text());
+                    let samples = checks::samples(
+                        &replay
+                            .dial(Some("admin"))
+                            .get("/v1/metrics")
+                            .await
+                            .expect("metrics")
+                            .text(),
+                    );
                     replay.known.metrics.insert(keep.to_owned(), samples);
                 }
                 Step::Refused {

@@ -47,9 +47,13 @@ impl EarlierResponses {
             filled.push_str(&rest[..start]);
             let end = start + rest[start..].find('}').expect("end of a reference");
             let (case, field) = rest[start + 2..end].rsplit_once('.').expect("case.field");
-            let value = self.answers.get(case).map(|answer| &answer[field]);
-            let value = value.and_then(Value::as_str);
-            filled.push_str(value.unwrap_or("<an earlier case failed>"));
+            filled.push_str(
+                self.answers
+                    .get(case)
+                    .map(|answer| &answer[field])
+                    .and_then(Value::as_str)
+                    .unwrap_or("<an earlier case failed>"),
+            );
             rest = &rest[end + 1..];
         }
         filled.push_str(rest);
@@ -283,8 +287,10 @@ async fn replay_on(name: &str, server: Server) {
     let mut report = Report::default();
     let mut steps = ServerSetupSteps::for_server(name);
     let recorded = parse_recorded_cases(CASES);
-    let cases = recorded.iter().filter(|case| case["server"] == name);
-    let cases: Vec<&Value> = cases.collect();
+    let cases: Vec<&Value> = recorded
+        .iter()
+        .filter(|case| case["server"] == name)
+        .collect();
     for cases in cases.chunk_by(|one, next| needs_lost_key(one) && needs_lost_key(next)) {
         let mut attempts = if needs_lost_key(cases[0]) { 10 } else { 1 };
         let lost = std::fs::read_to_string(replay.server.run.path(LOST_KEY));

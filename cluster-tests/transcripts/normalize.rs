@@ -91,10 +91,8 @@ pub(super) fn strip_escapes(text: &str) -> String {
 /// Normalizes a command's output and removes colors, extra spaces and empty lines.
 pub(super) fn normalize_loosely(text: &str) -> String {
     let text = output(&strip_escapes(text));
-    let lines = text
-        .lines()
-        .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
-    lines
+    text.lines()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
         .filter(|line| !line.is_empty())
         .collect::<Vec<_>>()
         .join("\n")

@@ -25,11 +25,12 @@ pub(super) async fn compare(port: u16, case: &Value) -> Result<(), String> {
     };
     let recorded = &case["got"];
     let fields = &case["expectations"][name]["fields"];
-    let fields = match fields.is_array() {
-        true => strings(fields),
-        false => ["ok", "protocol", "alpn", "ca_names", "alert"]
+    let fields = if fields.is_array() {
+        strings(fields)
+    } else {
+        ["ok", "protocol", "alpn", "ca_names", "alert"]
             .map(str::to_owned)
-            .to_vec(),
+            .to_vec()
     };
     for field in fields {
         if recorded[&field] != got[&field] {

@@ -22,7 +22,7 @@ fn start_source(node: &Node) -> Bao {
 #[track_caller]
 fn assert_import(node: &Node, bao: &Bao, arguments: &str, code: i32, texts: &[&str]) {
     let line = format!("key import-vault -k --from {} {arguments}", bao.url());
-    let output = node.kes(&Vec::from_iter(line.split_whitespace()));
+    let output = node.kes(&line.split_whitespace().collect::<Vec<_>>());
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(
         output.status.code() == Some(code) && texts.iter().all(|text| printed.contains(text)),
@@ -61,11 +61,10 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
     node.kes_ok("key create taken");
     let exportable = || {
         let read = |name| bao.root_request("GET", &format!("transit/keys/{name}"), &Value::Null);
-        Vec::from_iter(
-            keys.iter()
-                .map(|(name, _)| *name)
-                .filter(|name| read(*name)["data"]["exportable"] == true),
-        )
+        keys.iter()
+            .map(|(name, _)| *name)
+            .filter(|name| read(*name)["data"]["exportable"] == true)
+            .collect::<Vec<_>>()
     };
     let reasons = [
         "a.b: would be made",
@@ -100,7 +99,7 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
         "key import-vault -k --make-exportable a.b --from {}",
         bao.url()
     );
-    let arguments = Vec::from_iter(line.split(' '));
+    let arguments = line.split(' ').collect::<Vec<_>>();
     let denied = node.run.kes(node.port, &api_key("unknown"), &arguments);
     assert_eq!(denied.status.code(), Some(3), "{denied:?}");
     assert_eq!(exportable(), [""; 0]);

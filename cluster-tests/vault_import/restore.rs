@@ -412,8 +412,9 @@ async fn an_added_key_decrypts_a_version_that_differs_between_two_clones_of_the_
     post(node.port, "restore/k", key).await.expect("restored");
     node.kes_ok("key edit --deletion-allowed true k");
     node.kes_ok("key rm --force k");
-    let restored = post(node.port, "restore/k", &clone).await;
-    restored.expect("restored");
+    post(node.port, "restore/k", &clone)
+        .await
+        .expect("restored");
     node.kes_ok("key restore --add k");
     assert_decrypts(node.port, "k", key).await;
 }

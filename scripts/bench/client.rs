@@ -250,8 +250,11 @@ impl Head {
         };
         let text = std::str::from_utf8(&received[..at])?;
         let mut lines = text.split("\r\n");
-        let status = lines.next().and_then(|line| line.split(' ').nth(1));
-        let status: u16 = status.ok_or("the answer has no status")?.parse()?;
+        let status: u16 = lines
+            .next()
+            .and_then(|line| line.split(' ').nth(1))
+            .ok_or("the answer has no status")?
+            .parse()?;
         let length = lines.find_map(|line| {
             let (name, value) = line.split_once(':')?;
             name.eq_ignore_ascii_case("content-length")

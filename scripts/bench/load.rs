@@ -162,9 +162,10 @@ async fn measure(args: &Args) -> Result<ExitCode, Failure> {
     let directory = tempfile::tempdir()?;
     let programs = args.programs()?;
     let credentials = Credentials::generate()?;
-    let sink = match args.traces {
-        true => Some(Sink::start(servers::free_address()).await?),
-        false => None,
+    let sink = if args.traces {
+        Some(Sink::start(servers::free_address()).await?)
+    } else {
+        None
     };
     let settings = Settings {
         directory: directory.path(),
@@ -244,8 +245,10 @@ impl Args {
         let examples = own.parent().ok_or("this program is in no directory")?;
         let built = examples.parent().ok_or("this program is not in target")?;
         let kes = self.kes.clone().unwrap_or_else(|| built.join("kes"));
-        let bare = self.bare.clone();
-        let bare = bare.unwrap_or_else(|| examples.join("bench-bare"));
+        let bare = self
+            .bare
+            .clone()
+            .unwrap_or_else(|| examples.join("bench-bare"));
         Ok(ProgramPaths { kes, bare })
     }
 }

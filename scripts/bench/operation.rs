@@ -107,8 +107,9 @@ impl OperationPayloads {
         &self,
         operation: Operation,
     ) -> Result<Arc<EncodedRequest>, Failure> {
-        let mut requests = self.0.iter();
-        let (_, body, _) = requests
+        let (_, body, _) = self
+            .0
+            .iter()
             .find(|(candidate, _, _)| *candidate == operation)
             .ok_or("no request for this operation")?;
         let path = path(operation);

@@ -54,8 +54,11 @@ impl Server {
             start_up: Duration::ZERO,
         };
         loop {
-            let attempt = timeout(START_TIMEOUT, server.target.connect_http1()).await;
-            let Err(refusal) = attempt.map_err(Failure::from).flatten() else {
+            let Err(refusal) = timeout(START_TIMEOUT, server.target.connect_http1())
+                .await
+                .map_err(Failure::from)
+                .flatten()
+            else {
                 break;
             };
             if let Some(status) = server.child.try_wait()? {
@@ -139,7 +142,9 @@ impl Pid {
     pub(crate) fn rss_kib(self) -> Result<u64, Failure> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.0))?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let value = line.and_then(|line| line.split_whitespace().next());
-        Ok(value.ok_or("no VmRSS in /proc/PID/status")?.parse()?)
+        Ok(line
+            .and_then(|line| line.split_whitespace().next())
+            .ok_or("no VmRSS in /proc/PID/status")?
+            .parse()?)
     }
 }

@@ -52,8 +52,10 @@ impl Row {
     /// Builds a row from alternating rounds. The ratio is the median over pairs of adjacent rounds, because the
     /// machine's speed may drift.
     pub(crate) fn new(shape: Shape, operation: Operation, ours: &[Round], other: &[Round]) -> Self {
-        let pairs = ours.iter().zip(other);
-        let ratios = pairs.map(|(ours, other)| ours.cpu_microseconds / other.cpu_microseconds);
+        let ratios = ours
+            .iter()
+            .zip(other)
+            .map(|(ours, other)| ours.cpu_microseconds / other.cpu_microseconds);
         Self {
             shape,
             operation,

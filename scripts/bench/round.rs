@@ -48,8 +48,9 @@ pub(crate) struct Round {
 impl RequestSlots {
     /// Opens the connections that `shape` describes.
     pub(crate) async fn open(shape: Shape, target: &Target) -> Result<Self, Failure> {
-        let opened = timeout(ROUND_TIMEOUT, Self::open_all(shape, target)).await;
-        opened.map_err(|_| "the connections take too long to open")?
+        timeout(ROUND_TIMEOUT, Self::open_all(shape, target))
+            .await
+            .map_err(|_| "the connections take too long to open")?
     }
 
     async fn open_all(shape: Shape, target: &Target) -> Result<Self, Failure> {

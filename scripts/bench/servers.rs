@@ -63,8 +63,9 @@ impl Servers {
         let ours = start_measured_server(settings, credentials, "kes").await?;
         tokio::time::sleep(SETTLE).await;
         let idle_rss_kib = ours.pid().rss_kib()?;
-        let prepared = OperationPayloads::prepare(&mut ours.target.connect_http1().await?).await;
-        let requests = prepared.map_err(|error| ours.error_with_output(&error.to_string()))?;
+        let requests = OperationPayloads::prepare(&mut ours.target.connect_http1().await?)
+            .await
+            .map_err(|error| ours.error_with_output(&error.to_string()))?;
 
         let (against, other) = match settings.against {
             Baseline::Bare(program) => {
@@ -101,10 +102,10 @@ impl Servers {
                 (format!("{}, set up alike", program.display()), started)
             }
         };
-        let checked = requests
+        requests
             .check(&mut other.target.connect_http1().await?)
-            .await;
-        checked.map_err(|error| other.error_with_output(&error.to_string()))?;
+            .await
+            .map_err(|error| other.error_with_output(&error.to_string()))?;
         let servers = Self {
             against,
             ours,
@@ -170,9 +171,10 @@ fn configuration(
 ) -> String {
     let directory = settings.directory;
     let audit = if settings.has_audit { "on" } else { "off" };
-    let durable = match settings.has_audit {
-        true => durable_audit(&directory.join(format!("{name}.jsonl"))),
-        false => String::new(),
+    let durable = if settings.has_audit {
+        durable_audit(&directory.join(format!("{name}.jsonl")))
+    } else {
+        String::new()
     };
     let traces = settings.traces.map(sampled_traces).unwrap_or_default();
     let directory = directory.display();

@@ -6,10 +6,11 @@ use regex_lite::Regex;
 
 /// Returns the numbers of the lines in `script` that remove or mount files outside the isolated namespace.
 fn unprotected_lines(script: &str) -> Vec<usize> {
-    let dangerous = Regex::new(r#"(^\s*|[;&|('"]\s*)(rm|rmdir|u?mount)\s|\s-delete(\s|$)"#);
-    let dangerous = dangerous.expect("a pattern");
-    let lines = (1..).zip(script.lines());
-    let code = lines.filter(|(_, line)| !line.trim_start().starts_with('#'));
+    let dangerous =
+        Regex::new(r#"(^\s*|[;&|('"]\s*)(rm|rmdir|u?mount)\s|\s-delete(\s|$)"#).expect("a pattern");
+    let code = (1..)
+        .zip(script.lines())
+        .filter(|(_, line)| !line.trim_start().starts_with('#'));
     // A script that checks this variable either re-executes itself in the namespace or exits, so the rest is protected.
     code.take_while(|(_, line)| !line.contains("${KES_ISOLATED:"))
         .filter(|(_, line)| dangerous.is_match(line))
@@ -36,8 +37,11 @@ fn scripts_remove_and_mount_files_only_in_a_namespace() {
     let mut violations = Vec::new();
     for file in files {
         let script = std::fs::read_to_string(&file).expect("a script");
-        let lines = unprotected_lines(&script).into_iter();
-        violations.extend(lines.map(|line| format!("{}:{line}", file.display())));
+        violations.extend(
+            unprotected_lines(&script)
+                .into_iter()
+                .map(|line| format!("{}:{line}", file.display())),
+        );
     }
     assert!(
         violations.is_empty(),

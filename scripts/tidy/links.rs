@@ -61,7 +61,7 @@ fn follow(file: &str, target: &str) -> String {
     if target.is_empty() {
         return file.to_owned();
     }
-    let mut parts = Vec::from_iter(file.split('/'));
+    let mut parts = file.split('/').collect::<Vec<_>>();
     parts.pop();
     for part in target.split_terminator('/').filter(|part| *part != ".") {
         if part != ".." || parts.pop().is_none() {
@@ -104,11 +104,14 @@ fn link_problem(
 fn broken_references(pages: &BTreeMap<&str, Page>, file: &str, text: &str) -> Vec<String> {
     let regex = |pattern| Regex::new(pattern).expect("a pattern");
     // Search only the lines with a page, and the two lines before each, because the patterns are slow.
-    let lines = Vec::from_iter(text.split_inclusive('\n').chain(["", ""]));
+    let lines = text
+        .split_inclusive('\n')
+        .chain(["", ""])
+        .collect::<Vec<_>>();
     let near = lines
         .windows(3)
         .filter(|lines| lines.iter().any(|line| line.contains(".md")));
-    let text = String::from_iter(near.map(|lines| lines[0]));
+    let text = near.map(|lines| lines[0]).collect::<String>();
     // Join the lines of string literals and of comments.
     let text = regex(r"\\\n *|\n *(//[/!]?|#) ").replace_all(&text, " ");
     let text = regex(" +").replace_all(&text, " ");
@@ -123,8 +126,7 @@ fn broken_references(pages: &BTreeMap<&str, Page>, file: &str, text: &str) -> Ve
         }
         let in_manual = name
             .rsplit_once("docs/")
-            .or(name.rsplit_once("doc/keswick/"));
-        let in_manual = in_manual
+            .or(name.rsplit_once("doc/keswick/"))
             .map_or(name, |(_, rest)| rest)
             .trim_start_matches("../");
         // Scripts that test packages copy single pages next to themselves.
@@ -153,12 +155,14 @@ fn broken_references(pages: &BTreeMap<&str, Page>, file: &str, text: &str) -> Ve
 /// Returns all broken links and references in `files`, and the pages that the table of contents lacks.
 fn problems(files: &Files) -> Vec<String> {
     let markdown = files.iter().filter(|(path, _)| path.ends_with(".md"));
-    let pages = BTreeMap::from_iter(markdown.map(|(path, text)| (&**path, Page::parse(text))));
+    let pages = markdown
+        .map(|(path, text)| (&**path, Page::parse(text)))
+        .collect::<BTreeMap<_, _>>();
     let listed = pages[SUMMARY]
         .links
         .iter()
-        .map(|link| follow(SUMMARY, link));
-    let listed = BTreeSet::from_iter(listed);
+        .map(|link| follow(SUMMARY, link))
+        .collect::<BTreeSet<_>>();
     let mut problems = Vec::new();
     for (file, text) in files {
         let Some(page) = pages.get(&**file) else {

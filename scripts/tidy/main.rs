@@ -492,8 +492,12 @@ fn returns_if_absent(statement: &syn::Stmt) -> bool {
     let syn::Stmt::Local(local) = statement else {
         return false;
     };
-    let otherwise = local.init.as_ref().and_then(|init| init.diverge.as_ref());
-    let Some(syn::Expr::Block(otherwise)) = otherwise.map(|(_, block)| &**block) else {
+    let Some(syn::Expr::Block(otherwise)) = local
+        .init
+        .as_ref()
+        .and_then(|init| init.diverge.as_ref())
+        .map(|(_, block)| &**block)
+    else {
         return false;
     };
     let last = otherwise.block.stmts.last();
@@ -685,8 +689,11 @@ fn the_files_of_the_api_form_no_cycle_and_only_one_imports_the_front_ends() {
         }
     }
     for front_end in ["aws", "kes", "transit"] {
-        let users = imports.iter().filter(|(_, used)| used.contains(front_end));
-        let users: Vec<_> = users.map(|(name, _)| name).collect();
+        let users: Vec<_> = imports
+            .iter()
+            .filter(|(_, used)| used.contains(front_end))
+            .map(|(name, _)| name)
+            .collect();
         assert_eq!(users, ["front_ends"], "{front_end}");
     }
     // Repeatedly remove files that import none of the remaining files. Only cycles, and files that import them, remain.

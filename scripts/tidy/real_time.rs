@@ -20,14 +20,14 @@ fn unmarked_tests(source: &str) -> Vec<&str> {
         let Some((attributes, function)) = test.and_then(|(test, _)| test.split_once("fn ")) else {
             continue;
         };
-        let is_unmarked = match function.starts_with("timed_") {
-            true => !attributes.contains("#[ignore"),
-            false if attributes.contains("idle machine") => true,
-            false => {
-                function.contains("elapsed")
-                    && !attributes.contains("start_paused")
-                    && bound.is_match(function)
-            }
+        let is_unmarked = if function.starts_with("timed_") {
+            !attributes.contains("#[ignore")
+        } else if attributes.contains("idle machine") {
+            true
+        } else {
+            function.contains("elapsed")
+                && !attributes.contains("start_paused")
+                && bound.is_match(function)
         };
         names.extend(function.split('(').next().filter(|_| is_unmarked));
     }

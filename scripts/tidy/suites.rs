@@ -41,17 +41,21 @@ fn named_scripts(caller: &Path) -> BTreeSet<PathBuf> {
 
     let own = caller.parent().expect("a folder");
     let folders = [path(super::RIGS), own.to_owned(), own.join("python")];
-    let paths = folders
+    folders
         .iter()
-        .flat_map(|folder| names.iter().map(|name| folder.join(name)));
-    paths.flat_map(|path| path.canonicalize()).collect()
+        .flat_map(|folder| names.iter().map(|name| folder.join(name)))
+        .flat_map(|path| path.canonicalize())
+        .collect()
 }
 
 #[test]
 fn a_suite_runs_every_script_of_the_rigs() {
     let mut scripts = Vec::new();
     super::files_with(&["sh", "py"], &path(super::RIGS), &mut scripts);
-    let mut unused = BTreeSet::from_iter(scripts.iter().flat_map(|script| script.canonicalize()));
+    let mut unused = scripts
+        .iter()
+        .flat_map(|script| script.canonicalize())
+        .collect::<BTreeSet<_>>();
 
     let mut callers = Vec::from(CALLERS.map(path));
     while let Some(caller) = callers.pop() {
@@ -70,11 +74,17 @@ fn a_suite_runs_every_script_of_the_rigs() {
 #[test]
 fn every_suite_has_a_row_a_function_and_a_listed_group() {
     let functions = matches(&path(".ci/suites"), r"^suite_(\w+)\(\)");
-    let names = BTreeSet::from_iter(functions.iter().map(|name| name.replace('_', "-")));
+    let names = functions
+        .iter()
+        .map(|name| name.replace('_', "-"))
+        .collect::<BTreeSet<_>>();
     assert_eq!(names, matches(&path(".ci/table"), r"^(\S+)"));
 
     let listed = matches(&path(".ci/run"), r"(?:^ +list .*:|^parallel_groups=)(.*)");
-    let words = Vec::from_iter(listed.iter().flat_map(|line| line.split([' ', '(', ')'])));
+    let words = listed
+        .iter()
+        .flat_map(|line| line.split([' ', '(', ')']))
+        .collect::<Vec<_>>();
     for group in matches(&path(".ci/table"), r"^\S+ +(\S+)") {
         assert!(
             words.contains(&&*group) && !names.contains(&group),

@@ -190,39 +190,43 @@ impl State {
         let is_complete = request.has_content_type("application/x-www-form-urlencoded")
             && body.contains("grant_type=client_credentials")
             && body.contains("client_id=");
-        match is_good && is_complete && body.contains(&format!("scope={scope}")) {
-            true => self.token("expires_in", &json!(self.token_life.as_secs())),
-            false => FakeResponse::json(
+        if is_good && is_complete && body.contains(&format!("scope={scope}")) {
+            self.token("expires_in", &json!(self.token_life.as_secs()))
+        } else {
+            FakeResponse::json(
                 401,
                 &json!({ "error": "invalid_client", "error_description": "AADSTS7000215: Invalid \
                                                                           client secret \
                                                                           provided." }),
-            ),
+            )
         }
     }
 
     fn managed_identity_login(&mut self, request: &FakeRequest) -> FakeResponse {
         self.log_ins.push(request.clone());
         let life = self.token_life.as_secs();
-        let is_good = match request.path.starts_with("/msi") {
-            true => request.header("x-identity-header") == Some("header"),
-            false => request.header("metadata") == Some("true"),
+        let is_good = if request.path.starts_with("/msi") {
+            request.header("x-identity-header") == Some("header")
+        } else {
+            request.header("metadata") == Some("true")
         };
         let is_complete = request
             .parameter("api-version")
             .and(request.parameter("resource"))
             .is_some();
-        match is_good && is_complete && request.parameter("client_id") != Some("unknown") {
-            // This endpoint reports only `expires_on`, in seconds since the Unix epoch.
-            true if request.path.starts_with("/msi") => {
-                let end = Timestamp::now().as_second().cast_unsigned() + life;
-                self.token("expires_on", &json!(end.to_string()))
-            }
-            true => self.token("expires_in", &json!(life.to_string())),
-            false => FakeResponse::json(
+        if !is_good || !is_complete || request.parameter("client_id") == Some("unknown") {
+            return FakeResponse::json(
                 400,
                 &json!({ "error": "invalid_request", "error_description": "Identity not found" }),
-            ),
+            );
+        }
+
+        if request.path.starts_with("/msi") {
+            // This endpoint reports only `expires_on`, in seconds since the Unix epoch.
+            let end = Timestamp::now().as_second().cast_unsigned() + life;
+            self.token("expires_on", &json!(end.to_string()))
+        } else {
+            self.token("expires_in", &json!(life.to_string()))
         }
     }
 

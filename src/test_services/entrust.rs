@@ -63,9 +63,10 @@ impl Service for State {
         if operation == format!("Login/{VAULT}/") {
             let is_good = body["username"] == USER && body["password"] == PASSWORD;
             self.log_ins += 1;
-            return match is_good {
-                true => self.token(),
-                false => error_response(401, "Invalid username or password"),
+            return if is_good {
+                self.token()
+            } else {
+                error_response(401, "Invalid username or password")
             };
         }
         let token = request.header("x-vault-auth").unwrap_or_default();
@@ -92,9 +93,10 @@ impl Service for State {
 impl State {
     fn renew(&mut self) -> FakeResponse {
         self.renewals += 1;
-        match self.may_renew {
-            true => self.token(),
-            false => error_response(403, "not renewable"),
+        if self.may_renew {
+            self.token()
+        } else {
+            error_response(403, "not renewable")
         }
     }
 
@@ -153,15 +155,15 @@ impl State {
         }
         let limit = body["max_items"]
             .as_u64()
-            .and_then(|items| usize::try_from(items).ok());
-        let limit = limit.expect("a number");
+            .and_then(|items| usize::try_from(items).ok())
+            .expect("a number");
         let from = body["next_token"].as_str().unwrap_or_default().to_owned();
         let mut names = self.secrets.range(from..).map(|(name, _)| name.clone());
         let page: Vec<String> = names.by_ref().take(limit).collect();
-        let secrets = page
+        let secrets: Vec<Value> = page
             .iter()
-            .map(|name| json!({ "name": name, "expired": self.expired.contains(name) }));
-        let secrets: Vec<Value> = secrets.collect();
+            .map(|name| json!({ "name": name, "expired": self.expired.contains(name) }))
+            .collect();
         FakeResponse::json(
             200,
             &json!({ "secrets": secrets, "next_token": names.next() }),

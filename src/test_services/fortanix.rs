@@ -99,8 +99,12 @@ impl State {
             .parameter("limit")
             .and_then(|limit| limit.parse().ok());
         let start = request.parameter("start").unwrap_or_default().to_owned();
-        let names = self.objects.range(start..).take(limit.expect("a limit"));
-        let page: Vec<Value> = names.map(|(name, _)| json!({ "name": name })).collect();
+        let page: Vec<Value> = self
+            .objects
+            .range(start..)
+            .take(limit.expect("a limit"))
+            .map(|(name, _)| json!({ "name": name }))
+            .collect();
         FakeResponse::json(200, &json!(page))
     }
 }

@@ -143,8 +143,7 @@ impl Service for State {
         let is_known =
             self.takes_any_token || self.tokens.contains(&token) || is_issued_by_account(&token);
         self.shown.push(token);
-        let quota_project = request.header("x-goog-user-project");
-        self.quota_project = quota_project.map(str::to_owned);
+        self.quota_project = request.header("x-goog-user-project").map(str::to_owned);
         if !is_known {
             let said = "Request had invalid authentication credentials.";
             return error(401, "UNAUTHENTICATED", said);

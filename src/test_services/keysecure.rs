@@ -99,9 +99,10 @@ impl State {
     }
 
     fn delete(&mut self, name: &str) -> FakeResponse {
-        match self.may_delete && self.secrets.remove(name).is_some() {
-            true => FakeResponse::empty(204),
-            false => error_response(404, "NCERRResourceNotFound: Resource not found"),
+        if self.may_delete && self.secrets.remove(name).is_some() {
+            FakeResponse::empty(204)
+        } else {
+            error_response(404, "NCERRResourceNotFound: Resource not found")
         }
     }
 
@@ -113,13 +114,14 @@ impl State {
         );
         let is_selected =
             |name: &&String| request.parameter("name").is_none_or(|only| only == *name);
-        let names = self
+        let resources: Vec<Value> = self
             .secrets
             .keys()
             .filter(is_selected)
             .skip(skip)
-            .take(limit);
-        let resources: Vec<Value> = names.map(|name| json!({ "name": name })).collect();
+            .take(limit)
+            .map(|name| json!({ "name": name }))
+            .collect();
         let body = json!({
             "skip": skip, "limit": limit, "total": self.secrets.len(), "resources": resources,
         });

@@ -60,15 +60,13 @@ impl TempCertificateDirectory {
         let builder = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .expect("versions");
-        let builder = match wants_client {
-            false => builder.with_no_client_auth(),
-            true => {
-                let mut roots = RootCertStore::empty();
-                roots.add(certificate("ca.pem")).expect("a root");
-                let verifier =
-                    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-                builder.with_client_cert_verifier(verifier.build().expect("a verifier"))
-            }
+        let builder = if wants_client {
+            let mut roots = RootCertStore::empty();
+            roots.add(certificate("ca.pem")).expect("a root");
+            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+            builder.with_client_cert_verifier(verifier.build().expect("a verifier"))
+        } else {
+            builder.with_no_client_auth()
         };
         let key = PrivateKeyDer::from_pem_file(self.path("server.key")).expect("a key");
         builder

@@ -28,8 +28,8 @@ pub struct FakeRequest {
 impl FakeRequest {
     /// Returns the value of the header `name`, which must be in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
-        let mut headers = self.headers.iter();
-        headers
+        self.headers
+            .iter()
             .find(|(key, _)| key == name)
             .map(|(_, value)| value.as_str())
     }
@@ -50,8 +50,9 @@ impl FakeRequest {
         let signed = authorization
             .split(',')
             .find_map(|field| field.trim().strip_prefix("SignedHeaders="));
-        let names = self.headers.iter().map(|(name, _)| name.as_str());
-        names
+        self.headers
+            .iter()
+            .map(|(name, _)| name.as_str())
             .filter(|name| {
                 name.starts_with("x-amz-")
                     || matches!(*name, "host" | "content-type" | "content-md5" | "range")
@@ -61,11 +62,11 @@ impl FakeRequest {
 
     /// Returns the value of the query parameter `name`, without percent-decoding.
     pub fn parameter(&self, name: &str) -> Option<&str> {
-        let mut pairs = self
-            .query
+        self.query
             .split('&')
-            .filter_map(|pair| pair.split_once('='));
-        pairs.find(|(key, _)| *key == name).map(|(_, value)| value)
+            .filter_map(|pair| pair.split_once('='))
+            .find(|(key, _)| *key == name)
+            .map(|(_, value)| value)
     }
 }
 
@@ -467,8 +468,8 @@ async fn read_request(
     let method = words.next().unwrap_or_default().to_owned();
     let target = words.next().unwrap_or_default();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let headers = lines.filter_map(|line| line.split_once(':'));
-    let headers: Vec<(String, String)> = headers
+    let headers: Vec<(String, String)> = lines
+        .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_lowercase(), value.trim().to_owned()))
         .collect();
     let mut request = FakeRequest {
@@ -478,10 +479,10 @@ async fn read_request(
         headers,
         body: Vec::new(),
     };
-    let length = request
+    let length: usize = request
         .header("content-length")
-        .and_then(|length| length.parse().ok());
-    let length: usize = length.unwrap_or(0);
+        .and_then(|length| length.parse().ok())
+        .unwrap_or(0);
     while unread.len() < length {
         if stream.read_buf(unread).await? == 0 {
             return Ok(None);

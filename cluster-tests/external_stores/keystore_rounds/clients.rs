@@ -147,9 +147,10 @@ impl Shared {
         name.exists = !name.exists;
         name.is_frozen |= has_failed;
         let mut existing = self.existing.lock().expect("names");
-        match name.exists {
-            true => existing.insert(name.text.clone()),
-            false => existing.remove(&name.text),
+        if name.exists {
+            existing.insert(name.text.clone())
+        } else {
+            existing.remove(&name.text)
         };
     }
 

@@ -344,9 +344,11 @@ impl<'a> Site<'a> {
         });
         for name in self.clients.existing_names() {
             // The keys with one name are listed newest first.
-            let newest = listed.iter().find(|key| key["name"] == *name);
-            let id = newest.and_then(|key| key["id"].as_str());
-            let id = id.unwrap_or_else(|| panic!("violated: the cluster has no copy of {name}"));
+            let id = listed
+                .iter()
+                .find(|key| key["name"] == *name)
+                .and_then(|key| key["id"].as_str())
+                .unwrap_or_else(|| panic!("violated: the cluster has no copy of {name}"));
             self.command(0, &["key", "restore", &name, "--id", id], None)
                 .await;
         }

@@ -44,11 +44,11 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     let request = SignableRequest::new("POST", "/", headers, SignableBody::Bytes(BODY.as_bytes()));
     let signed = sign(request.expect("a request"), &parameters.into()).expect("a signature");
 
-    let found = signed
+    let (_, authorization) = signed
         .output()
         .headers()
-        .find(|(name, _)| *name == "authorization");
-    let (_, authorization) = found.expect("the header");
+        .find(|(name, _)| *name == "authorization")
+        .expect("the header");
     vec![
         [authorization, DATE, HOST, OPERATION, BODY]
             .join("\n")
@@ -58,7 +58,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
 
 pub(super) fn check(input: &[u8]) -> bool {
     let text = String::from_utf8_lossy(input);
-    let lines = Vec::from_iter(text.splitn(HEADERS.len() + 1, '\n'));
+    let lines = text.splitn(HEADERS.len() + 1, '\n').collect::<Vec<_>>();
     let header = |name: &str| {
         lines
             .get(HEADERS.iter().position(|known| *known == name)?)

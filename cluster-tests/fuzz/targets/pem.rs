@@ -20,8 +20,10 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
 
 /// Reads the files of a directory of the repository, in the order of their names.
 fn files_in(directory: &str) -> Vec<Vec<u8>> {
-    let entries = std::fs::read_dir(directory).expect(directory);
-    let mut paths = Vec::from_iter(entries.map(|entry| entry.expect(directory).path()));
+    let mut paths = std::fs::read_dir(directory)
+        .expect(directory)
+        .map(|entry| entry.expect(directory).path())
+        .collect::<Vec<_>>();
     paths.sort();
 
     paths

@@ -32,11 +32,11 @@ static RECORD_IDS: LazyLock<[Vec<u8>; RecordKind::ALL.len()]> = LazyLock::new(||
         removed_version_id("k", 1, 2),
     ];
     RecordKind::ALL.map(|kind| {
-        let mut ids = names
+        names
             .iter()
             .cloned()
-            .map(|name| RecordId { kind, name }.to_bytes());
-        ids.find(|id| RecordId::parse(id).is_some())
+            .map(|name| RecordId { kind, name }.to_bytes())
+            .find(|id| RecordId::parse(id).is_some())
             .expect("a name for each kind")
     })
 });

@@ -13,8 +13,10 @@ const ALL_LOSSES: AcceptedLosses = AcceptedLosses {
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let recorded = include_str!("../../data/transit-backups.json");
     let recorded: Vec<Value> = serde_json::from_str(recorded).expect("JSON");
-    let backups = recorded.iter().filter_map(|key| key["backup"].as_str());
-    let backups = backups.map(|text| base64::decode(text.as_bytes()).expect("base64"));
+    let backups = recorded
+        .iter()
+        .filter_map(|key| key["backup"].as_str())
+        .map(|text| base64::decode(text.as_bytes()).expect("base64"));
 
     backups
         .chain(

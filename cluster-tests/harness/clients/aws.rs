@@ -27,13 +27,14 @@ impl AwsClient {
     pub(crate) async fn with_clients_key(port: u16, name: &str, clients_key: &str) -> Self {
         let identity = identity(name);
         let message = encode_base64(format!("aws-kms:{identity}").as_bytes());
-        let request = Request::new("PUT", &format!("/v1/key/hmac/{clients_key}"));
-        let request = request.body(json!({ "message": message }).to_string());
+        let request = Request::new("PUT", &format!("/v1/key/hmac/{clients_key}"))
+            .body(json!({ "message": message }).to_string());
         let admin = ClientSettings::named(port, "admin");
         let response = admin.request(&request).await.expect("a response");
         let body = response.json();
-        let secret = body["hmac"].as_str();
-        let secret = secret.unwrap_or_else(|| panic!("no secret: {}", response.text()));
+        let secret = body["hmac"]
+            .as_str()
+            .unwrap_or_else(|| panic!("no secret: {}", response.text()));
         Self {
             identity,
             secret: secret.to_owned(),
@@ -59,8 +60,9 @@ impl AwsClient {
             headers.into_iter(),
             SignableBody::Bytes(body.as_bytes()),
         );
-        let signed = sign(signable.expect("a request"), &settings.into()).expect("signed");
-        let (instructions, _) = signed.into_parts();
+        let (instructions, _) = sign(signable.expect("a request"), &settings.into())
+            .expect("signed")
+            .into_parts();
         let mut request = Request::new("POST", "/").header("x-amz-target", &target);
         for (name, value) in instructions.headers() {
             request = request.header(name, value);

@@ -46,9 +46,10 @@ pub(crate) async fn assert_decrypts(dial: &ClientSettings, key: &str, ciphertext
 /// Returns the key version that is encoded in a ciphertext.
 pub(crate) fn version_of(ciphertext: &[u8]) -> u32 {
     let (rest, number) = ciphertext.split_last_chunk::<4>().expect("a nonce");
-    match rest.ends_with(b"kes-vers") {
-        true => u32::from_be_bytes(*number),
-        false => 1,
+    if rest.ends_with(b"kes-vers") {
+        u32::from_be_bytes(*number)
+    } else {
+        1
     }
 }
 

@@ -15,8 +15,10 @@ use crate::harness::workload::http_access::NodeHttpConnections;
 
 /// Returns the number of keys to create before the migration: `KES_MIGRATION_KEYS`, or 100.
 fn initial_key_count() -> usize {
-    let asked = std::env::var("KES_MIGRATION_KEYS").ok();
-    asked.and_then(|text| text.parse().ok()).unwrap_or(100)
+    std::env::var("KES_MIGRATION_KEYS")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(100)
 }
 
 /// Delay between two rounds of a client. It keeps the load continuous but leaves processor time for the nodes.

@@ -56,9 +56,10 @@ pub(crate) async fn status_as(server: &Server, name: &str) -> u16 {
 /// Returns the value of the metric `name`, or 0 if the server doesn't report it.
 pub(crate) async fn metric(admin: &ClientSettings, name: &str) -> f64 {
     let text = admin.get("/v1/metrics").await.expect("metrics").text();
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let value = line.map(|value| value.trim().parse().expect("a number"));
-    value.unwrap_or(0.0)
+    text.lines()
+        .find_map(|line| line.strip_prefix(name))
+        .map(|value| value.trim().parse().expect("a number"))
+        .unwrap_or(0.0)
 }
 
 /// Repeats `ask` until the response has the status `expected`, because a change takes a moment to reach other nodes.

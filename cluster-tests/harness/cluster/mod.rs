@@ -223,7 +223,7 @@ impl Node {
     /// Runs `kes` with the words of `line` as the admin, checks that it succeeds, and returns its standard output.
     #[track_caller]
     pub(crate) fn kes_ok(&self, line: &str) -> String {
-        let output = self.kes(&Vec::from_iter(line.split(' ').chain(["-k"])));
+        let output = self.kes(&line.split(' ').chain(["-k"]).collect::<Vec<_>>());
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
@@ -231,7 +231,7 @@ impl Node {
     /// Runs `kes` with the words of `line` as the admin, checks that it fails, and returns all of its output.
     #[track_caller]
     pub(crate) fn kes_error(&self, line: &str) -> String {
-        let output = self.kes(&Vec::from_iter(line.split(' ').chain(["-k"])));
+        let output = self.kes(&line.split(' ').chain(["-k"]).collect::<Vec<_>>());
         assert!(!output.status.success(), "{line}: {output:?}");
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     }
@@ -239,7 +239,7 @@ impl Node {
     /// Repeats `kes` with the words of `line` as the admin until its standard output contains `text`.
     #[track_caller]
     pub(crate) fn until_printed(&self, line: &str, text: &str) {
-        let args = Vec::from_iter(line.split(' ').chain(["-k"]));
+        let args = line.split(' ').chain(["-k"]).collect::<Vec<_>>();
         wait_for(text, WAIT_TIMEOUT, || {
             String::from_utf8_lossy(&self.kes(&args).stdout)
                 .contains(text)
@@ -376,11 +376,11 @@ impl Cluster {
 
     /// Returns the client addresses of all nodes, as the value of `--server`.
     pub(crate) fn server_list(&self) -> String {
-        let addresses = self
-            .nodes
+        self.nodes
             .iter()
-            .map(|node| format!("127.0.0.1:{}", node.port));
-        Vec::from_iter(addresses).join(",")
+            .map(|node| format!("127.0.0.1:{}", node.port))
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// Resumes all paused nodes.

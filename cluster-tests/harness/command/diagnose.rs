@@ -9,7 +9,7 @@ use crate::harness::server::Server;
 use crate::harness::wait::{WAIT_TIMEOUT, poll};
 
 pub(crate) fn kes(server: &Server, client: &str, command: &str) -> Output {
-    let args = Vec::from_iter(command.split(' ').chain(["-k"]));
+    let args = command.split(' ').chain(["-k"]).collect::<Vec<_>>();
     server.run.kes(server.port, &api_key(client), &args)
 }
 

@@ -14,8 +14,11 @@ pub(crate) const AUDIT: &str = "\naudit:\n  file:\n    path: {RUN}/audit.jsonl\n
 pub(crate) fn records_of(run: &TestDirectory, path: &str, count: usize) -> Vec<Value> {
     wait_for(path, WAIT_TIMEOUT, || {
         let log = run.read("audit.jsonl");
-        let records = log.lines().flat_map(serde_json::from_str::<Value>);
-        let records: Vec<_> = records.filter(|record| record["path"] == path).collect();
+        let records: Vec<_> = log
+            .lines()
+            .flat_map(serde_json::from_str::<Value>)
+            .filter(|record| record["path"] == path)
+            .collect();
         (records.len() == count).then_some(records)
     })
 }

@@ -54,11 +54,10 @@ impl Secret {
 
     /// Returns a description of the encoding in which `content` contains the secret, if any.
     pub(crate) fn found_in(&self, content: &[u8]) -> Option<String> {
-        let found = self
-            .forms
+        self.forms
             .iter()
-            .find(|(_, form)| contains_bytes(content, form));
-        found.map(|(form, _)| format!("{} as {form}", self.what))
+            .find(|(_, form)| contains_bytes(content, form))
+            .map(|(form, _)| format!("{} as {form}", self.what))
     }
 }
 
@@ -113,8 +112,13 @@ pub(crate) async fn use_key_and_collect_secrets(cluster: &Cluster) -> Vec<Secret
     let data_key = call(&nodes[2], "/v1/key/generate/canary", &json!({})).await;
     let data_key = data_key["plaintext"].as_str().expect("a data key");
 
-    let root_key = cluster.root_key.trim().rsplit(':').next();
-    let root_key = root_key.expect("a root key").as_bytes();
+    let root_key = cluster
+        .root_key
+        .trim()
+        .rsplit(':')
+        .next()
+        .expect("a root key")
+        .as_bytes();
     vec![
         Secret::new("the imported key", &decode_base64(CANARY)),
         Secret::new("the plaintext", &decode_base64(PLAINTEXT)),

@@ -25,8 +25,10 @@ pub(crate) fn encrypted_record_samples(content: &[u8], name: &str) -> Vec<[u8; 3
 
         let rest = &content[at + name.len()..];
         let near = &rest[..rest.len().min(DISTANCE_MAX)];
-        let sealed = near.windows(SEALED.len()).position(|part| part == SEALED);
-        let start = sealed.and_then(|start| rest.get(start + SEALED.len()..));
+        let start = near
+            .windows(SEALED.len())
+            .position(|part| part == SEALED)
+            .and_then(|start| rest.get(start + SEALED.len()..));
         let Some(random) = start.and_then(|start| start.first_chunk::<32>()) else {
             continue;
         };
@@ -42,9 +44,9 @@ pub(crate) fn encrypted_record_samples(content: &[u8], name: &str) -> Vec<[u8; 3
 
 /// Returns the files in the data directory that contain any of `parts`.
 pub(crate) fn files_with(run: &TestDirectory, parts: &[[u8; 32]]) -> Vec<String> {
-    let files = files_below(&run.path("data")).into_iter();
-    let with_part =
-        files.filter(|(_, content)| parts.iter().any(|part| contains_bytes(content, part)));
+    let with_part = files_below(&run.path("data"))
+        .into_iter()
+        .filter(|(_, content)| parts.iter().any(|part| contains_bytes(content, part)));
     with_part.map(|(name, _)| name).collect()
 }
 
@@ -57,6 +59,7 @@ pub(crate) fn contains_root_key(content: &[u8], key: &str) -> bool {
 
 /// Returns whether any file of `node`, inside or outside its data directory, contains the root key `key`.
 pub(crate) fn has_root_key(node: &Node, key: &str) -> bool {
-    let mut files = files_below(node.run.dir()).into_iter();
-    files.any(|(_, content)| contains_root_key(&content, key))
+    files_below(node.run.dir())
+        .into_iter()
+        .any(|(_, content)| contains_root_key(&content, key))
 }

@@ -321,8 +321,9 @@ mod tests {
             assert_eq!(ping(&mut stream, SHORT).await.expect("open"), None);
             network.set_all(LinkMode::Pass);
             assert_eq!(ping(&mut stream, SHORT).await.expect("open"), None);
-            let again = TcpStream::connect((Ipv4Addr::LOCALHOST, network.port(0, 1))).await;
-            let mut again = again.expect("connect");
+            let mut again = TcpStream::connect((Ipv4Addr::LOCALHOST, network.port(0, 1)))
+                .await
+                .expect("connect");
             assert_eq!(ping(&mut again, LONG).await.expect("open"), Some(1));
         }
     }

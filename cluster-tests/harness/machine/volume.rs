@@ -10,9 +10,10 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) {
     for entry in std::fs::read_dir(from).expect("directory") {
         let entry = entry.expect("entry");
         let target = to.join(entry.file_name());
-        match entry.file_type().expect("type").is_dir() {
-            true => copy_directory(&entry.path(), &target),
-            false => drop(std::fs::copy(entry.path(), target).expect("copy")),
+        if entry.file_type().expect("type").is_dir() {
+            copy_directory(&entry.path(), &target);
+        } else {
+            std::fs::copy(entry.path(), target).expect("copy");
         }
     }
 }

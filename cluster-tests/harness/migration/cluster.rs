@@ -74,7 +74,11 @@ impl ClusterMigration {
         let output = self.cluster.nodes[1].kes(&["cluster", "migrate", step, "-k"]);
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         if !stderr.contains("the cut-over follows") {
-            return output.status.success().then_some(()).ok_or(stderr);
+            return if output.status.success() {
+                Ok(())
+            } else {
+                Err(stderr)
+            };
         }
 
         // With a slow keystore, the command returns before the comparison that precedes the cut-over has ended.

@@ -115,8 +115,8 @@ impl StandaloneMigration {
             eprintln!("{line}");
         }
 
-        let args = ["server", "--config", "server.yml", "--addr"].map(str::to_owned);
-        let args: Vec<String> = args
+        let args: Vec<String> = ["server", "--config", "server.yml", "--addr"]
+            .map(str::to_owned)
             .into_iter()
             .chain([format!("127.0.0.1:{port}")])
             .collect();
@@ -161,9 +161,10 @@ impl StandaloneMigration {
                 .lines()
                 .rfind(|line| line.starts_with("Failed to "))
                 .expect("a refusal");
-            let is_explained = match refusal.contains("migration incomplete") {
-                true => log.contains("the change of a key has an unknown outcome"),
-                false => may_time_out && refusal.contains("timed out"),
+            let is_explained = if refusal.contains("migration incomplete") {
+                log.contains("the change of a key has an unknown outcome")
+            } else {
+                may_time_out && refusal.contains("timed out")
             };
             assert!(
                 is_explained,
@@ -232,8 +233,7 @@ impl StandaloneMigration {
 /// Returns the standard configuration with `keystore`, migrating keys from `from` if given. Both arguments are YAML
 /// `keystore:` sections.
 pub(crate) fn configuration(keystore: &str, from: Option<&str>) -> String {
-    let usual = recorded_config("http.yml");
-    let usual = usual.replace("keys:\n  - name: predefined-key\n", "");
+    let usual = recorded_config("http.yml").replace("keys:\n  - name: predefined-key\n", "");
     let (before, _) = usual.split_once("keystore:").expect("a keystore");
     let from = from.map(|from| {
         let nested: Vec<String> = from.lines().map(|line| format!("  {line}")).collect();

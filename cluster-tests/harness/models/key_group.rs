@@ -197,10 +197,10 @@ impl KeyGroup {
 
     /// Returns each recorded ciphertext together with each of the names.
     pub(crate) fn decryptions(&self) -> Vec<(&'static str, Origin, Vec<u8>)> {
-        let ciphertexts = self.ciphertexts.iter();
-        let all =
-            ciphertexts.flat_map(|(origin, bytes)| NAMES.map(|of| (of, *origin, bytes.clone())));
-        all.collect()
+        self.ciphertexts
+            .iter()
+            .flat_map(|(origin, bytes)| NAMES.map(|of| (of, *origin, bytes.clone())))
+            .collect()
     }
 
     /// Returns whether the key `of` decrypts the ciphertexts of `origin`, or `None` if both results are allowed.
@@ -219,10 +219,10 @@ impl KeyGroup {
     /// Checks an HMAC of the fixed text from a node that knows the last change. `None` means that the key `of` is
     /// absent or disabled.
     pub(crate) fn check_hmac(&mut self, of: &str, hmac: Option<&[u8]>) -> Result<(), String> {
-        let keys = self
+        let keys: Vec<Option<usize>> = self
             .states()
-            .map(|model| is_usable(model, of).then(|| model.hmac_of(of)));
-        let keys: Vec<Option<usize>> = keys.collect();
+            .map(|model| is_usable(model, of).then(|| model.hmac_of(of)))
+            .collect();
         if let ([Some(uid)], Some(hmac)) = (&keys[..], hmac) {
             self.hmacs.entry(*uid).or_insert_with(|| hmac.to_vec());
         }
@@ -241,14 +241,15 @@ impl KeyGroup {
         holds: bool,
         problem: impl FnOnce() -> String,
     ) -> Result<(), String> {
-        match holds {
-            true => Ok(()),
-            false => Err(format!(
+        if holds {
+            Ok(())
+        } else {
+            Err(format!(
                 "{}: {}, after {:#?}",
                 self.prefix,
                 problem(),
                 self.changes
-            )),
+            ))
         }
     }
 

@@ -7,9 +7,11 @@ pub(in crate::harness) const KEYSTORES: &str =
 pub(crate) fn keystore_block(heading: &str, language: &str) -> &'static str {
     let section = KEYSTORES
         .split("\n## ")
-        .find(|part| part.starts_with(heading));
-    let section = section.expect("a section");
-    let block = section.split(&format!("```{language}\n")).nth(1);
-    let block = block.expect("a block of code");
+        .find(|part| part.starts_with(heading))
+        .expect("a section");
+    let block = section
+        .split(&format!("```{language}\n"))
+        .nth(1)
+        .expect("a block of code");
     block.split("```").next().expect("its end")
 }

@@ -13,9 +13,13 @@ pub(crate) const EDGE: &str = "unknown";
 
 /// Returns YAML block `number` of the documentation section "Another KES server".
 fn documented_yaml(number: usize) -> &'static str {
-    let section = KEYSTORES.split("## Another KES server").nth(1);
-    let block = section.expect("the section").split("```yaml\n").nth(number);
-    let block = block.expect("a block");
+    let block = KEYSTORES
+        .split("## Another KES server")
+        .nth(1)
+        .expect("the section")
+        .split("```yaml\n")
+        .nth(number)
+        .expect("a block");
     block.split("```").next().expect("its end")
 }
 
@@ -58,8 +62,8 @@ pub(crate) fn central() -> Server {
 
 /// Starts the central server again on the same port.
 pub(crate) fn restart_central(run: &Arc<TestDirectory>, port: u16) -> Server {
-    let args = ["server", "--config", "central.yml", "--addr"].map(str::to_owned);
-    let args: Vec<String> = args
+    let args: Vec<String> = ["server", "--config", "central.yml", "--addr"]
+        .map(str::to_owned)
         .into_iter()
         .chain([format!("127.0.0.1:{port}")])
         .collect();

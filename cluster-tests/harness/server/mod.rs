@@ -357,8 +357,7 @@ impl Server {
         self.signal(Signal::STOP);
         let tasks = format!("/proc/{}/task", self.child.id());
         wait_for("the server to stand still", WAIT_TIMEOUT, || {
-            let mut tasks = std::fs::read_dir(&tasks).ok()?;
-            let stands_still = tasks.all(|task| {
+            let stands_still = std::fs::read_dir(&tasks).ok()?.all(|task| {
                 let stat = task.and_then(|task| std::fs::read_to_string(task.path().join("stat")));
                 // The state follows the thread name, which is in parentheses.
                 stat.is_ok_and(|stat| {

@@ -54,7 +54,7 @@ pub(crate) async fn assert_serves(server: &Server) {
     let request = Request::new("PUT", "/v1/key/generate/predefined-key").body("{}");
     let response = ClientSettings::named(server.port, "admin")
         .request(&request)
-        .await;
-    let response = response.expect("a response");
+        .await
+        .expect("a response");
     assert_eq!(response.status, 200, "{}", response.text());
 }

@@ -58,8 +58,9 @@ impl Moto {
              Authorization: AWS4-HMAC-SHA256 \
              Credential=AKID/20260101/eu-central-1/secretsmanager/aws4_request\r\n"
         );
-        let answer = self.exchange("POST", "/", &headers, &body.to_string());
-        let (status, text) = answer.expect("an answer of moto");
+        let (status, text) = self
+            .exchange("POST", "/", &headers, &body.to_string())
+            .expect("an answer of moto");
         assert_eq!(status, 200, "{operation}: {text}");
         serde_json::from_str(&text).expect("JSON")
     }
@@ -70,12 +71,15 @@ impl Moto {
                        Content-Type: application/x-amz-json-1.1\r\n\
                        Authorization: AWS4-HMAC-SHA256 \
                        Credential=AKID/20260101/eu-central-1/kms/aws4_request\r\n";
-        let answer = self.exchange("POST", "/", headers, "{}");
-        let (status, text) = answer.expect("an answer of moto");
+        let (status, text) = self
+            .exchange("POST", "/", headers, "{}")
+            .expect("an answer of moto");
         assert_eq!(status, 200, "{text}");
         let answer: Value = serde_json::from_str(&text).expect("JSON");
-        let id = answer["KeyMetadata"]["KeyId"].as_str();
-        id.expect("an id").to_owned()
+        answer["KeyMetadata"]["KeyId"]
+            .as_str()
+            .expect("an id")
+            .to_owned()
     }
 
     /// Sends a request and returns the status and body, or `None` if there is no response.

@@ -54,8 +54,10 @@ pub(crate) struct Span {
 impl Span {
     /// Returns the value of an attribute, or an empty string if it is missing.
     pub(crate) fn attribute(&self, key: &str) -> &str {
-        let found = self.attributes.iter().find(|(known, _)| known == key);
-        found.map_or("", |(_, value)| value)
+        self.attributes
+            .iter()
+            .find(|(known, _)| known == key)
+            .map_or("", |(_, value)| value)
     }
 }
 
@@ -95,8 +97,9 @@ impl Receiver {
 
     /// Starts receiving over `protocol` on a free port, with TLS if `tls` is set.
     pub(crate) async fn serve(mut self, protocol: &str, tls: Option<ServerConfig>) -> Self {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
-        let listener = listener.expect("a socket");
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .await
+            .expect("a socket");
         self.port = listener.local_addr().expect("an address").port();
         let tls = tls.map(|mut tls| {
             if protocol == "grpc" {
@@ -166,10 +169,12 @@ impl Receiver {
                 head.contains("content-type: application/x-protobuf"),
                 "{head}"
             );
-            let length = head
+            let length: usize = head
                 .lines()
-                .find_map(|line| line.strip_prefix("content-length: "));
-            let length: usize = length.expect("a length").parse().expect("a number");
+                .find_map(|line| line.strip_prefix("content-length: "))
+                .expect("a length")
+                .parse()
+                .expect("a number");
             let Some(body) = received.get(end + 4..end + 4 + length) else {
                 continue;
             };
@@ -203,23 +208,27 @@ impl Receiver {
     /// there is none.
     pub(crate) fn series(&self, node: &str) -> Vec<NodeMetricValues> {
         let metrics = self.metrics.lock().unwrap_or_else(PoisonError::into_inner);
-        let resources = metrics.iter().flat_map(|message| &message.resource_metrics);
-        let of_node = resources.filter(|resource| {
-            let of = resource.resource.as_ref().expect("a resource");
-            let attributes = attribute_strings(&of.attributes);
-            let id = attributes
-                .iter()
-                .find(|(key, _)| key == "service.instance.id");
-            id.map_or("", |(_, value)| value) == node
-        });
-        let series = of_node.map(|resource| {
-            let scopes = resource.scope_metrics.iter();
-            let metrics = scopes.flat_map(|scope| &scope.metrics);
-            metrics
-                .flat_map(|metric| points(&metric.name, metric.data.as_ref().expect("data")))
-                .collect()
-        });
-        series.collect()
+        let of_node = metrics
+            .iter()
+            .flat_map(|message| &message.resource_metrics)
+            .filter(|resource| {
+                let of = resource.resource.as_ref().expect("a resource");
+                let attributes = attribute_strings(&of.attributes);
+                let id = attributes
+                    .iter()
+                    .find(|(key, _)| key == "service.instance.id");
+                id.map_or("", |(_, value)| value) == node
+            });
+        of_node
+            .map(|resource| {
+                resource
+                    .scope_metrics
+                    .iter()
+                    .flat_map(|scope| &scope.metrics)
+                    .flat_map(|metric| points(&metric.name, metric.data.as_ref().expect("data")))
+                    .collect()
+            })
+            .collect()
     }
 
     fn record_traces(&self, message: ExportTraceServiceRequest) {
@@ -241,24 +250,34 @@ impl Receiver {
         let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
         let resources = messages.iter().flat_map(|message| &message.resource_spans);
         let spans = resources.flat_map(|resource| {
-            let attributes = resource.resource.as_ref().map(|of| &of.attributes[..]);
-            let attributes = attribute_strings(attributes.unwrap_or_default());
+            let attributes = attribute_strings(
+                resource
+                    .resource
+                    .as_ref()
+                    .map(|of| &of.attributes[..])
+                    .unwrap_or_default(),
+            );
             let own = move |key: &str| {
-                let found = attributes.iter().find(|(known, _)| known == key);
-                found.map_or_else(String::new, |(_, value)| value.clone())
+                attributes
+                    .iter()
+                    .find(|(known, _)| known == key)
+                    .map_or_else(String::new, |(_, value)| value.clone())
             };
-            let scopes = resource.scope_spans.iter();
-            scopes.flat_map(|scope| &scope.spans).map(move |span| Span {
-                node: own("service.instance.id"),
-                service: own("service.name"),
-                name: span.name.clone(),
-                kind: span.kind,
-                trace: crate::harness::clients::certs::hex(&span.trace_id),
-                id: span.span_id.clone(),
-                parent: span.parent_span_id.clone(),
-                attributes: attribute_strings(&span.attributes),
-                nanos: (span.start_time_unix_nano, span.end_time_unix_nano),
-            })
+            resource
+                .scope_spans
+                .iter()
+                .flat_map(|scope| &scope.spans)
+                .map(move |span| Span {
+                    node: own("service.instance.id"),
+                    service: own("service.name"),
+                    name: span.name.clone(),
+                    kind: span.kind,
+                    trace: crate::harness::clients::certs::hex(&span.trace_id),
+                    id: span.span_id.clone(),
+                    parent: span.parent_span_id.clone(),
+                    attributes: attribute_strings(&span.attributes),
+                    nanos: (span.start_time_unix_nano, span.end_time_unix_nano),
+                })
         });
         spans.collect()
     }
@@ -336,8 +355,11 @@ fn points(name: &str, data: &Data) -> Vec<(String, f64)> {
         }
         Data::Histogram(histogram) => {
             assert_eq!(histogram.aggregation_temporality, CUMULATIVE, "{name}");
-            let points = histogram.data_points.iter();
-            points.flat_map(|point| buckets(name, point)).collect()
+            histogram
+                .data_points
+                .iter()
+                .flat_map(|point| buckets(name, point))
+                .collect()
         }
         other => panic!("{name}: {other:?}"),
     }
@@ -351,8 +373,11 @@ fn buckets(name: &str, point: &HistogramDataPoint) -> Vec<(String, f64)> {
         point.explicit_bounds.len() + 1,
         "{name}"
     );
-    let bounds = point.explicit_bounds.iter().map(f64::to_string);
-    let bounds = bounds.chain(["+Inf".to_owned()]);
+    let bounds = point
+        .explicit_bounds
+        .iter()
+        .map(f64::to_string)
+        .chain(["+Inf".to_owned()]);
     let mut below = 0;
     let buckets = bounds.zip(&point.bucket_counts).map(|(bound, count)| {
         below += count;
@@ -372,13 +397,14 @@ fn buckets(name: &str, point: &HistogramDataPoint) -> Vec<(String, f64)> {
 }
 
 fn series_name(name: &str, labels: &[(String, String)]) -> String {
-    let labels = labels
+    let labels: Vec<String> = labels
         .iter()
-        .map(|(key, value)| format!("{key}=\"{value}\""));
-    let labels: Vec<String> = labels.collect();
-    match labels.is_empty() {
-        true => name.to_owned(),
-        false => format!("{name}{{{}}}", labels.join(",")),
+        .map(|(key, value)| format!("{key}=\"{value}\""))
+        .collect();
+    if labels.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{name}{{{}}}", labels.join(","))
     }
 }
 
@@ -389,8 +415,8 @@ fn attribute_strings(attributes: &[KeyValue]) -> Vec<(String, String)> {
             Some(Value::IntValue(number)) => number.to_string(),
             other => format!("{other:?}"),
         };
-    let attributes = attributes.iter();
     attributes
+        .iter()
         .map(|attribute| (attribute.key.clone(), text(&attribute.value)))
         .collect()
 }

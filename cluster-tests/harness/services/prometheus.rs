@@ -60,10 +60,9 @@ impl Prometheus {
     pub(crate) fn rules(&self) -> BTreeSet<String> {
         let answer = self.get("/api/v1/rules");
         let groups = answer["data"]["groups"].as_array().expect("groups");
-        let rules = groups
+        groups
             .iter()
-            .flat_map(|group| group["rules"].as_array().expect("rules"));
-        rules
+            .flat_map(|group| group["rules"].as_array().expect("rules"))
             .map(|rule| rule["name"].as_str().expect("a name").to_owned())
             .collect()
     }
@@ -71,8 +70,11 @@ impl Prometheus {
     /// Returns the names of the firing alerts.
     pub(crate) fn firing_alerts(&self) -> BTreeSet<String> {
         let answer = self.get("/api/v1/alerts");
-        let alerts = answer["data"]["alerts"].as_array().expect("alerts").iter();
-        let firing = alerts.filter(|alert| alert["state"] == "firing");
+        let firing = answer["data"]["alerts"]
+            .as_array()
+            .expect("alerts")
+            .iter()
+            .filter(|alert| alert["state"] == "firing");
         let name = |alert: &Value| {
             alert["labels"]["alertname"]
                 .as_str()

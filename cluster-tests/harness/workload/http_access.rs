@@ -35,8 +35,10 @@ impl Endpoints for Vec<ClientSettings> {
 impl Access for NodeHttpConnections {
     async fn ensure_connected(&mut self, node: usize, wait_limit: Duration) -> bool {
         if self.connections[node].is_none() {
-            let connected = timeout(wait_limit, self.dials[node].connect()).await;
-            self.connections[node] = connected.ok().and_then(Result::ok);
+            self.connections[node] = timeout(wait_limit, self.dials[node].connect())
+                .await
+                .ok()
+                .and_then(Result::ok);
         }
         self.connections[node].is_some()
     }
@@ -108,8 +110,10 @@ impl NodeHttpConnections {
             return None;
         }
         let mut connection = self.connections[node].take()?;
-        let answered = timeout(wait_limit, connection.exchange(request)).await;
-        let response = answered.ok()?.ok()?;
+        let response = timeout(wait_limit, connection.exchange(request))
+            .await
+            .ok()?
+            .ok()?;
         self.connections[node] = Some(connection);
         Some(response)
     }

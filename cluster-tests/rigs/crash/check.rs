@@ -73,8 +73,9 @@ impl ExpectedLogStates {
 
     /// Returns the state after the first `entries` entries.
     fn state(&self, entries: u64) -> Result<&State, String> {
-        let state = self.states.get(&entries);
-        state.ok_or_else(|| format!("there never was a state of {entries} entries"))
+        self.states
+            .get(&entries)
+            .ok_or_else(|| format!("there never was a state of {entries} entries"))
     }
 }
 
@@ -97,11 +98,16 @@ pub(super) async fn check(
     acknowledged: &AcknowledgedState,
     reference: &ExpectedLogStates,
 ) -> Result<(), String> {
-    let storage = Storage::open(path, Arc::new(AfterReboot));
-    let mut storage = storage.map_err(|error| format!("does not open: {error}"))?;
+    let mut storage = Storage::open(path, Arc::new(AfterReboot))
+        .map_err(|error| format!("does not open: {error}"))?;
     let checked = check_open(&mut storage, acknowledged, reference).await;
-    let closed = storage.handle.close().await;
-    checked.and(closed.map_err(|error| error.to_string()))
+    checked.and(
+        storage
+            .handle
+            .close()
+            .await
+            .map_err(|error| error.to_string()),
+    )
 }
 
 async fn check_open(
@@ -125,8 +131,10 @@ async fn check_open(
         ));
     }
     let log = storage.log.get_log_state().await.map_err(text)?;
-    let end = log.last_log_id.max(found.last_applied);
-    let last = end.map(|last| (last.leader_id.term, last.index));
+    let last = log
+        .last_log_id
+        .max(found.last_applied)
+        .map(|last| (last.leader_id.term, last.index));
     if last < acknowledged.last {
         return Err(format!(
             "entries are lost: {last:?} of {:?}",
@@ -143,10 +151,11 @@ async fn check_open(
         }
     }
     // Start up as Raft does, which reapplies the entries that are known to be committed.
-    let started = StorageHelper::new(&mut storage.log, &mut storage.state)
+    StorageHelper::new(&mut storage.log, &mut storage.state)
         .get_initial_state()
-        .await;
-    started.map(drop).map_err(text)?;
+        .await
+        .map(drop)
+        .map_err(text)?;
     apply_acknowledged(storage, acknowledged, &entries).await?;
     let applied = storage.handle.applied().load_full();
     if next_index(applied.last_applied) < acknowledged.applied {
@@ -186,6 +195,10 @@ async fn apply_acknowledged(
     };
     let is_due = |entry: &&Entry| (start..end).contains(&entry.log_id.index);
     let rest: Vec<Entry> = entries.iter().filter(is_due).cloned().collect();
-    let applied = storage.state.apply(rest).await;
-    applied.map(drop).map_err(|error| error.to_string())
+    storage
+        .state
+        .apply(rest)
+        .await
+        .map(drop)
+        .map_err(|error| error.to_string())
 }

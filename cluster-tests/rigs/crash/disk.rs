@@ -97,10 +97,14 @@ impl Names {
                     });
                     moved.unwrap_or_else(|| path.to_owned())
                 };
-                let files = std::mem::take(&mut self.files).into_iter();
-                self.files = files.map(|(path, file)| (moved(&path), file)).collect();
-                let directories = std::mem::take(&mut self.directories).into_iter();
-                self.directories = directories.map(|path| moved(&path)).collect();
+                self.files = std::mem::take(&mut self.files)
+                    .into_iter()
+                    .map(|(path, file)| (moved(&path), file))
+                    .collect();
+                self.directories = std::mem::take(&mut self.directories)
+                    .into_iter()
+                    .map(|path| moved(&path))
+                    .collect();
             }
             DirectoryEntryOperation::Remove(path) => {
                 return self.files.remove(path).is_some() | self.directories.remove(path);
@@ -209,8 +213,11 @@ impl Disk {
     }
 
     fn file(&self, path: &str) -> Result<FileId, Failure> {
-        let file = self.now.files.get(path).copied();
-        file.ok_or_else(|| format!("{path} was never created").into())
+        self.now
+            .files
+            .get(path)
+            .copied()
+            .ok_or_else(|| format!("{path} was never created").into())
     }
 
     fn change(&mut self, file: FileId, end: usize, what: Content) {
@@ -309,9 +316,10 @@ impl Disk {
 impl File {
     fn sync(&mut self, started: usize) {
         for change in std::mem::take(&mut self.pending) {
-            match change.end < started {
-                true => change.what.apply(&mut self.durable),
-                false => self.pending.push(change),
+            if change.end < started {
+                change.what.apply(&mut self.durable);
+            } else {
+                self.pending.push(change);
             }
         }
     }
@@ -333,8 +341,12 @@ impl File {
     /// Returns the file's content after a power cut, chosen at random from the possible outcomes.
     fn after_cut(&self, unfinished: Vec<Content>, random: &mut Random) -> Vec<u8> {
         let mut content = self.durable.clone();
-        let written = self.pending.iter().map(|change| change.what.clone());
-        let changes: Vec<Content> = written.chain(unfinished).collect();
+        let changes: Vec<Content> = self
+            .pending
+            .iter()
+            .map(|change| change.what.clone())
+            .chain(unfinished)
+            .collect();
         let style = random.below(6);
         let first = random.below(changes.len() + 1);
         for (number, change) in changes.iter().enumerate() {

@@ -69,9 +69,10 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<bool, Failure> {
         all.keys.len(),
         all.applied,
     );
-    let reference = match args.server {
-        true => ExpectedLogStates::of(&folder.join("node")).await?,
-        false => ExpectedLogStates::new(workload::final_log(all.applied)),
+    let reference = if args.server {
+        ExpectedLogStates::of(&folder.join("node")).await?
+    } else {
+        ExpectedLogStates::new(workload::final_log(all.applied))
     };
     let recording = Recording {
         node,
@@ -217,9 +218,10 @@ impl Findings {
             case.name,
             self.cuts,
             self.lost,
-            match case.loses {
-                true => " (at least one expected)",
-                false => "",
+            if case.loses {
+                " (at least one expected)"
+            } else {
+                ""
             }
         );
         if !case.loses {

@@ -72,8 +72,9 @@ pub(super) fn read(trace: impl BufRead, folder: &str, said: &str) -> Result<Vec<
     };
     for (number, line) in trace.lines().enumerate() {
         let line = line?;
-        let read = reader.line(number, &line);
-        read.map_err(|error| format!("line {}: {error}: {}", number + 1, shortened(&line)))?;
+        reader
+            .line(number, &line)
+            .map_err(|error| format!("line {}: {error}: {}", number + 1, shortened(&line)))?;
     }
     Ok(reader.events)
 }
@@ -107,8 +108,10 @@ impl Reader {
         let (start, whole) = match text.strip_prefix("<... ") {
             Some(resumed) => {
                 let (_, rest) = resumed.split_once("resumed>").ok_or("no rest")?;
-                let begun = self.in_progress.remove(thread);
-                let (start, begun) = begun.ok_or("resumed, but never begun")?;
+                let (start, begun) = self
+                    .in_progress
+                    .remove(thread)
+                    .ok_or("resumed, but never begun")?;
                 let begun = begun.trim_end().to_owned();
                 (start, begun + rest)
             }
@@ -237,9 +240,10 @@ impl Reader {
     fn open(&mut self, path: String, flags: &str) -> Vec<Call> {
         self.positions.insert(path.clone(), 0);
         let truncate = flags.contains("O_TRUNC");
-        match flags.contains("O_CREAT") || truncate {
-            true => vec![Call::Create { path, truncate }],
-            false => Vec::new(),
+        if flags.contains("O_CREAT") || truncate {
+            vec![Call::Create { path, truncate }]
+        } else {
+            Vec::new()
         }
     }
 
@@ -304,10 +308,12 @@ fn descriptor_path(argument: &str) -> Option<String> {
 
 /// Decodes a quoted argument into bytes.
 fn decode_quoted(argument: &str) -> Result<Vec<u8>, Failure> {
-    let inner = argument
-        .strip_prefix('"')
-        .and_then(|rest| rest.strip_suffix('"'));
-    decode_escapes(inner.ok_or("no text, or one that was cut")?)
+    decode_escapes(
+        argument
+            .strip_prefix('"')
+            .and_then(|rest| rest.strip_suffix('"'))
+            .ok_or("no text, or one that was cut")?,
+    )
 }
 
 /// Decodes escapes such as `\x2f\x74`. It uses a plain loop, because a recording has hundreds of megabytes and this

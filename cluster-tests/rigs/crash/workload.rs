@@ -88,8 +88,10 @@ fn large_change(term: u64) -> Entry {
         record: record(term, 5 * number),
     });
 
-    let proposals = deletions.chain(creations).zip(1 << 100..);
-    let proposals = proposals.map(|(op, request_id)| Proposal { request_id, op });
+    let proposals = deletions
+        .chain(creations)
+        .zip(1 << 100..)
+        .map(|(op, request_id)| Proposal { request_id, op });
     let command = Command {
         proposals: proposals.collect(),
     };

@@ -17,15 +17,14 @@ impl Operator {
             return;
         }
         self.start_command(cluster, at, async move |server| {
-            let removed = match at == member {
-                true => server.raft.membership().leave(false).await,
-                false => {
-                    server
-                        .raft
-                        .membership()
-                        .remove(&name_of(member), false)
-                        .await
-                }
+            let removed = if at == member {
+                server.raft.membership().leave(false).await
+            } else {
+                server
+                    .raft
+                    .membership()
+                    .remove(&name_of(member), false)
+                    .await
             };
             log_result("remove a member", &removed);
         });
@@ -124,11 +123,12 @@ impl Operator {
 
 fn non_voters(cluster: &Cluster) -> Vec<usize> {
     let voters: Vec<_> = cluster.observer.membership().voter_ids().collect();
-    let nodes = cluster
+    cluster
         .nodes
         .iter()
-        .filter(|node| node.id.is_none_or(|id| !voters.contains(&id)));
-    nodes.map(|node| node.index).collect()
+        .filter(|node| node.id.is_none_or(|id| !voters.contains(&id)))
+        .map(|node| node.index)
+        .collect()
 }
 
 /// Restarts a node with an empty data directory, as after `kes cluster reset`.

@@ -79,9 +79,11 @@ impl Operator {
             let is_quiet = Rc::strong_count(&self.command_token) == 1
                 && !grpc::has_membership_calls()
                 && !network::has_late_messages(SECOND);
-            is_quiet
-                .then_some(())
-                .ok_or_else(|| "a command of the operator is still in progress".to_owned())
+            if is_quiet {
+                Ok(())
+            } else {
+                Err("a command of the operator is still in progress".to_owned())
+            }
         });
     }
 }
@@ -143,10 +145,10 @@ fn outcome<T, E: fmt::Display>(
     what: fmt::Arguments<'_>,
     result: Option<Result<T, E>>,
 ) -> Result<T, String> {
-    let result = result.map_or(Err("no response".to_owned()), |result| {
-        result.map_err(|error| error.to_string())
-    });
     result
+        .map_or(Err("no response".to_owned()), |result| {
+            result.map_err(|error| error.to_string())
+        })
         .map_err(|error| format!("{what}: {error}"))
         .inspect_err(|problem| trace::event(format_args!("{problem}")))
 }

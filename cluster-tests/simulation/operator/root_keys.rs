@@ -134,7 +134,9 @@ fn check_clean(cluster: &Cluster, node: usize) -> Result<(), String> {
             && Some(server.raft.old_records().clean_epoch())
                 == latest.current_root().map(|root| root.epoch)
     });
-    is_clean
-        .then_some(())
-        .ok_or(format!("the disk of node{node} has old records"))
+    if is_clean {
+        Ok(())
+    } else {
+        Err(format!("the disk of node{node} has old records"))
+    }
 }

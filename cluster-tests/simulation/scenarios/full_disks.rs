@@ -73,9 +73,14 @@ fn fill(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
 
 /// Returns the members whose log has every entry that any node knows to be committed.
 fn members_with_committed_entries(cluster: &Cluster) -> Vec<usize> {
-    let servers = cluster.nodes.iter().filter_map(|node| node.server());
-    let committed = servers.filter_map(|server| server.storage.history().last_committed());
-    let committed = next_index(committed.max());
+    let committed = next_index(
+        cluster
+            .nodes
+            .iter()
+            .filter_map(|node| node.server())
+            .filter_map(|server| server.storage.history().last_committed())
+            .max(),
+    );
 
     let mut members = cluster.members();
     members.retain(|node| {
@@ -113,8 +118,12 @@ fn expect_reads(cluster: &mut Cluster, node: usize) {
     let deadline = now() + STEP_LIMIT;
     loop {
         let listed = cluster.call(node, STEP_LIMIT, async |server| {
-            let listed = server.store.list("", None, 1).await;
-            listed.map(drop).map_err(|error| error.to_string())
+            server
+                .store
+                .list("", None, 1)
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string())
         });
         if listed == Some(Ok(())) {
             return;

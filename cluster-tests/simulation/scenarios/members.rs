@@ -76,8 +76,10 @@ pub(super) fn interrupt(
     command: impl AsyncFnOnce(Rc<Server>) + 'static,
 ) {
     let newest_membership = |cluster: &Cluster| {
-        let servers = cluster.nodes.iter().filter_map(|node| node.server());
-        servers
+        cluster
+            .nodes
+            .iter()
+            .filter_map(|node| node.server())
             .map(|server| {
                 *server
                     .raft
@@ -156,10 +158,9 @@ pub(super) fn restarts_during_recovery(
         cluster.run_for(rng.within(0..500));
         restart_some(cluster, rng);
         repeat(cluster, STEP_LIMIT, |cluster| {
-            let server = cluster.nodes[node]
+            cluster.nodes[node]
                 .server()
-                .filter(|server| server.raft.recovery().is_excluded());
-            server
+                .filter(|server| server.raft.recovery().is_excluded())
                 .map(drop)
                 .ok_or(format!("node{node} is not excluded"))
         });

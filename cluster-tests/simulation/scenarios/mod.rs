@@ -91,11 +91,10 @@ pub(crate) fn quiesce(cluster: &mut Cluster) {
             .filter_map(|node| Some(node.server()?.raft.local().view()))
             .collect();
         let last = views.iter().map(|view| view.last_log_index).max();
-        match cluster.clients.are_done()
-            && views.iter().all(|view| Some(view.applied_index) == last)
-        {
-            true => Ok(()),
-            false => Err("requests are in progress, or the nodes have different logs".to_owned()),
+        if cluster.clients.are_done() && views.iter().all(|view| Some(view.applied_index) == last) {
+            Ok(())
+        } else {
+            Err("requests are in progress, or the nodes have different logs".to_owned())
         }
     });
 }
@@ -154,8 +153,9 @@ fn connected_majority(cluster: &mut Cluster, random_node: usize, rng: &mut Rng) 
     let excluded_leader = cluster.leader().filter(|_| rng.chance(50));
     let first = excluded_leader.map_or(random_node, |leader| (leader + 1) % nodes);
     let is_in_majority = |node: usize| (node + nodes - first) % nodes <= nodes / 2;
-    let pairs = (0..nodes).flat_map(|one| (0..one).map(move |other| (one, other)));
-    let pairs = pairs.filter(|(one, other)| !(is_in_majority(*one) && is_in_majority(*other)));
+    let pairs = (0..nodes)
+        .flat_map(|one| (0..one).map(move |other| (one, other)))
+        .filter(|(one, other)| !(is_in_majority(*one) && is_in_majority(*other)));
     let is_cut = |pair: &(usize, usize)| match excluded_leader {
         Some(leader) => *pair != (leader.max(first), leader.min(first)),
         None => rng.chance(60),
@@ -208,8 +208,7 @@ fn corrupted_database(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
     let path = disk::data_directory(node).join("db/db");
     let file = File::options().write(true).open(path).expect("a database");
     let bytes = file.metadata().expect("a database").len();
-    let cut = file.set_len(rng.within(0..bytes));
-    cut.expect("a writable file");
+    file.set_len(rng.within(0..bytes)).expect("a writable file");
     expect_service(cluster);
     cluster.kill(node, 0);
     remove_replaced_database(node, disk::with(node, disk::Disk::content));
@@ -419,9 +418,10 @@ fn recovery(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
     remove_replaced_database(survivor, copy_disk(survivor));
     let former_member = (survivor + 1) % nodes.len();
     for node in nodes {
-        match node == survivor || node == former_member {
-            true => cluster.nodes[node].starts_at = now() + rng.within(0..SECOND),
-            false => cluster.replace_disk(node, &DiskImage::EMPTY, 0),
+        if node == survivor || node == former_member {
+            cluster.nodes[node].starts_at = now() + rng.within(0..SECOND);
+        } else {
+            cluster.replace_disk(node, &DiskImage::EMPTY, 0);
         }
     }
     cluster.run_for(rng.within(2 * SECOND..5 * SECOND));

@@ -72,9 +72,11 @@ pub(super) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng
             drop(server.admin.raise_level().await);
         });
         let is_recorded = cluster.observer.state().sites().labels.len() == nodes;
-        is_recorded
-            .then_some(())
-            .ok_or("the sites are not recorded".to_owned())
+        if is_recorded {
+            Ok(())
+        } else {
+            Err("the sites are not recorded".to_owned())
+        }
     });
     for site in [EAST, WEST, EAST] {
         for _ in 0..rng.below(nodes + 2) {
@@ -98,8 +100,12 @@ pub(super) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng
 }
 
 fn members_of(cluster: &Cluster, site: &str) -> Vec<usize> {
-    let nodes = cluster.nodes.iter().filter(|node| node.site == site);
-    nodes.map(|node| node.index).collect()
+    cluster
+        .nodes
+        .iter()
+        .filter(|node| node.site == site)
+        .map(|node| node.index)
+        .collect()
 }
 
 /// Returns the next step of `kes cluster site switch`, or `None` if `site` has all voters.
@@ -108,7 +114,11 @@ fn next_step(cluster: &Cluster, site: &str) -> Option<Step> {
         let details = format_args!("only the nodes {:?} are members", cluster.members());
         fail(Invariant::SitesKeepTheirMembers, details);
     }
-    let voters = BTreeSet::from_iter(cluster.observer.membership().voter_ids());
+    let voters = cluster
+        .observer
+        .membership()
+        .voter_ids()
+        .collect::<BTreeSet<_>>();
     let is_voter = |node: &usize| {
         cluster.nodes[*node]
             .id
@@ -117,12 +127,10 @@ fn next_step(cluster: &Cluster, site: &str) -> Option<Step> {
     let (own, others): (Vec<_>, Vec<_>) =
         (0..cluster.nodes.len()).partition(|node| cluster.nodes[*node].site == site);
     let leads = cluster.leader().is_some_and(|leader| own.contains(&leader));
-    let promotion = own
-        .iter()
+    own.iter()
         .copied()
         .find(|node| !is_voter(node))
-        .map(Step::Promote);
-    promotion
+        .map(Step::Promote)
         .or((!leads).then_some(Step::TransferLeadership(own[0])))
         .or(others.into_iter().find(is_voter).map(Step::Demote))
 }
@@ -194,11 +202,14 @@ fn require(holds: bool, expected: &str) {
 
 /// Returns the last log entry and the index of each node of the second site, the newest first.
 fn logs_of_second_site(cluster: &Cluster) -> Vec<(Option<LogId>, usize)> {
-    let mut logs = Vec::from_iter(members_of(cluster, WEST).into_iter().map(|node| {
-        let server = cluster.nodes[node].server().expect("a running node");
-        let metrics = server.raft.local().consensus().data_metrics();
-        (metrics.borrow().last_log, node)
-    }));
+    let mut logs = members_of(cluster, WEST)
+        .into_iter()
+        .map(|node| {
+            let server = cluster.nodes[node].server().expect("a running node");
+            let metrics = server.raft.local().consensus().data_metrics();
+            (metrics.borrow().last_log, node)
+        })
+        .collect::<Vec<_>>();
     logs.sort_by(|one, other| other.cmp(one));
     logs
 }
@@ -270,11 +281,12 @@ fn take_over_without_newest(cluster: &mut Cluster, rng: &mut Rng) -> bool {
 fn take_over(cluster: &mut Cluster, rng: &mut Rng, may_end: bool) {
     let (west, logs) = (members_of(cluster, WEST), logs_of_second_site(cluster));
     let (newest, returns_after) = (logs[0].1, rng.below(4));
-    let silent = Vec::from_iter(
-        logs.get(1)
-            .map(|(_, node)| *node)
-            .filter(|_| returns_after > 0),
-    );
+    let silent = logs
+        .get(1)
+        .map(|(_, node)| *node)
+        .filter(|_| returns_after > 0)
+        .into_iter()
+        .collect::<Vec<_>>();
     let site: BTreeSet<NodeId> = west
         .iter()
         .filter_map(|node| cluster.nodes[*node].id)
@@ -309,9 +321,11 @@ fn take_over(cluster: &mut Cluster, rng: &mut Rng, may_end: bool) {
             let voters: BTreeSet<NodeId> = view.voters().map(|voter| voter.id).collect();
             let is_done =
                 voters == site && view.members.len() == site.len() && view.leader.is_some();
-            is_done
-                .then_some(())
-                .ok_or(format!("node{node} is not a voter of the second site"))
+            if is_done {
+                Ok(())
+            } else {
+                Err(format!("node{node} is not a voter of the second site"))
+            }
         })
     });
     count("takeovers");
@@ -335,9 +349,11 @@ fn return_first_site(cluster: &mut Cluster, rng: &mut Rng) {
         repeat(cluster, STEP_LIMIT, |cluster| {
             let server = cluster.nodes[node].server();
             let is_excluded = server.is_some_and(|server| server.raft.recovery().is_excluded());
-            is_excluded
-                .then_some(())
-                .ok_or(format!("node{node} is not excluded"))
+            if is_excluded {
+                Ok(())
+            } else {
+                Err(format!("node{node} is not excluded"))
+            }
         });
     }
 }

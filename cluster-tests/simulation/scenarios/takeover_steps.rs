@@ -38,11 +38,12 @@ pub(super) fn prepare(
     force: bool,
 ) -> Result<PreparedTakeover, TakeoverObjection> {
     trace::event(format_args!("node{node} prepares a takeover"));
-    let others = cluster
+    let site = cluster
         .nodes
         .iter()
-        .filter(|other| other.index != node && other.site == cluster.nodes[node].site);
-    let site = BTreeSet::from_iter(others.filter_map(|other| other.id));
+        .filter(|other| other.index != node && other.site == cluster.nodes[node].site)
+        .filter_map(|other| other.id)
+        .collect::<BTreeSet<_>>();
     cluster.kill(node, NEVER);
     let stored = recover_with(cluster, node, Survivors::Site(site.clone()), false);
     query_members(cluster, node, async move |_, access| {

@@ -71,9 +71,10 @@ pub(super) fn play(cluster: &mut Cluster, operator: &Operator, isolated: usize, 
     let is_removed = cluster.nodes.len() > 3 && rng.chance(50);
     if is_removed {
         repeat(cluster, STEP_LIMIT, |cluster| {
-            match cluster.members().contains(&isolated) {
-                true => operator.remove_member(cluster, isolated),
-                false => Ok(()),
+            if cluster.members().contains(&isolated) {
+                operator.remove_member(cluster, isolated)
+            } else {
+                Ok(())
             }
         });
     }

@@ -43,12 +43,12 @@ struct JournalTree {
 
 impl Engine for JournalEngine {
     fn open(&self, path: &Path) -> Result<Box<dyn Database>, EngineOpenFailure> {
-        let file = OpenOptions::new()
+        let mut file = OpenOptions::new()
             .read(true)
             .append(true)
             .create(true)
-            .open(path.join("db"));
-        let mut file = file.expect("a data file");
+            .open(path.join("db"))
+            .expect("a data file");
         let mut content = Vec::new();
         file.read_to_end(&mut content).expect("a readable file");
         let mut journal = Journal {

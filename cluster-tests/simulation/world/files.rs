@@ -141,25 +141,32 @@ impl Files {
                 power_cut.map_or_else(|| inode.content(), |rng| inode.surviving_content(rng)),
             );
         }
-        let entries = match power_cut.as_mut().is_some_and(|rng| rng.chance(50)) {
-            true => inode.durable_entries.clone(),
-            false => self.entries(number),
+        let entries = if power_cut.as_mut().is_some_and(|rng| rng.chance(50)) {
+            inode.durable_entries.clone()
+        } else {
+            self.entries(number)
         };
-        let entries = entries.into_iter();
-        let entries =
-            entries.map(|(name, number)| (name, self.image_of(number, power_cut.as_deref_mut())));
-        DiskImage::Directory(entries.collect())
+        DiskImage::Directory(
+            entries
+                .into_iter()
+                .map(|(name, number)| (name, self.image_of(number, power_cut.as_deref_mut())))
+                .collect(),
+        )
     }
 
     /// Returns the current entries of a directory.
     fn entries(&mut self, directory: InodeNumber) -> BTreeMap<OsString, InodeNumber> {
         let listed = std::fs::read_dir(path_of(self.inodes[&directory].handle.as_fd()));
         // A directory that was removed can't be listed, and is empty.
-        let listed = listed.into_iter().flatten().flatten().map(|entry| {
-            let file = File::open(entry.path()).expect("a readable file");
-            (entry.file_name(), self.register(file.as_fd()).0)
-        });
-        listed.collect()
+        listed
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| {
+                let file = File::open(entry.path()).expect("a readable file");
+                (entry.file_name(), self.register(file.as_fd()).0)
+            })
+            .collect()
     }
 
     /// Adds `file` to the model if it is new. Returns its inode number and its size.

@@ -84,10 +84,10 @@ pub(crate) fn address_of(node: usize) -> String {
 }
 
 fn node_at(address: &str) -> usize {
-    let index = address
+    address
         .strip_prefix("node")
-        .and_then(|rest| rest.split(':').next()?.parse().ok());
-    index.expect("the address of a node")
+        .and_then(|rest| rest.split(':').next()?.parse().ok())
+        .expect("the address of a node")
 }
 
 /// Sets whether the machine `node` ignores the network, because it is off or paused.
@@ -110,8 +110,10 @@ pub(crate) fn set_firewall(node: usize, has_firewall: bool) {
 /// Returns whether the node `server` has accepted a connection from the node `client`.
 pub(crate) fn is_connected(client: usize, server: usize) -> bool {
     with_host(server, |host| {
-        let mut sessions = host.accepted.iter().filter_map(Weak::upgrade);
-        sessions.any(|session| session.client.node == client)
+        host.accepted
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|session| session.client.node == client)
     })
 }
 
@@ -131,9 +133,10 @@ pub(crate) fn close_port(node: usize) {
     });
     drop(port);
     for session in accepted.iter().filter_map(Weak::upgrade) {
-        match is_silent {
-            true => session.close_after_timeout(),
-            false => session.reset(),
+        if is_silent {
+            session.close_after_timeout();
+        } else {
+            session.reset();
         }
     }
 }
@@ -317,24 +320,25 @@ impl Session {
             self.server.node,
             self.client.node,
             SMALL_MESSAGE_BYTES,
-            move |has_arrived| match has_arrived {
-                true => timeline::deliver(self.client, move || drop(reply.send(response))),
-                false => self.close_after_timeout(),
+            move |has_arrived| {
+                if has_arrived {
+                    timeline::deliver(self.client, move || drop(reply.send(response)));
+                } else {
+                    self.close_after_timeout();
+                }
             },
         );
     }
 
     /// Sends the client the message that the server has closed the connection.
     fn reset(self: Arc<Self>) {
-        network::send(
-            self.server.node,
-            self.client.node,
-            0,
-            move |has_arrived| match has_arrived {
-                true => self.close(),
-                false => self.close_after_timeout(),
-            },
-        );
+        network::send(self.server.node, self.client.node, 0, move |has_arrived| {
+            if has_arrived {
+                self.close();
+            } else {
+                self.close_after_timeout();
+            }
+        });
     }
 
     fn close_after_timeout(self: Arc<Self>) {

@@ -86,8 +86,8 @@ impl Process {
         let runtime = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
-            .build();
-        let runtime = runtime.expect("a runtime");
+            .build()
+            .expect("a runtime");
         let started = runtime.block_on(async { Instant::now() });
         timeline::register(id);
         Self {

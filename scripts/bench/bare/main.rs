@@ -62,8 +62,9 @@ fn main() -> ExitCode {
 
 fn run(args: &Args) -> Result<(), Box<dyn Error>> {
     let tls = tls_config(args)?;
-    let bodies = args.bodies.iter();
-    let bodies: ResponseBodies = bodies
+    let bodies: ResponseBodies = args
+        .bodies
+        .iter()
         .map(|(operation, size)| (operation.clone(), Bytes::from(vec![b'A'; *size])))
         .collect();
     let bodies = web::Data::new(bodies);

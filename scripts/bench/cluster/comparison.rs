@@ -127,8 +127,10 @@ pub(super) fn chart(clusters: &[ClusterResults]) -> String {
             r##"<text x="12" y="{y}"><tspan font-weight="bold">{}</tspan> <tspan fill="#555">({better} is better)</tspan></text>"##,
             figure.title()
         ));
-        let medians = clusters.iter().map(|cluster| cluster.median(figure));
-        let longest = medians.fold(0.0, f64::max);
+        let longest = clusters
+            .iter()
+            .map(|cluster| cluster.median(figure))
+            .fold(0.0, f64::max);
         for (cluster, color) in clusters.iter().zip(COLORS) {
             y += LINE_HEIGHT;
             let (name, value) = (cluster.name, cluster.median(figure));

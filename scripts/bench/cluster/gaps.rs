@@ -77,8 +77,10 @@ async fn measure_leader_loss(
     leader: usize,
     ending: LeaderTermination,
 ) -> Result<Observations, Failure> {
-    let others = (0..COUNT).filter(|index| *index != leader);
-    let others: Vec<Target> = others.map(|index| nodes.targets[index].clone()).collect();
+    let others: Vec<Target> = (0..COUNT)
+        .filter(|index| *index != leader)
+        .map(|index| nodes.targets[index].clone())
+        .collect();
     let stop = Arc::new(AtomicBool::new(false));
     let (told, mut writes) = tokio::sync::mpsc::unbounded_channel();
     let mut clients = JoinSet::new();
@@ -150,8 +152,9 @@ pub(super) async fn until_resumed(
             }
         }
     };
-    let resumed = timeout(GAP_MAX, again).await;
-    resumed.map_err(|_| "writes do not go on without the leader")?;
+    timeout(GAP_MAX, again)
+        .await
+        .map_err(|_| "writes do not go on without the leader")?;
     Ok(seen)
 }
 

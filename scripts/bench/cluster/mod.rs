@@ -44,8 +44,9 @@ pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), 
     let directory = tempfile::tempdir()?;
     let (sections, jwt) = login::prepare(directory.path())?;
     let mut nodes = Nodes::start(directory.path(), &programs.kes, |_| sections.clone()).await?;
-    let measured = run(args, &mut nodes, &jwt).await;
-    measured.map_err(|error| nodes.with_node_output(&error))
+    run(args, &mut nodes, &jwt)
+        .await
+        .map_err(|error| nodes.with_node_output(&error))
 }
 
 async fn run(args: &Args, nodes: &mut Nodes, jwt: &str) -> Result<(), Failure> {

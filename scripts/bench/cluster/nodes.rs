@@ -116,14 +116,16 @@ impl Nodes {
 
     /// Returns the process of a node, or an error if the node is down.
     pub(super) fn server(&self, index: usize) -> Result<&Server, Failure> {
-        let server = self.servers[index].as_ref();
-        server.ok_or_else(|| format!("node{index} is down").into())
+        self.servers[index]
+            .as_ref()
+            .ok_or_else(|| format!("node{index} is down").into())
     }
 
     /// Takes ownership of a node's process, so that the caller can terminate it.
     pub(super) fn take(&mut self, index: usize) -> Result<Server, Failure> {
-        let server = self.servers[index].take();
-        server.ok_or_else(|| format!("node{index} is down").into())
+        self.servers[index]
+            .take()
+            .ok_or_else(|| format!("node{index} is down").into())
     }
 
     /// Waits until the node is ready.

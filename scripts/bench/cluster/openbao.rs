@@ -272,15 +272,18 @@ impl Cluster {
 
     /// Returns the total CPU time of all nodes, in µs.
     fn cpu(&self) -> Result<u64, Failure> {
-        let times = (0..COUNT).map(|index| self.pid(index)?.cpu_microseconds());
-        times.sum()
+        (0..COUNT)
+            .map(|index| self.pid(index)?.cpu_microseconds())
+            .sum()
     }
 
     /// Kills the leader and returns how long no key could be created, in milliseconds.
     async fn measure_failover_gap(&mut self) -> Result<f64, Failure> {
         let leader = self.leader().await?;
-        let others = (0..COUNT).filter(|index| *index != leader);
-        let others = others.map(|index| self.targets()[index].clone()).collect();
+        let others = (0..COUNT)
+            .filter(|index| *index != leader)
+            .map(|index| self.targets()[index].clone())
+            .collect();
         let stop = Arc::new(AtomicBool::new(false));
         let (told, mut writes) = tokio::sync::mpsc::unbounded_channel();
         let writer = tokio::spawn(writer(

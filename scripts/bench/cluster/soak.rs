@@ -235,8 +235,9 @@ fn check_growth_and_errors(
             complaints.push(format!("node{index} logged: {line}"));
         }
     }
-    match complaints.is_empty() {
-        true => Ok(()),
-        false => Err(complaints.join("\n").into()),
+    if complaints.is_empty() {
+        Ok(())
+    } else {
+        Err(complaints.join("\n").into())
     }
 }

@@ -77,7 +77,7 @@ async fn encrypt(
     token: &str,
     bytes: usize,
 ) -> Result<(Arc<EncodedRequest>, Value), Failure> {
-    let plaintext = base64::encode(&Vec::from_iter((0..=u8::MAX).cycle().take(bytes)));
+    let plaintext = base64::encode(&(0..=u8::MAX).cycle().take(bytes).collect::<Vec<_>>());
     let request = put(
         token,
         &format!("encrypt/{KEY_NAME}"),

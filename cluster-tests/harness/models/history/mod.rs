@@ -177,8 +177,10 @@ impl History {
     /// Returns the HMAC of the first key that was read under `name`, if any.
     pub(crate) fn first_hmac(&self, name: &str) -> Option<CallResponse> {
         let seen = self.seen.lock().expect("history");
-        let mut answers = seen.by_name.get(name)?.iter().map(|event| &event.answer);
-        answers
+        seen.by_name
+            .get(name)?
+            .iter()
+            .map(|event| &event.answer)
             .find(|answer| matches!(answer, CallResponse::Sum(_)))
             .cloned()
     }

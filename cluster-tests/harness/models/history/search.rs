@@ -105,11 +105,18 @@ impl Operations {
 
     /// Adds to `open` every search state that extends `from` by one operation.
     fn extend(&self, from: &SearchState, open: &mut Vec<SearchState>) -> Result<(), Failure> {
-        let waiting = self.definite.iter().enumerate().skip(from.first);
-        let waiting = waiting.filter(|(index, _)| !from.has(*index));
+        let waiting = self
+            .definite
+            .iter()
+            .enumerate()
+            .skip(from.first)
+            .filter(|(index, _)| !from.has(*index));
         // An operation can't be ordered before one that ended before it started.
-        let limit = waiting.clone().map(|(_, step)| step.end).min();
-        let limit = limit.unwrap_or(u128::MAX);
+        let limit = waiting
+            .clone()
+            .map(|(_, step)| step.end)
+            .min()
+            .unwrap_or(u128::MAX);
         open.extend(self.apply_next_ambiguous(from, limit));
         // Push the earliest operation last, so that it is tried first.
         let mut next = Vec::new();
@@ -125,17 +132,19 @@ impl Operations {
     /// Applies the next operation with unknown outcome, if one started by `limit`. Only operations that change the
     /// state need to be considered.
     fn apply_next_ambiguous(&self, from: &SearchState, limit: u128) -> Option<SearchState> {
-        let (starts, used) = match from.state.is_set() {
-            true => (&self.deletes, from.deletes),
-            false => (&self.creates, from.creates),
+        let (starts, used) = if from.state.is_set() {
+            (&self.deletes, from.deletes)
+        } else {
+            (&self.creates, from.creates)
         };
         if starts.get(used).is_none_or(|start| *start > limit) {
             return None;
         }
         let mut next = from.clone();
-        match from.state.is_set() {
-            true => next.deletes += 1,
-            false => next.creates += 1,
+        if from.state.is_set() {
+            next.deletes += 1;
+        } else {
+            next.creates += 1;
         }
         next.state = from.state.after_change();
         Some(next)
