@@ -97,7 +97,6 @@ follow_readme 'Stop the containers'
 [ "$1" = all ] || exit 0
 
 step "plain 'docker compose up', and Ctrl-C"
-eval "$(commands "$manual" 'Start the cluster and the object store' | grep '()')"
 # Enable job control, or the shell would make the background job ignore SIGINT.
 set -m
 docker compose up >"$logs/up.log" 2>&1 &
@@ -114,7 +113,7 @@ retry 60 have_stopped
 
 if [ -n "$has_object_store" ]; then
     step "the object store works while any node is stopped"
-    follow "$manual" 'Start the cluster and the object store'
+    compose --profile minio up -d --wait
     for node in node1 node2 node3; do
         compose stop "$node"
         echo "$node" | quietly mc pipe "store/bucket/$node"
