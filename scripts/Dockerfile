@@ -11,6 +11,7 @@
 FROM rust:1.95-slim-trixie AS build
 WORKDIR /build
 COPY Cargo.toml Cargo.lock ./
+COPY .cargo/config.toml .cargo/
 COPY proto proto
 COPY src src
 COPY scripts/packages/image-root.sh /usr/bin/
