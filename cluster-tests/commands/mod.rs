@@ -19,6 +19,7 @@ mod habits;
 mod hosts;
 mod http_proxy;
 mod input_and_output;
+mod many_keys;
 mod member_sequences;
 mod migrate_command;
 mod named_admins;

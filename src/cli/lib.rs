@@ -1,7 +1,8 @@
 //! The command-line interface, with one folder for each command. Start with [`run`].
 //!
 //! * `args` lists the commands, and parses them by the rules of MinIO KES.
-//! * `connect` builds a client from the environment.
+//! * `connect` builds a client from the environment, and `concurrent_reads` sends a request for
+//!   each of many names.
 //! * `terminal` writes to terminals and pipes, and `failure` defines the ways a command can end
 //!   early.
 //!
@@ -13,6 +14,7 @@ mod audit;
 mod backup;
 mod cluster;
 mod completion;
+mod concurrent_reads;
 mod connect;
 mod deploy;
 mod diagnose;

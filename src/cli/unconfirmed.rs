@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::connect::rights::Rights;
 use crate::failure::Failure;
 use crate::terminal::output::print_labeled_error;
+use crate::terminal::progress::each_with_progress;
 use crate::unchecked::{OrReport as _, Unchecked};
 
 /// Time limit of the check. A server itself waits 2 s for a silent member.
@@ -115,18 +116,16 @@ pub(crate) async fn warn_of_members(client: &Client) -> Option<Vec<String>> {
 /// if any has succeeded.
 pub(crate) async fn change_each<T>(
     client: &Client,
-    items: impl IntoIterator<Item = T>,
-    change: impl AsyncFn(T) -> Result<(), Failure>,
+    items: &[T],
+    change: impl AsyncFn(&T) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut has_changed = false;
-    let mut result = Ok(());
-    for item in items {
-        result = change(item).await;
-        if result.is_err() {
-            break;
-        }
+    let result = each_with_progress("Changing access", items, async |item| {
+        change(item).await?;
         has_changed = true;
-    }
+        Ok(())
+    })
+    .await;
 
     if has_changed {
         warn_of_members(client).await;

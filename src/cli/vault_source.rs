@@ -19,7 +19,7 @@ use crate::failure::Failure;
 use crate::terminal::output::{Output, print_note};
 
 /// Number of keys or secrets that are copied at the same time.
-pub(crate) const CONCURRENT_COPIES: usize = 8;
+const CONCURRENT_COPIES: usize = 8;
 
 /// Result of a key or secret that the cluster lacks, that differs, or that could not be checked.
 const FAILED: &str = "failed";

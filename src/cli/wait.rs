@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::convert::Infallible;
-use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use keswick_base::text::duration::display_seconds;
@@ -11,9 +10,8 @@ use keswick_client::{Client, ClientError};
 use tokio::time::{sleep, timeout};
 
 use super::failure::{Failure, OrFailure};
-use super::terminal::progress::with_progress_details;
+use super::terminal::progress::with_progress;
 use crate::terminal::output::print_stderr;
-use crate::terminal::progress::ERASE_LINE;
 
 /// Pause between two checks.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -88,7 +86,7 @@ pub(crate) async fn wait_until<T>(
         }
     };
 
-    let result = with_progress_details(activity, String::new, timeout(limit, checks)).await;
+    let result = with_progress(activity, timeout(limit, checks)).await;
     match result {
         Ok(result) => result.or_failure(""),
         Err(_) => Err(Failure::Refused(format!(
@@ -99,22 +97,13 @@ pub(crate) async fn wait_until<T>(
 }
 
 async fn report_changes(activity: &str, shown: &RefCell<String>) -> Infallible {
-    let erase = if io::stderr().is_terminal() {
-        ERASE_LINE
-    } else {
-        ""
-    };
-
     let mut reported = String::new();
     loop {
         sleep(REPORT_INTERVAL).await;
         let progress = shown.borrow().clone();
         if reported != progress {
             reported = progress;
-            print_stderr(&format!(
-                "{erase}{activity}: {}\n",
-                escape_for_display(&reported)
-            ));
+            print_stderr(&format!("{activity}: {}\n", escape_for_display(&reported)));
         }
     }
 }

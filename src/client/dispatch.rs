@@ -318,6 +318,9 @@ impl Client {
             doubts.record(&result);
             if let Ok(answer) = &mut result {
                 answer.is_one_of_several = self.endpoints.len() > 1;
+                if matches!(answer.status(), 429 | 503) {
+                    self.overload_responses.fetch_add(1, Ordering::Relaxed);
+                }
             }
 
             let is_unavailable = match &result {

@@ -207,7 +207,7 @@ impl ClientError {
     }
 
     /// Returns whether the connection failed, in which case a retry may help.
-    pub(crate) fn is_connection(&self) -> bool {
+    pub fn is_connection(&self) -> bool {
         matches!(self, Self::Connection { .. })
     }
 

@@ -120,6 +120,7 @@ pub struct Client {
     pause: RetrySleep,
     waiting: Option<SlowResponseCallback>,
     snapshot_bytes: AtomicU64,
+    overload_responses: AtomicU64,
 }
 
 /// Callback that receives the address of a server that is slow to respond.
@@ -163,6 +164,7 @@ impl Client {
             pause,
             waiting: None,
             snapshot_bytes: AtomicU64::new(0),
+            overload_responses: AtomicU64::new(0),
         })
     }
 
@@ -200,6 +202,7 @@ impl Client {
             pause: Arc::clone(&self.pause),
             waiting: None,
             snapshot_bytes: AtomicU64::new(0),
+            overload_responses: AtomicU64::new(0),
         });
         servers.collect()
     }
@@ -214,6 +217,12 @@ impl Client {
     /// Returns the number of bytes of snapshot files that this client has sent or received.
     pub fn snapshot_bytes(&self) -> u64 {
         self.snapshot_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of responses with status 429 or 503 so far, including those that were
+    /// followed by a successful retry.
+    pub fn overload_responses(&self) -> u64 {
+        self.overload_responses.load(Ordering::Relaxed)
     }
 
     fn count_snapshot_bytes(&self, bytes: u64) {

@@ -150,7 +150,7 @@ impl Replica for SingleReplica {
 
 impl KeyStore for InMemoryKeyStore {
     fn describe(&self) -> StoreDescription {
-        StoreDescription::new("In Memory", String::new())
+        StoreDescription::new(StoreDescription::MEMORY, String::new())
     }
 
     fn properties(&self) -> KeystoreGuarantees {

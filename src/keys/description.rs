@@ -11,7 +11,7 @@ use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::kes::KesStore;
 use keswick_keystore::versions::{LastUse, StoredKey, StoredVersion, VersionState};
 use keswick_state_machine::KeyAttributes;
-use keswick_wire::key::{KeyDescription, KeyLastUse, KeyVersionDescription};
+use keswick_wire::key::{KeyDescription, KeyLastUse, KeyState, KeyVersionDescription};
 use keswick_wire::signing::VersionPublicKey;
 use keswick_wire::transit::VaultOrigin;
 
@@ -291,7 +291,11 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
     }
 
     Ok(KeyDescription {
-        state: if stored.is_disabled { "disabled" } else { "" }.to_owned(),
+        state: if stored.is_disabled {
+            KeyState::Disabled
+        } else {
+            KeyState::Enabled
+        },
         rotate_every_hours: stored.schedule.map(|schedule| schedule.every),
         rotate_in_hours: stored.schedule.map(|schedule| schedule.next),
         last_use: last.map(last_use),
@@ -340,11 +344,11 @@ fn version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError
         .map_or("", |decoded| decoded.summary().algorithm);
 
     let (state, purge_in_hours) = match version.state {
-        VersionState::Added => ("added", None),
-        VersionState::Enabled => ("", None),
-        VersionState::Disabled => ("disabled", None),
-        VersionState::Removed { hours } => ("removed", Some(hours)),
-        VersionState::Erased => ("erased", None),
+        VersionState::Added => (KeyState::Added, None),
+        VersionState::Enabled => (KeyState::Enabled, None),
+        VersionState::Disabled => (KeyState::Disabled, None),
+        VersionState::Removed { hours } => (KeyState::Removed, Some(hours)),
+        VersionState::Erased => (KeyState::Erased, None),
     };
 
     Ok(KeyVersionDescription {
@@ -354,7 +358,7 @@ fn version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError
         created_by: decoded.map_or_else(String::new, |decoded| {
             decoded.summary().created_by.to_owned()
         }),
-        state: state.to_owned(),
+        state,
         purge_in_hours,
         last_use: version.last_use.map(last_use),
     })

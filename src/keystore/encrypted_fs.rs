@@ -144,7 +144,7 @@ impl EncryptedFsStore {
 
 impl KeyStore for EncryptedFsStore {
     fn describe(&self) -> StoreDescription {
-        StoreDescription::new("Encrypted Filesystem", self.files.location())
+        StoreDescription::new(StoreDescription::ENCRYPTED_FILES, self.files.location())
     }
 
     fn properties(&self) -> KeystoreGuarantees {

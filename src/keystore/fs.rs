@@ -59,7 +59,7 @@ impl FsStore {
 
 impl KeyStore for FsStore {
     fn describe(&self) -> StoreDescription {
-        StoreDescription::new("Filesystem", self.files.location())
+        StoreDescription::new(StoreDescription::FILES, self.files.location())
     }
 
     fn properties(&self) -> KeystoreGuarantees {

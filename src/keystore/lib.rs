@@ -245,6 +245,22 @@ pub struct StoreDescription {
 impl StoreDescription {
     /// The kind of a cluster that stores its keys itself.
     pub const CLUSTER: &'static str = "Cluster";
+    /// The kind of a directory of key files.
+    pub const FILES: &'static str = "Filesystem";
+    /// The kind of a directory of encrypted key files.
+    pub const ENCRYPTED_FILES: &'static str = "Encrypted Filesystem";
+    /// The kind of a development server's keystore.
+    pub const MEMORY: &'static str = "In Memory";
+    /// The kind of a central server, to which an edge server forwards its requests.
+    pub const CENTRAL: &'static str = "KES";
+
+    /// The kinds whose keys a server reads without calling another service.
+    pub const LOCAL: [&'static str; 4] = [
+        Self::CLUSTER,
+        Self::FILES,
+        Self::ENCRYPTED_FILES,
+        Self::MEMORY,
+    ];
 
     /// Describes a keystore without a folder.
     pub fn new(kind: &'static str, location: String) -> Self {

@@ -34,8 +34,9 @@ pub struct KeyDescription {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<KeyVersionDescription>,
     /// `disabled` if the key is disabled, otherwise omitted.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub state: String,
+    #[serde(default, skip_serializing_if = "KeyState::is_enabled")]
+    #[cfg_attr(feature = "schemas", schemars(with = "String"))]
+    pub state: KeyState,
     /// Hours between two scheduled rotations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotate_every_hours: Option<u32>,
@@ -69,6 +70,66 @@ pub struct KeyDescription {
     /// The public keys of the enabled versions of a signing key, in ascending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub public_keys: Vec<VersionPublicKey>,
+}
+
+/// State of a key, or of one of its versions. A whole key is only enabled or disabled.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum KeyState {
+    /// The key or version is usable. In JSON, this state is omitted or an empty string.
+    #[default]
+    Enabled,
+    /// The version belongs to a removed key that was added to this key.
+    Added,
+    /// Requests for the key or version are rejected until it is enabled.
+    Disabled,
+    /// The version can still be restored.
+    Removed,
+    /// The version was purged.
+    Erased,
+    /// A state of a later release, with its name.
+    Unknown(String),
+}
+
+impl KeyState {
+    /// Returns whether this is [`Self::Enabled`].
+    pub fn is_enabled(&self) -> bool {
+        *self == Self::Enabled
+    }
+
+    /// Returns the word for this state in messages and tables.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Enabled => "enabled",
+            Self::Added => "added",
+            Self::Disabled => "disabled",
+            Self::Removed => "removed",
+            Self::Erased => "erased",
+            Self::Unknown(name) => name,
+        }
+    }
+}
+
+impl From<String> for KeyState {
+    fn from(text: String) -> Self {
+        match text.as_str() {
+            "" => Self::Enabled,
+            "added" => Self::Added,
+            "disabled" => Self::Disabled,
+            "removed" => Self::Removed,
+            "erased" => Self::Erased,
+            _ => Self::Unknown(text),
+        }
+    }
+}
+
+impl From<KeyState> for String {
+    fn from(state: KeyState) -> Self {
+        match state {
+            KeyState::Enabled => Self::new(),
+            state => state.name().to_owned(),
+        }
+    }
 }
 
 /// Request body of `/v1/key/edit/`. An omitted field changes nothing.
@@ -136,8 +197,9 @@ pub struct KeyVersionDescription {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub created_by: String,
     /// `added`, `disabled`, `removed` or `erased`; omitted if the version is usable.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub state: String,
+    #[serde(default, skip_serializing_if = "KeyState::is_enabled")]
+    #[cfg_attr(feature = "schemas", schemars(with = "String"))]
+    pub state: KeyState,
     /// Hours left to restore a removed version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purge_in_hours: Option<u64>,
@@ -312,6 +374,16 @@ mod tests {
     use crate::go_json::to_go_json;
 
     #[test]
+    fn each_state_keeps_its_text_even_if_it_is_unknown() {
+        for text in ["", "added", "disabled", "removed", "erased", "frozen"] {
+            let state: KeyState = serde_json::from_value(text.into()).expect("a state");
+            assert_eq!(state.is_enabled(), text.is_empty());
+            assert_eq!(matches!(state, KeyState::Unknown(_)), text == "frozen");
+            assert_eq!(serde_json::to_value(state).expect("JSON"), text);
+        }
+    }
+
+    #[test]
     fn a_description_is_written_as_documented() {
         let mut key = KeyDescription {
             name: "my-key".to_owned(),
@@ -331,7 +403,7 @@ mod tests {
             algorithm: "ChaCha20".to_owned(),
             created_at: "2026-11-23T01:07:05Z".to_owned(),
             created_by: String::new(),
-            state: String::new(),
+            state: KeyState::Enabled,
             purge_in_hours: None,
             last_use: None,
         });

@@ -103,7 +103,7 @@ impl Terminal {
 
 /// Removes progress lines, and the notices that a server is slow to respond.
 fn without_notices(shown: &str) -> String {
-    let notice = r"\r\x1b\[2K(waiting for https://\S+\r\n|[^\r\n]+ \.\.\. \d[^\r\n]*)?";
+    let notice = r"waiting for https://\S+\r\n|\r\x1b\[2K([^\r\n]+ \.\.\. \d[^\r\n]*)?";
     let notice = Regex::new(notice).expect("a pattern");
     notice.replace_all(shown, "").into_owned()
 }

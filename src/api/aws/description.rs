@@ -8,7 +8,7 @@ use keswick_crypto::signing::SigningKeyType;
 use keswick_keys::{Describe, KeyError, List, Permission};
 use keswick_keystore::Freshness;
 use keswick_wire::aws_kms::AwsRequest;
-use keswick_wire::key::KeyDescription;
+use keswick_wire::key::{KeyDescription, KeyState};
 use serde_json::{Value, json};
 
 use super::arn::{ALIAS_PREFIX, ArnScope, key_arn};
@@ -122,7 +122,7 @@ fn list_rotations(
     let mut versions = key
         .versions
         .iter()
-        .filter(|version| version.version >= first && version.state != "added");
+        .filter(|version| version.version >= first && version.state != KeyState::Added);
     let rotations = versions
         .by_ref()
         .take(limit)
@@ -333,9 +333,9 @@ pub(super) fn metadata(
     purge_in_hours: Option<u64>,
     scope: ArnScope<'_>,
 ) -> Value {
-    let state = match (purge_in_hours, known.state.as_str()) {
+    let state = match (purge_in_hours, &known.state) {
         (Some(_), _) => "PendingDeletion",
-        (None, "disabled") => "Disabled",
+        (None, KeyState::Disabled) => "Disabled",
         (None, _) => "Enabled",
     };
 

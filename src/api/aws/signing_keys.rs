@@ -10,7 +10,7 @@ use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keys::gateway::StoreCall;
 use keswick_keys::{KeyError, Permission, Sign, Verify};
 use keswick_wire::aws_kms::AwsRequest;
-use keswick_wire::key::KeyDescription;
+use keswick_wire::key::{KeyDescription, KeyState};
 use keswick_wire::signing::SignatureRequest;
 use serde_json::{Value, json};
 
@@ -116,7 +116,7 @@ async fn sign_or_verify(
 fn public_key(known: KeyDescription) -> Result<Value, KeyError> {
     let key_type = SigningKeyType::parse(&known.algorithm)
         .ok_or_else(|| unsupported("a symmetric key has no public key"))?;
-    if known.state == "disabled" {
+    if known.state == KeyState::Disabled {
         return Err(KeyError::Disabled);
     }
 

@@ -348,7 +348,7 @@ fn usable_versions(known: &KeyDescription) -> Vec<(u32, i64)> {
     let usable = known
         .versions
         .iter()
-        .filter(|version| version.state.is_empty());
+        .filter(|version| version.state.is_enabled());
     let mut versions: Vec<(u32, i64)> = usable
         .map(|version| (version.version, seconds(&version.created_at)))
         .collect();

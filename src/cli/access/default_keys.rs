@@ -5,6 +5,7 @@
 //! are recorded in the policies, or else guessed from the key patterns.
 
 use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keswick_base::text::quoting::quote;
@@ -19,40 +20,86 @@ use tokio::time::{Instant, timeout_at};
 use super::policies::{Policies, SEARCH_TIMEOUT, rules_of};
 use super::preset::{Preset, default_key, keys_of, recorded_default_key, with_default_key};
 use super::variable_files::VariableFiles;
+use crate::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 use crate::failure::{Failure, OrFailure as _};
 use crate::terminal::output::{print_labeled_error, print_note};
 use crate::unchecked::{OrReport as _, Unchecked};
 
-/// The policies of the object stores, from which their default keys follow.
+/// What is known about the default keys of the object stores.
 pub(crate) struct DefaultKeys {
+    /// Policies of the object stores.
     stores: Policies,
+    /// Whether a key is protected against removal, for each key whose lookup has succeeded. The
+    /// value is `None` if the key doesn't exist.
+    protections: BTreeMap<String, Option<bool>>,
+    /// Why a key may be missing in `protections`, or `None` if all lookups have succeeded.
+    lookup_gap: Option<Unchecked>,
     /// Whether an incomplete check has been reported.
     has_reported_gap: Cell<bool>,
 }
 
 impl DefaultKeys {
-    /// Reads the policies of the object stores, as far as the time and the user's rights allow.
-    pub(crate) async fn find(client: &Client) -> Self {
-        Self::find_within(client, SEARCH_TIMEOUT).await
+    /// Reads what [`Self::warn_if_needed`] needs for the keys `names`, as far as the time and the
+    /// user's rights allow.
+    pub(crate) async fn find(client: &Client, names: &[impl AsRef<str>]) -> Self {
+        let mut keys = Self::of_stores(client, SEARCH_TIMEOUT).await;
+        let possibly_former = names
+            .iter()
+            .map(AsRef::as_ref)
+            .filter(|name| keys.current_store(name).is_none() && keys.reader_of(name).is_some())
+            .map(str::to_owned)
+            .collect();
+
+        keys.lookup_gap = keys.look_up(client, possibly_former).await.err();
+        keys
     }
 
-    async fn find_within(client: &Client, limit: Duration) -> Self {
+    /// Reads the policies of the object stores, for at most `limit`.
+    async fn of_stores(client: &Client, limit: Duration) -> Self {
         let mut stores = Policies::within(client, limit).await;
         stores
             .found
             .retain(|policy| Preset::of(policy) == Some(Preset::ObjectStore));
         Self {
             stores,
+            protections: BTreeMap::new(),
+            lookup_gap: None,
             has_reported_gap: Cell::new(false),
         }
+    }
+
+    /// Adds the keys `names` to `protections`, which keeps them if this call fails or is cancelled.
+    /// A key that can't be described doesn't end the lookup, unless the server fails.
+    async fn look_up(&mut self, client: &Client, names: BTreeSet<String>) -> Result<(), Unchecked> {
+        let right = |name: &String| self.stores.rights.require(routes::KEY_DESCRIBE, name);
+        let mut gap = names.iter().find_map(|name| right(name).err());
+        let names: Vec<_> = names
+            .into_iter()
+            .filter(|name| right(name).is_ok())
+            .collect();
+
+        let receive = async |name: &str, key: Result<KeyDescription, ClientError>| {
+            let protection = match key {
+                Ok(key) => Some(key.deletion_protected),
+                Err(error) if error.is_api(404, KEY_NOT_FOUND) => None,
+                Err(error) if error.is_refusal() => {
+                    gap = Some(error.into());
+                    return Ok(());
+                }
+                Err(error) => return Err(error),
+            };
+            self.protections.insert(name.to_owned(), protection);
+            Ok(())
+        };
+        describe_each(client, &names, KEYSTORE_RATE, receive).await?;
+        gap.map_or(Ok(()), Err)
     }
 
     /// Prints a warning if an object store needs the key `name`, or says that this is unknown.
     /// Returns whether the user should confirm the key's withdrawal: if a store needs it, or if the
     /// check was not finished.
-    pub(crate) async fn warn_if_needed(&self, client: &Client, name: &str) -> bool {
-        let store = self.store_of(client, name).await;
-        if let Ok(Some((store, verb))) = store {
+    pub(crate) fn warn_if_needed(&self, name: &str) -> bool {
+        if let Some((store, verb)) = self.current_store(name).or_else(|| self.former_store(name)) {
             let warning = format!(
                 "{} {verb} the default key of the object store {}, which needs all versions of \
                  that key. Without them, the store loses its users and settings at its next start, \
@@ -64,7 +111,11 @@ impl DefaultKeys {
             return true;
         }
 
-        let Some(gap) = self.stores.gap.as_ref().or(store.as_ref().err()) else {
+        let lookup_gap = self
+            .lookup_gap
+            .as_ref()
+            .filter(|_| !self.protections.contains_key(name) && self.reader_of(name).is_some());
+        let Some(gap) = self.stores.gap.as_ref().or(lookup_gap) else {
             return false;
         };
         if !self.has_reported_gap.replace(true) {
@@ -73,43 +124,35 @@ impl DefaultKeys {
         gap.is_unfinished()
     }
 
-    /// Returns the object store that may need `name` as its default key, and a verb that says how
-    /// certain that is. Returns `None` if there is no such store.
-    async fn store_of(
-        &self,
-        client: &Client,
-        name: &str,
-    ) -> Result<Option<(&str, &'static str)>, Unchecked> {
-        for store in &self.stores.found {
-            match &candidates(store)[..] {
-                [key] if key == name => return Ok(Some((&store.name, "is"))),
-                keys if keys.iter().any(|key| key == name) => {
-                    return Ok(Some((&store.name, "may be")));
-                }
-                _ => {}
-            }
-        }
+    /// Returns the object store whose default key may be `name`, and a verb that says how certain
+    /// that is. Returns `None` if there is no such store.
+    fn current_store(&self, name: &str) -> Option<(&str, &'static str)> {
+        self.stores.found.iter().find_map(|store| {
+            let keys = candidates(store);
+            let verb = if keys.len() == 1 { "is" } else { "may be" };
+            keys.iter()
+                .any(|key| key == name)
+                .then_some((&*store.name, verb))
+        })
+    }
 
-        // No policy records a former default key, but a grant has protected it.
+    /// Like [`Self::current_store`], but for a former default key. No policy records such a key,
+    /// but a grant has protected it.
+    fn former_store(&self, name: &str) -> Option<(&str, &'static str)> {
+        if self.protections.get(name) != Some(&Some(true)) {
+            return None;
+        }
+        Some((self.reader_of(name)?, "is protected, and may have been"))
+    }
+
+    /// Returns the first object store that may decrypt with the key `name`, if there is one.
+    fn reader_of(&self, name: &str) -> Option<&str> {
         let decrypt = [routes::KEY_DECRYPT, name].concat();
-        let Some(store) = self
-            .stores
+        self.stores
             .found
             .iter()
             .find(|store| rules_of(store).allows(&decrypt))
-        else {
-            return Ok(None);
-        };
-
-        let is_protected = self.is_protected(client, name).await? == Some(true);
-        Ok(is_protected.then_some((&store.name, "is protected, and may have been")))
-    }
-
-    /// Returns whether the key `name` is protected against removal, or `None` if it doesn't exist.
-    async fn is_protected(&self, client: &Client, name: &str) -> Result<Option<bool>, Unchecked> {
-        self.stores.rights.require(routes::KEY_DESCRIBE, name)?;
-        let key = existing_key(client, name).await?;
-        Ok(key.map(|key| key.deletion_protected))
+            .map(|store| &*store.name)
     }
 
     /// Returns the object stores whose default key exists without a protection, as far as they are
@@ -119,27 +162,32 @@ impl DefaultKeys {
         limit: Duration,
     ) -> (Vec<String>, Option<Unchecked>) {
         let deadline = Instant::now() + limit;
-        let keys = Self::find_within(client, limit).await;
+        let mut keys = Self::of_stores(client, limit).await;
 
-        let mut unprotected = Vec::new();
-        let search = async {
-            for store in &keys.stores.found {
-                let mut protections = Vec::new();
-                for name in &candidates(store) {
-                    protections.extend(keys.is_protected(client, name).await?);
-                }
-
-                if !protections.is_empty() && !protections.contains(&true) {
-                    unprotected.push(store.name.clone());
-                }
-            }
-            Ok(())
-        };
-        let searched = timeout_at(deadline, search)
+        let names = keys.stores.found.iter().flat_map(candidates).collect();
+        let lookup_gap = timeout_at(deadline, keys.look_up(client, names))
             .await
-            .unwrap_or_else(|_elapsed| Err(Unchecked::timed_out(limit)));
+            .unwrap_or_else(|_elapsed| Err(Unchecked::timed_out(limit)))
+            .err();
 
-        (unprotected, searched.err().or(keys.stores.gap))
+        let unprotected = keys
+            .stores
+            .found
+            .iter()
+            .filter(|store| keys.is_known_unprotected(store))
+            .map(|store| store.name.clone())
+            .collect();
+        (unprotected, lookup_gap.or(keys.stores.gap))
+    }
+
+    /// Returns whether all possible default keys of `store` were looked up, one of them exists, and
+    /// none is protected.
+    fn is_known_unprotected(&self, store: &PolicyResponse) -> bool {
+        candidates(store)
+            .iter()
+            .map(|name| self.protections.get(name).copied())
+            .collect::<Option<Vec<_>>>()
+            .is_some_and(|found| found.contains(&Some(false)) && !found.contains(&Some(true)))
     }
 }
 

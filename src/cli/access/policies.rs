@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
 use keswick_access::authz::policy::Policy;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::POLICY_NOT_FOUND;
@@ -10,8 +9,8 @@ use keswick_wire::policy::PolicyResponse;
 use keswick_wire::routes;
 use tokio::time::timeout;
 
+use crate::concurrent_reads::ConcurrentReads;
 use crate::connect::rights::Rights;
-use crate::identity::assignments::CONCURRENT_REQUESTS;
 use crate::unchecked::Unchecked;
 
 /// Time after which a check continues with the policies that it has read so far.
@@ -94,15 +93,15 @@ async fn read_into(
     names: &[String],
     policies: &mut Vec<PolicyResponse>,
 ) -> Result<(), ClientError> {
-    let mut responses = stream::iter(names.iter().map(|name| client.get_policy(name)))
-        .buffered(CONCURRENT_REQUESTS);
-
-    while let Some(response) = responses.next().await {
+    let receive = async |_, response: Result<_, ClientError>| {
         match response {
             // The policy was deleted after it was listed.
             Err(error) if error.is_api(404, POLICY_NOT_FOUND) => {}
             response => policies.push(response?),
         }
-    }
-    Ok(())
+        Ok(())
+    };
+    ConcurrentReads::new(client, "Reading the policies")
+        .for_each(names, async |name| client.get_policy(name).await, receive)
+        .await
 }

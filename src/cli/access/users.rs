@@ -237,8 +237,8 @@ impl Report {
             match server.describe_key_with_versions(name).await {
                 Ok(key) => {
                     is_reserved = key.created_by == CLIENTS_KEY_CREATOR;
-                    if !key.state.is_empty() {
-                        self.notes.push(format!("the key is {}", key.state));
+                    if !key.state.is_enabled() {
+                        self.notes.push(format!("the key is {}", key.state.name()));
                     }
                 }
                 // The rules allow this request, so the key is one that no rule can grant.

@@ -18,11 +18,14 @@ use serde::Serialize;
 use super::args::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
 use super::failure::Failure;
 use super::terminal::output::{Output, print_labeled_error};
+use super::terminal::progress::{with_blocking_progress, with_progress};
 
 /// Runs a command under `kes audit`.
 pub(crate) fn run(command: &AuditCommand) -> Result<(), Failure> {
     match command {
-        AuditCommand::Search(args) => crate::block_on(search::run(args)),
+        AuditCommand::Search(args) => {
+            crate::block_on(with_progress("Searching", search::run(args)))
+        }
         AuditCommand::Verify(args) => run_verify(args),
         AuditCommand::Key(args) => show_key(args),
     }
@@ -79,12 +82,13 @@ fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
         return Err(Failure::Refused(message));
     }
 
-    let report = verify(&Options {
+    let options = Options {
         files,
         public_key,
         head: args.head.clone(),
         without_head: args.without_head,
-    });
+    };
+    let report = with_blocking_progress("Verifying", || verify(&options));
 
     let output = Output::detect();
     if args.json {

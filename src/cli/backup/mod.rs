@@ -23,6 +23,7 @@ use self::job::Job;
 use crate::args::positional::Arguments;
 use crate::failure::Failure;
 use crate::terminal::output::{Output, print_labeled_error};
+use crate::terminal::progress::{with_blocking_progress, with_progress};
 use crate::{block_on, block_on_without_ctrl_c_handler, connect};
 
 /// Time in which the nodes usually write an early snapshot.
@@ -39,7 +40,9 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
 
     let keys_elsewhere = if args.check {
         // Let Ctrl-C end the process, because reading the snapshot blocks the thread.
-        block_on_without_ctrl_c_handler(check::run(args, folder))?
+        with_blocking_progress("Checking the snapshot", || {
+            block_on_without_ctrl_c_handler(check::run(args, folder))
+        })?
     } else {
         block_on(back_up(args, folder))?
     };
@@ -63,7 +66,7 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<bool, Failure> {
         .timeout
         .map_or(DEFAULT_TIMEOUT, |time| time.to_std().unwrap_or_default());
     let mut job = Job::new(&client, folder, !args.json)?;
-    let success = Box::pin(job.run(timeout)).await?;
+    let success = with_progress("Copying the snapshots", Box::pin(job.run(timeout))).await?;
 
     if let Some(file) = &args.metrics {
         write_metric(file, folder, Timestamp::now().seconds)?;

@@ -123,7 +123,7 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
     // The empty node is usually among the servers, and its error would hide that of the members.
     let (member, before) = client.find_member().await.or_failure(&context)?;
 
-    match with_progress("Replacing the member", &member, member.replace_member(name)).await {
+    match with_progress("Replacing the member", member.replace_member(name)).await {
         Err(ClientError::NotClustered) => {
             return Err(Failure::Refused(format!(
                 "{context}{} runs an older release; use 'kes cluster remove' and 'kes cluster \

@@ -9,7 +9,7 @@ use crate::terminal::output::{print_labeled_error, report_change};
 
 /// Sends the action `step`, and reports the keys and entries that the response names.
 pub(super) async fn run(client: &Client, step: &str, json: bool) -> Result<(), Failure> {
-    let report = with_progress("Migrating", client, client.migrate(step))
+    let report = with_progress("Migrating", client.migrate(step))
         .await
         .or_failure("")?;
     if !report.is_empty() {

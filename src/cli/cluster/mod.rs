@@ -444,7 +444,7 @@ impl Request<'_> {
             Self::Join(request, directory) => {
                 let directory = OwnDirectory::find(*directory, client).await?;
                 let context = format!("failed to add member {}: ", quote(&request.name));
-                with_progress("Adding the member", client, client.join_member(request))
+                with_progress("Adding the member", client.join_member(request))
                     .await
                     .or_failure(&context)?;
 

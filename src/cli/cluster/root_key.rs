@@ -213,7 +213,6 @@ pub(super) async fn rotate(
     let directory = loaded_directory::find(args.directory.path.as_deref())?;
     let summary = with_progress(
         "Rotating the root key",
-        client,
         client.rotate_root_key(args.allow_former_key),
     )
     .await

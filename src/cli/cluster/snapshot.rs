@@ -20,7 +20,7 @@ use crate::loaded_directory;
 use crate::snapshot_files::restored::{report_other_snapshots, warn_of_missing_keys};
 use crate::snapshot_files::{folder, names};
 use crate::terminal::output::{Output, print_labeled_error, print_note, print_stderr};
-use crate::terminal::progress::with_progress;
+use crate::terminal::progress::with_transfer_progress;
 use crate::terminal::units::size;
 
 /// Saves a snapshot file and prints any warnings. Returns a summary if the output is a terminal, or
@@ -43,7 +43,7 @@ pub(super) async fn save(
                 .or_failure(SAVE_CONTEXT),
         }
     });
-    let saved = with_progress("Saving the snapshot", client, saving).await?;
+    let saved = with_transfer_progress("Saving the snapshot", client, saving).await?;
     print_warnings(&saved);
 
     let summary = saved.summary.as_ref();
@@ -96,7 +96,7 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
     system::binary_output().map_err(Failure::Output)?;
 
     print_warnings(
-        &with_progress("Saving the snapshot", client, client.print_snapshot())
+        &with_transfer_progress("Saving the snapshot", client, client.print_snapshot())
             .await
             .or_failure(SAVE_CONTEXT)?,
     );
@@ -176,7 +176,7 @@ pub(super) async fn restore(
             None => client.restore_snapshot(path).await,
         }
     });
-    let summary = with_progress("Restoring the snapshot", client, restoring)
+    let summary = with_transfer_progress("Restoring the snapshot", client, restoring)
         .await
         .or_failure("failed to restore snapshot: ")?;
 
@@ -225,7 +225,7 @@ pub(super) async fn merge(
             None => client.merge_snapshot(path, is_trial).await,
         }
     });
-    let merged = with_progress("Comparing the keys", client, merging)
+    let merged = with_transfer_progress("Comparing the keys", client, merging)
         .await
         .or_failure("failed to merge snapshot: ")?;
 

@@ -23,6 +23,7 @@ use crate::init::ROOT_KEY_FILE;
 use crate::snapshot_files::restored::warn_if_named_in_future;
 use crate::snapshot_files::root_keys;
 use crate::terminal::output::Output;
+use crate::terminal::progress::{with_blocking_progress, with_progress};
 
 const INSTALLED_CONFIG: &str = "/etc/kes/config.yml";
 
@@ -86,9 +87,12 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
                 _ => error.to_string(),
             });
 
+        let activity = "Reading the snapshot";
         let state = match (keyring, object) {
-            (Ok(keyring), Some(object)) => object.open(keyring).await,
-            (keyring, _) => keyring.and_then(|keyring| open_snapshot_file(path, keyring)),
+            (Ok(keyring), Some(object)) => with_progress(activity, object.open(keyring)).await,
+            (keyring, _) => keyring.and_then(|keyring| {
+                with_blocking_progress(activity, || open_snapshot_file(path, keyring))
+            }),
         };
         let state = state.map_err(|reason| root_keys::not_opened(path, &reason))?;
 

@@ -27,9 +27,9 @@ use rustls_pki_types::CertificateDer;
 
 use super::args::ConnectionFlags;
 use super::failure::Failure;
-use super::terminal::output::{print_labeled_error, print_stderr};
+use super::terminal::output::print_labeled_error;
 use super::terminal::password;
-use super::terminal::progress::ERASE_LINE;
+use super::terminal::progress::slow_server_notices;
 
 const SERVER: [&str; 3] = ["MINIO_KES_SERVER", "KES_SERVER", "MINIO_KMS_KES_ENDPOINT"];
 const API_KEY: [&str; 3] = ["MINIO_KES_API_KEY", "KES_API_KEY", "MINIO_KMS_KES_API_KEY"];
@@ -266,9 +266,7 @@ fn connection(
 
     let mut client = Client::new(config).map_err(ConnectError::from)?;
     if io::stderr().is_terminal() {
-        client = client.on_slow_response(|server| {
-            print_stderr(&format!("{ERASE_LINE}waiting for {server}\n"));
-        });
+        client = client.on_slow_response(slow_server_notices());
     }
     Ok(Connection { client, endpoints })
 }

@@ -1,17 +1,13 @@
 //! Finds out which policy each identity has. The API needs one request per identity for that.
 
-use futures_util::{StreamExt as _, stream};
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::IDENTITY_NOT_FOUND;
 use keswick_wire::identity::IdentityDescription;
 use serde::Serialize;
 
+use crate::concurrent_reads::ConcurrentReads;
 use crate::terminal::output::{Output, Style};
-use crate::terminal::progress::with_progress;
-
-/// Maximum number of requests in flight.
-pub(crate) const CONCURRENT_REQUESTS: usize = 8;
 
 /// An identity with its policy.
 #[derive(Serialize)]
@@ -27,27 +23,22 @@ pub(crate) async fn describe(
     client: &Client,
     identities: &[String],
 ) -> Result<Vec<Assignment>, ClientError> {
-    let describe_all = async {
-        let requests = identities
-            .iter()
-            .map(async |identity| (identity, client.describe_identity(identity).await));
-        let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS);
-
-        let mut all = Vec::with_capacity(identities.len());
-        while let Some((identity, response)) = responses.next().await {
-            match response {
-                Ok(description) => all.push(Assignment {
-                    identity: identity.clone(),
-                    description,
-                }),
-                Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => {}
-                Err(error) => return Err(error),
-            }
+    let mut all = Vec::with_capacity(identities.len());
+    let describe = async |identity| client.describe_identity(identity).await;
+    let receive = async |identity: &str, response: Result<_, ClientError>| {
+        match response {
+            Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => {}
+            response => all.push(Assignment {
+                identity: identity.to_owned(),
+                description: response?,
+            }),
         }
-        Ok(all)
+        Ok::<_, ClientError>(())
     };
+    ConcurrentReads::new(client, "Reading the identities")
+        .for_each(identities, describe, receive)
+        .await?;
 
-    let mut all = with_progress("Reading the identities", client, describe_all).await?;
     all.sort_by(|a, b| {
         (&a.description.policy, &a.identity).cmp(&(&b.description.policy, &b.identity))
     });

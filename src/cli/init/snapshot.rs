@@ -10,6 +10,7 @@ use crate::failure::Failure;
 use crate::snapshot_files::digest::DigestReader;
 use crate::snapshot_files::{folder, root_keys};
 use crate::terminal::output::{print_labeled_error, print_note};
+use crate::terminal::progress::with_blocking_progress;
 
 /// The snapshot that the new cluster will restore.
 pub(super) struct ChosenSnapshot {
@@ -54,7 +55,9 @@ impl ChosenSnapshot {
             return Ok(fitted.clone());
         }
 
-        let fitted = root_keys::fit(text.clone(), kept, &self.path)?;
+        let fitted = with_blocking_progress("Checking the snapshot", || {
+            root_keys::fit(text.clone(), kept, &self.path)
+        })?;
         self.is_opened |= fitted.state.is_some();
         self.checked.push((text.clone(), fitted.text.clone()));
         Ok(fitted.text)

@@ -9,6 +9,7 @@ use super::import_vault::args::ImportVaultArgs;
 use super::signing::args::{KeyPublicArgs, KeySignArgs, KeyVerifyArgs, parse_key_type};
 use crate::args::duration;
 use crate::args::flags::{ConnectionFlags, DescribeArgs, EnclaveFlag, ListArgs, NamesArgs};
+use crate::concurrent_reads::keys::KEYSTORE_RATE;
 
 /// The commands under `kes key`.
 #[derive(Subcommand)]
@@ -436,6 +437,13 @@ fn parse_unused(text: &str) -> Result<u32, &'static str> {
         .ok_or("use days or whole hours, such as 90d")
 }
 
+fn parse_rate(text: &str) -> Result<u32, &'static str> {
+    text.parse()
+        .ok()
+        .filter(|rate| (1..=10_000).contains(rate))
+        .ok_or("must be a number from 1 to 10000")
+}
+
 fn checked_hours(hours: u64) -> Result<u32, String> {
     const HOURS_MAX: u64 = 10 * 365 * 24;
     let hours = u32::try_from(hours).ok();
@@ -479,6 +487,11 @@ pub(crate) struct KeyListArgs {
     /// for a key
     #[arg(long, value_name = "TIME", value_parser = parse_unused, conflicts_with = "deleted")]
     pub(crate) unused: Option<u32>,
+    /// With '--long' or '--unused', read at most this many keys a second from an external
+    /// keystore; 25 by default
+    #[arg(long, value_name = "COUNT", value_parser = parse_rate, default_value_t = KEYSTORE_RATE)]
+    #[arg(hide_default_value = true)]
+    pub(crate) rate: u32,
     #[command(flatten)]
     pub(crate) enclave: EnclaveFlag,
 }

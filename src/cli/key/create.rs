@@ -13,12 +13,13 @@ use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{print_labeled_error, report_change};
+use crate::terminal::progress::each_with_progress;
 
 pub(super) async fn run(args: &KeyCreateArgs) -> Result<(), Failure> {
     Arguments::new("kes key create", &args.keys.rest).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
 
-    for name in &args.keys.rest {
+    each_with_progress("Creating", &args.keys.rest, async |name| {
         let is_created = create(&client, name, args).await?;
 
         let line = if is_created {
@@ -36,9 +37,9 @@ pub(super) async fn run(args: &KeyCreateArgs) -> Result<(), Failure> {
         if args.keys.json || args.if_missing || args.signing_type.is_some() {
             report_change(args.keys.json, &line, &result)?;
         }
-    }
-
-    Ok(())
+        Ok(())
+    })
+    .await
 }
 
 /// Returns whether the key is new.

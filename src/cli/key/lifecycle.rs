@@ -17,7 +17,7 @@ use super::removed_keys::{
     RESTART_ADVICE, confirm_or_keep, confirm_purge, format_hours, report_purge,
     resolve_deleted_key_id,
 };
-use super::signing::{is_signing_key, note_rotation};
+use super::signing::{is_signing_key, note_rotations};
 use crate::access::default_keys::DefaultKeys;
 use crate::args::positional::Arguments;
 use crate::args::{KeyRemoveArgs, KeyRotateArgs, KeyVersionCommand, NamesArgs};
@@ -27,7 +27,7 @@ use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{
     Output, is_interactive_session, print_labeled_error, print_note, print_stderr, report_change,
 };
-use crate::terminal::progress::with_progress;
+use crate::terminal::progress::each_with_progress;
 use crate::terminal::question::prompt_yes_no;
 use crate::terminal::time;
 use crate::unchecked::{OrReport as _, Unchecked};
@@ -42,44 +42,49 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
     Arguments::new("kes key rotate", names).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
 
-    let output = Output::detect();
-    for name in names {
-        let context = format!("failed to rotate key {}: ", quote(name));
-        let Some(every) = args.every else {
-            let version = with_progress("Rotating the key", &client, client.rotate_key(name))
-                .await
-                .or_failure(&context)?;
-            note_rotation(&client, name).await;
-            if args.keys.json {
-                output.print_json(&json!({ "name": name, "version": version }), false)?;
-            } else {
-                output.print(&format!("Key {} has version {version} now\n", quote(name)))?;
-            }
-            continue;
-        };
+    let mut rotated = Vec::new();
+    let result = each_with_progress("Rotating", names, async |name| {
+        rotate_one(&client, name, args).await?;
+        rotated.push(name.clone());
+        Ok(())
+    })
+    .await;
 
-        client
-            .schedule_rotation(name, every)
-            .await
-            .or_failure(&context)?;
-        if every > 0 {
-            note_rotation(&client, name).await;
-        }
-
-        if args.keys.json {
-            output.print_json(&json!({ "name": name, "every_hours": every }), false)?;
-            continue;
-        }
-
-        let name = quote(name);
-        let every = format_hours(u64::from(every));
-        output.print(&match args.every {
-            Some(0) => format!("Key {name} is not rotated by itself any more\n"),
-            _ => format!("Key {name} is rotated every {every}, for the first time in {every}\n"),
-        })?;
+    if args.every != Some(0) {
+        note_rotations(&client, &rotated).await;
     }
+    result
+}
 
-    Ok(())
+/// Rotates the key `name` or changes its schedule, and prints the result.
+async fn rotate_one(client: &Client, name: &str, args: &KeyRotateArgs) -> Result<(), Failure> {
+    let output = Output::detect();
+    let quoted = quote(name);
+    let context = format!("failed to rotate key {quoted}: ");
+
+    let Some(hours) = args.every else {
+        let version = client.rotate_key(name).await.or_failure(&context)?;
+        return if args.keys.json {
+            output.print_json(&json!({ "name": name, "version": version }), false)
+        } else {
+            output.print(&format!("Key {quoted} has version {version} now\n"))
+        };
+    };
+
+    client
+        .schedule_rotation(name, hours)
+        .await
+        .or_failure(&context)?;
+    if args.keys.json {
+        output.print_json(&json!({ "name": name, "every_hours": hours }), false)
+    } else if hours == 0 {
+        output.print(&format!("Key {quoted} is not rotated by itself any more\n"))
+    } else {
+        let every = format_hours(u64::from(hours));
+        output.print(&format!(
+            "Key {quoted} is rotated every {every}, for the first time in {every}\n"
+        ))
+    }
 }
 
 /// Runs `kes key enable` or `kes key disable`.
@@ -109,17 +114,14 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
     };
 
     if is_enabled {
-        for name in &args.rest {
-            change(name).await?;
-        }
-        return Ok(());
+        return each_with_progress("Enabling", &args.rest, change).await;
     }
     change_each(&client, &args.rest, change).await?;
 
     // Search for the default keys last, so that it doesn't delay the disabling of a leaked key.
-    let default_keys = DefaultKeys::find(&client).await;
+    let default_keys = DefaultKeys::find(&client, &args.rest).await;
     for name in &args.rest {
-        default_keys.warn_if_needed(&client, name).await;
+        default_keys.warn_if_needed(name);
     }
     Ok(())
 }
@@ -164,10 +166,9 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
     let what = format!("version {number} of key {}", quote(name));
     let may_be_default_key = match command {
         KeyVersionCommand::Enable(_) | KeyVersionCommand::Restore(_) => false,
-        _ => {
-            let default_keys = DefaultKeys::find(&client).await;
-            default_keys.warn_if_needed(&client, name).await
-        }
+        _ => DefaultKeys::find(&client, &[name])
+            .await
+            .warn_if_needed(name),
     };
 
     let changed = match command {
@@ -320,17 +321,17 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
 
     // For compatibility, scripts get neither a prompt nor a hint.
     let is_by_hand = is_interactive_session();
-    let default_keys = DefaultKeys::find(&client).await;
+    let default_keys = DefaultKeys::find(&client, names).await;
 
-    for name in names {
+    each_with_progress("Removing", names, async |name| {
         let context = format!("failed to remove key {}: ", quote(name));
-        let may_be_default_key = default_keys.warn_if_needed(&client, name).await;
+        let may_be_default_key = default_keys.warn_if_needed(name);
         if is_by_hand
             && !args.question.yes
             && !confirm_removal(&client, name, may_be_default_key).await?
         {
             print_stderr(&format!("Kept key {}\n", quote(name)));
-            continue;
+            return Ok(());
         }
 
         let before = if is_by_hand {
@@ -347,9 +348,9 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
         } else if let Some(before) = before {
             print_restore_hint(&client, name, &before).await;
         }
-    }
-
-    Ok(())
+        Ok(())
+    })
+    .await
 }
 
 /// Returns whether the key `name` may be removed. Prompts the user if the key was used recently or
@@ -510,8 +511,8 @@ fn restorable_hours(
 pub(crate) fn status_text(key: &KeyDescription) -> String {
     let mut text = String::new();
     let mut line = |label: &str, value: &str| text.push_str(&format!("\n{label:<11} {value}"));
-    if !key.state.is_empty() {
-        line("State", &escape_for_display(&key.state));
+    if !key.state.is_enabled() {
+        line("State", &escape_for_display(key.state.name()));
     }
     if let (Some(every), Some(next)) = (key.rotate_every_hours, key.rotate_in_hours) {
         let every = format_hours(u64::from(every));

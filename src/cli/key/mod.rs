@@ -7,9 +7,9 @@ mod encryption;
 mod import;
 mod import_vault;
 mod lifecycle;
+mod long_list;
 pub(crate) mod removed_keys;
 mod signing;
-mod uses;
 
 use std::io::{self, IsTerminal as _};
 
@@ -103,12 +103,8 @@ fn versions_text(versions: &[KeyVersionDescription]) -> String {
 
     let line = |version: &KeyVersionDescription| {
         let date = time::format_in_server_zone(&version.created_at);
-        let state = match version.state.as_str() {
-            "" => "enabled",
-            state => state,
-        };
         let number = version.version;
-        let state = escape_for_display(state);
+        let state = escape_for_display(version.state.name());
         let last_use = last_use_text(version.last_use.as_ref());
         format!("\n{number:<11} {date:<19} {state:<9} {last_use}")
     };
@@ -130,14 +126,14 @@ async fn list(args: &KeyListArgs) -> Result<(), Failure> {
 
     let names = ls::fetch("failed to list keys: ", client.list_keys(pattern)).await?;
     if args.long || args.unused.is_some() {
-        return uses::list(&client, names, args).await;
+        return long_list::run(&client, names, args).await;
     }
     ls::print("Key", names, &args.list)
 }
 
 #[cfg(test)]
 mod tests {
-    use keswick_wire::key::KeyLastUse;
+    use keswick_wire::key::{KeyLastUse, KeyState};
 
     use super::*;
 
@@ -282,19 +278,22 @@ mod tests {
     #[test]
     fn the_latest_version_comes_first() {
         assert_eq!(versions_text(&[]), "");
-        let version = |version: u32, state: &str| KeyVersionDescription {
+        let version = |version: u32, state| KeyVersionDescription {
             version,
             algorithm: "AES256".to_owned(),
             created_at: format!("2026-11-2{version}T01:02:03Z"),
             created_by: "amy".to_owned(),
-            state: state.to_owned(),
+            state,
             purge_in_hours: None,
             last_use: (version == 2).then(|| KeyLastUse {
                 at: "2026-11-22T05:00:00Z".to_owned(),
                 operations: vec!["encrypt".to_owned(), "decrypt".to_owned()],
             }),
         };
-        let versions = [version(1, "disabled"), version(2, "")];
+        let versions = [
+            version(1, KeyState::Disabled),
+            version(2, KeyState::Enabled),
+        ];
         let expected = "\n\n\
                         Version     Date                State     Last use\n\
                         2           2026-11-22 01:02:03 enabled   2026-11-22 05:00-05:59 (encrypt, \

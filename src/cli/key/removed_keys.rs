@@ -15,6 +15,7 @@ use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{
     Output, is_interactive_session, print_note, print_stderr, report_change,
 };
+use crate::terminal::progress::with_progress;
 use crate::terminal::question::prompt_yes_no;
 use crate::terminal::time;
 use crate::unchecked::OrReport as _;
@@ -113,8 +114,9 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     }
     let id = id?;
 
-    let default_keys = DefaultKeys::find(&client).await;
-    default_keys.warn_if_needed(&client, name).await;
+    DefaultKeys::find(&client, &[name])
+        .await
+        .warn_if_needed(name);
     if !args.question.yes && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
         return Ok(());
     }
@@ -284,8 +286,7 @@ pub(crate) async fn list_deleted(
     pattern: &str,
     args: &ListArgs,
 ) -> Result<(), Failure> {
-    let deleted = client
-        .deleted_keys(pattern)
+    let deleted = with_progress("Listing the removed keys", client.deleted_keys(pattern))
         .await
         .or_failure("failed to list removed keys: ")?;
 

@@ -152,8 +152,8 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.connection)?.client;
     let others = std::iter::from_fn(|| arguments.optional());
-    let identities = std::iter::once(first).chain(others);
-    change_each(&client, identities, async |identity| {
+    let identities: Vec<_> = std::iter::once(first).chain(others).collect();
+    change_each(&client, &identities, async |identity| {
         let identity = user_input::trim_input(identity);
         let context = format!(
             "failed to assign policy {} to {}: ",

@@ -60,7 +60,7 @@ pub(crate) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
     Arguments::new("kes reload", &args.rest).finish()?;
     let connection = connect_to_all(&args.connection).await?;
     let client = &connection.client;
-    let results = with_progress("reloading", client, client.reload_all()).await;
+    let results = with_progress("reloading", client.reload_all()).await;
     let summary = Summary::new(&connection.endpoints, &results);
 
     let output = Output::detect();

@@ -4,6 +4,7 @@ pub(crate) mod hints;
 pub(crate) mod output;
 pub(crate) mod password;
 pub(crate) mod progress;
+mod progress_line;
 pub(crate) mod question;
 pub(crate) mod time;
 pub(crate) mod units;

@@ -13,6 +13,7 @@ use keswick_base::text::redaction::redact_keys;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
+use super::progress_line::write_instead;
 use crate::args::When;
 use crate::failure::Failure;
 
@@ -289,11 +290,7 @@ impl Output {
     ///
     /// [`Failure::Output`] if the write fails, for example on a closed pipe or a full disk.
     pub(crate) fn print(&self, text: &str) -> Result<(), Failure> {
-        let mut stdout = io::stdout().lock();
-        stdout
-            .write_all(text.as_bytes())
-            .and_then(|()| stdout.flush())
-            .map_err(Failure::Output)
+        write_instead(io::stdout(), text).map_err(Failure::Output)
     }
 
     /// Writes `bytes` unchanged, like [`Self::print`]. Fails where a shell may change them.
@@ -355,7 +352,7 @@ pub(crate) fn print_note(message: &str) {
 /// API keys are redacted, so that a key that was passed as a name doesn't end up in the user's
 /// logs.
 pub(crate) fn print_stderr(text: &str) {
-    let _ = io::stderr().lock().write_all(redact_keys(text).as_bytes());
+    let _ = write_instead(io::stderr(), &redact_keys(text));
 }
 
 /// Returns whether the session is interactive: standard input and standard error are terminals.

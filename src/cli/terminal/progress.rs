@@ -1,25 +1,40 @@
-//! Shows at a terminal that a long request is still in progress.
+//! Shows at a terminal that a long activity is still in progress.
 
+use std::cell::Cell;
+use std::collections::HashMap;
 use std::io::{self, IsTerminal as _};
 use std::pin::pin;
-use std::time::Duration;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use keswick_base::text::duration::display_seconds;
 use keswick_client::Client;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::output::print_stderr;
+use super::progress_line::ProgressLine;
 use super::units::size;
-
-/// Escape sequence that erases the current line of a terminal, and returns to its start.
-pub(crate) const ERASE_LINE: &str = "\r\x1b[2K";
 
 /// Time until the progress line appears, and between its updates.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Awaits `request` of `client`. If standard error is a terminal, shows a line there with
-/// `activity`, the elapsed time and the transferred bytes of a snapshot, and erases it at the end.
-pub(crate) async fn with_progress<T>(
+/// Shortest time between two notices about the same slow server.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Awaits `work`. If standard error is a terminal, shows a line there with `activity` and the
+/// elapsed time, and erases it at the end.
+pub(crate) fn with_progress<T>(
+    activity: &str,
+    work: impl Future<Output = T>,
+) -> impl Future<Output = T> {
+    // An `async fn` would keep a second copy of `work`, which can be large.
+    with_progress_details(activity, String::new, work)
+}
+
+/// Awaits `request` like [`with_progress`], and also shows how much of a snapshot `client` has
+/// transferred.
+pub(crate) async fn with_transfer_progress<T>(
     activity: &str,
     client: &Client,
     request: impl Future<Output = T>,
@@ -31,33 +46,100 @@ pub(crate) async fn with_progress<T>(
     with_progress_details(activity, transferred, request).await
 }
 
-/// Awaits `request` like [`with_progress`], and ends the progress line with the text from
-/// `details`.
+/// Awaits `work` like [`with_progress`], and also shows how many of `total` items are `done`.
+pub(crate) async fn with_count<T>(
+    activity: &str,
+    done: &Cell<usize>,
+    total: usize,
+    work: impl Future<Output = T>,
+) -> T {
+    let count = || match total {
+        0 | 1 => String::new(),
+        _ => format!(", {} of {total}", done.get()),
+    };
+    with_progress_details(activity, count, work).await
+}
+
+/// Runs `step` for one of the `items` after another until it fails, and shows the progress like
+/// [`with_count`].
+pub(crate) async fn each_with_progress<'a, T, E>(
+    activity: &str,
+    items: &'a [T],
+    mut step: impl AsyncFnMut(&'a T) -> Result<(), E>,
+) -> Result<(), E> {
+    let done = Cell::new(0);
+    let steps = async {
+        for item in items {
+            step(item).await?;
+            done.set(done.get() + 1);
+        }
+        Ok(())
+    };
+    with_count(activity, &done, items.len(), steps).await
+}
+
+/// Awaits `work` like [`with_progress`], and ends the progress line with the text from `details`.
 pub(crate) async fn with_progress_details<T>(
     activity: &str,
     details: impl Fn() -> String,
-    request: impl Future<Output = T>,
+    work: impl Future<Output = T>,
 ) -> T {
+    let mut work = pin!(work);
     if !io::stderr().is_terminal() {
-        return request.await;
+        return work.await;
     }
 
     let began = Instant::now();
-    let mut request = pin!(request);
-    let mut is_shown = false;
+    let line = ProgressLine::new();
     loop {
-        if let Ok(result) = timeout(UPDATE_INTERVAL, &mut request).await {
-            if is_shown {
-                print_stderr(ERASE_LINE);
-            }
-            return result;
+        match timeout(UPDATE_INTERVAL, &mut work).await {
+            Ok(result) => return result,
+            Err(_elapsed) => line.show(&(progress_text(activity, began) + &details())),
         }
-
-        let elapsed = display_seconds(began.elapsed().as_secs());
-        print_stderr(&format!(
-            "{ERASE_LINE}{activity} ... {elapsed}{}",
-            details()
-        ));
-        is_shown = true;
     }
+}
+
+/// Runs `work`, which blocks its thread, and shows the progress like [`with_progress`].
+pub(crate) fn with_blocking_progress<T>(activity: &str, work: impl FnOnce() -> T) -> T {
+    if !io::stderr().is_terminal() {
+        return work();
+    }
+
+    let began = Instant::now();
+    let line = ProgressLine::new();
+    std::thread::scope(|scope| {
+        // The thread ends when the sender is dropped.
+        let (_is_working, end) = mpsc::channel::<()>();
+        let update = move || {
+            while end.recv_timeout(UPDATE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                line.show(&progress_text(activity, began));
+            }
+        };
+        // Ignore the error: if no thread can be started, the work runs without a progress line.
+        let _ = std::thread::Builder::new().spawn_scoped(scope, update);
+
+        work()
+    })
+}
+
+/// Returns a function that says which server the command waits for. Concurrent requests to one
+/// server cause only one notice.
+pub(crate) fn slow_server_notices() -> impl Fn(&str) + Send + Sync {
+    let noticed_at = Mutex::new(HashMap::<String, Instant>::new());
+    move |server| {
+        // Ignore poisoning: no operation leaves the map half-updated.
+        let mut noticed_at = noticed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if noticed_at
+            .get(server)
+            .is_none_or(|at| at.elapsed() >= NOTICE_INTERVAL)
+        {
+            noticed_at.insert(server.to_owned(), Instant::now());
+            print_stderr(&format!("waiting for {server}\n"));
+        }
+    }
+}
+
+fn progress_text(activity: &str, began: Instant) -> String {
+    let elapsed = display_seconds(began.elapsed().as_secs());
+    format!("{activity} ... {elapsed}")
 }

@@ -104,7 +104,7 @@ struct KesStoreInner {
 
 impl KeyStore for KesStore {
     fn describe(&self) -> StoreDescription {
-        StoreDescription::new("KES", self.shared.location.clone())
+        StoreDescription::new(StoreDescription::CENTRAL, self.shared.location.clone())
     }
 
     fn properties(&self) -> KeystoreGuarantees {

@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
 use keswick_client::{Client, ClientError};
 use keswick_diagnosis::{Finding, Severity};
+use keswick_wire::key::{KeyDescription, KeyState};
 use tokio::time::timeout;
 
 use super::checklist::Outcome;
 use super::settings::StoreSettings;
 use crate::access::default_keys::DefaultKeys;
-use crate::identity::assignments::CONCURRENT_REQUESTS;
+use crate::concurrent_reads::keys::{KEYSTORE_RATE, KeyLocation, describe_each};
 
 /// Timeout of the search, which takes one request for each key of the cluster.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,28 +50,12 @@ impl FormerKeys {
         names.retain(|name| !known.contains_key(&**name));
         names.sort_unstable();
 
-        let stores = DefaultKeys::find(client).await;
-        let requests = names
-            .iter()
-            .map(|name| async move { (name, client.describe_key_with_versions(name).await) });
-        let mut keys = stream::iter(requests).buffered(CONCURRENT_REQUESTS);
-        let mut disabled = Vec::new();
-        while let Some((name, key)) = keys.next().await {
-            match key {
-                Ok(key) if key.state == "disabled" => disabled.push(name),
-                // The key was just removed, or it is reserved for the server or another admin.
-                Ok(_)
-                | Err(ClientError::Api {
-                    status: 403 | 404, ..
-                }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        for name in disabled {
-            if is_named_as_default(name, default_key) || stores.warn_if_needed(client, name).await {
-                self.disabled.push(name.clone());
-            }
-        }
+        let disabled = disabled_keys(client, &names).await?;
+        let stores = DefaultKeys::find(client, &disabled).await;
+        self.disabled = disabled
+            .into_iter()
+            .filter(|name| is_named_as_default(name, default_key) || stores.warn_if_needed(name))
+            .collect();
 
         // A removed key has lost its protection, so only its name is left as a sign.
         self.removed = client
@@ -109,6 +93,30 @@ impl FormerKeys {
             ),
         }
     }
+}
+
+/// Returns those of the keys `names` that are disabled.
+async fn disabled_keys(client: &Client, names: &[String]) -> Result<Vec<String>, ClientError> {
+    // An external keystore cannot disable a key.
+    let mut disabled = Vec::new();
+    if KeyLocation::of(client).await == KeyLocation::External {
+        return Ok(disabled);
+    }
+
+    let receive = async |name: &str, key: Result<KeyDescription, ClientError>| {
+        match key {
+            Ok(key) if key.state == KeyState::Disabled => disabled.push(name.to_owned()),
+            // The key was just removed, or it is reserved for the server or another admin.
+            Ok(_)
+            | Err(ClientError::Api {
+                status: 403 | 404, ..
+            }) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    };
+    describe_each(client, names, KEYSTORE_RATE, receive).await?;
+    Ok(disabled)
 }
 
 fn warning(name: &str, state: &str, verb: &str) -> Outcome {

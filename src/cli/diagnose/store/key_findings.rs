@@ -4,7 +4,7 @@ use keswick_client::ClientError;
 use keswick_diagnosis::Finding;
 use keswick_diagnosis::Severity::{Critical, Warning};
 use keswick_providers::aws::inspection::KmsStatus;
-use keswick_wire::key::{KeyDescription, KeyVersionDescription};
+use keswick_wire::key::{KeyDescription, KeyState, KeyVersionDescription};
 
 use super::checklist::Outcome;
 use super::keys::{ClusterKey, addition_of_removed_key, repair_of_version};
@@ -114,9 +114,9 @@ fn state(report: &StoreReport, key: &KeyDescription, purpose: &str) -> Outcome {
     let in_store = report.settings.key_problems.get(&key.name);
     let is_reported = matches!(in_store, Some(Ok(Some(_)))) && !report.settings.is_kms_down();
 
-    match &*key.state {
-        "disabled" if is_reported => Outcome::failed_elsewhere(),
-        "disabled" => unusable(report, &key.name, format!("{purpose} is disabled")),
+    match key.state {
+        KeyState::Disabled if is_reported => Outcome::failed_elsewhere(),
+        KeyState::Disabled => unusable(report, &key.name, format!("{purpose} is disabled")),
         _ => Outcome::passed(),
     }
 }
@@ -155,7 +155,8 @@ fn default_key(report: &StoreReport, key: &KeyDescription) -> Outcome {
             let message = format!(
                 "version {} of the default key is {}: MinIO may need it at its next start, for its \
              users, settings, tiers and replication",
-                version.version, version.state
+                version.version,
+                version.state.name()
             );
             let action = repair_of_version(name, version).unwrap_or_default();
             Outcome::failed(Finding::new(
@@ -166,7 +167,7 @@ fn default_key(report: &StoreReport, key: &KeyDescription) -> Outcome {
             ))
         });
 
-    let erased = numbers(key, |version| version.state == "erased").map(|numbers| {
+    let erased = numbers(key, |version| version.state == KeyState::Erased).map(|numbers| {
         Outcome::passed().with_note(
             "store_key_retired",
             format!("the default key has erased versions: {numbers}"),
@@ -194,7 +195,7 @@ fn retired_versions(key: &KeyDescription, purpose: &str) -> Outcome {
 }
 
 fn is_retired(version: &KeyVersionDescription) -> bool {
-    matches!(&*version.state, "disabled" | "removed")
+    matches!(version.state, KeyState::Disabled | KeyState::Removed)
 }
 
 /// Lists the versions of `key` that `is_wanted` accepts. Returns `None` if there is none.

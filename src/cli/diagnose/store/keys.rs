@@ -1,15 +1,16 @@
 //! Looks up the keys of a store in the cluster, and chooses the command that repairs one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 
-use futures_util::{StreamExt as _, stream};
 use keswick_base::clock::Timestamp;
 use keswick_base::name::is_valid_key_name;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::KEY_NOT_FOUND;
-use keswick_wire::key::{KeyDescription, KeyVersionDescription};
+use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyState, KeyVersionDescription};
 
-use crate::identity::assignments::CONCURRENT_REQUESTS;
+use crate::concurrent_reads::ConcurrentReads;
+use crate::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 
 /// The step after the repair of a key.
 pub(super) const RESTART: &str =
@@ -41,11 +42,45 @@ pub(super) async fn look_up(
     client: &Client,
     names: BTreeSet<&str>,
 ) -> BTreeMap<String, ClusterKey> {
-    stream::iter(names)
-        .map(|name| async move { (name.to_owned(), ClusterKey::of(client, name).await) })
-        .buffer_unordered(CONCURRENT_REQUESTS)
-        .collect()
-        .await
+    let (valid, invalid): (Vec<_>, Vec<_>) = names
+        .into_iter()
+        .map(str::to_owned)
+        .partition(|name| is_valid_key_name(name));
+    let mut keys: BTreeMap<_, _> = invalid
+        .into_iter()
+        .map(|name| (name, ClusterKey::new(Ok(None))))
+        .collect();
+
+    let add_current = async |name: &str, key: Result<KeyDescription, ClientError>| {
+        let current = match key {
+            Ok(key) => Ok(Some(KeyDescription {
+                name: name.to_owned(),
+                ..key
+            })),
+            Err(ClientError::Api { message, .. }) if message.starts_with(KEY_NOT_FOUND) => Ok(None),
+            Err(error) => Err(error),
+        };
+        keys.insert(name.to_owned(), ClusterKey::new(current));
+        Ok::<_, Infallible>(())
+    };
+    let Ok(()) = describe_each(client, &valid, KEYSTORE_RATE, add_current).await;
+
+    let add_removed = async |name, removed: Result<Vec<_>, ClientError>| {
+        // Ignore an error of the listing: it only makes the advice less specific.
+        if let (Some(key), Ok(removed)) = (keys.get_mut(name), removed) {
+            key.add_removed(name, &removed);
+        }
+        Ok::<_, Infallible>(())
+    };
+    let Ok(()) = ConcurrentReads::new(client, "Reading the removed keys")
+        .for_each(
+            &valid,
+            async |name| client.deleted_keys(name).await,
+            add_removed,
+        )
+        .await;
+
+    keys
 }
 
 /// Adds the versions that the cluster has refused to the `keys`. No object names its key's version.
@@ -77,45 +112,27 @@ pub(super) async fn add_refused_versions(client: &Client, keys: &mut BTreeMap<St
 }
 
 impl ClusterKey {
-    async fn of(client: &Client, name: &str) -> Self {
-        if !is_valid_key_name(name) {
-            return Self {
-                current: Ok(None),
-                has_removed_key: false,
-                is_recreated: false,
-                refused_versions: BTreeSet::new(),
-            };
+    fn new(current: Result<Option<KeyDescription>, ClientError>) -> Self {
+        Self {
+            current,
+            has_removed_key: false,
+            is_recreated: false,
+            refused_versions: BTreeSet::new(),
         }
+    }
 
-        let (current, removed) = tokio::join!(
-            client.describe_key_with_versions(name),
-            client.deleted_keys(name)
-        );
-        // Ignore an error of the listing: it only makes the advice less specific.
+    /// Records whether one of the `removed` keys is a restorable key with this `name`.
+    fn add_removed(&mut self, name: &str, removed: &[DeletedKeyDescription]) {
         let seconds = |time: &str| Timestamp::parse_rfc3339(time).map(|time| time.seconds);
         let first_removal = removed
-            .into_iter()
-            .flatten()
+            .iter()
             .filter(|key| key.name == name && key.purge_in_hours.is_some())
             .map(|key| seconds(&key.deleted_at))
             .min();
-        let is_recreated = current.as_ref().is_ok_and(|key| {
-            first_removal.is_some_and(|removal| removal <= seconds(&key.created_at))
-        });
-        Self {
-            current: match current {
-                Ok(key) => Ok(Some(KeyDescription {
-                    name: name.to_owned(),
-                    ..key
-                })),
-                Err(ClientError::Api { message, .. }) if message.starts_with(KEY_NOT_FOUND) => {
-                    Ok(None)
-                }
-                Err(error) => Err(error),
-            },
-            has_removed_key: first_removal.is_some(),
-            is_recreated,
-            refused_versions: BTreeSet::new(),
+
+        self.has_removed_key = first_removal.is_some();
+        if let (Some(removal), Ok(Some(key))) = (first_removal, &self.current) {
+            self.is_recreated = removal <= seconds(&key.created_at);
         }
     }
 
@@ -123,7 +140,7 @@ impl ClusterKey {
     /// why it isn't.
     pub(super) fn repair_of_key(&self, name: &str) -> Option<String> {
         let step = match self.current.as_ref().ok()? {
-            Some(key) if key.state == "disabled" => format!("run 'kes key enable {name}'"),
+            Some(key) if key.state == KeyState::Disabled => format!("run 'kes key enable {name}'"),
             Some(_) => return None,
             None if self.has_removed_key => format!("run 'kes key restore {name}'"),
             None => {
@@ -144,13 +161,14 @@ impl ClusterKey {
             return Some(BTreeSet::from(["missing".to_owned()]));
         };
 
+        let text = |state: &KeyState| String::from(state.clone());
         // A key that was never rotated lists no version.
         let first = key.versions.is_empty().then(|| "1 ".to_owned());
         let versions = key.versions.iter().map(|version| match version.version {
-            1 => format!("1 {}", version.state),
-            number => format!("{number} {} {}", version.created_at, version.state),
+            1 => format!("1 {}", text(&version.state)),
+            number => format!("{number} {} {}", version.created_at, text(&version.state)),
         });
-        let whole = format!("key {} {}", key.created_at, key.state);
+        let whole = format!("key {} {}", key.created_at, text(&key.state));
         Some(versions.chain(first).chain([whole]).collect())
     }
 
@@ -185,14 +203,14 @@ pub(super) fn addition_of_removed_key(name: &str) -> String {
 pub(super) fn repair_of_version(name: &str, version: &KeyVersionDescription) -> Option<String> {
     let number = version.version;
     let command = |verb| format!("'kes key version {verb} {name} {number}'");
-    match &*version.state {
-        "disabled" => Some(format!("run {}. {RESTART}", command("enable"))),
-        "removed" => Some(format!(
+    match version.state {
+        KeyState::Disabled => Some(format!("run {}. {RESTART}", command("enable"))),
+        KeyState::Removed => Some(format!(
             "run {} and {}. {RESTART}",
             command("restore"),
             command("enable")
         )),
-        "erased" => Some(format!(
+        KeyState::Erased => Some(format!(
             "version {number} was purged, which no merge undoes. Keep an earlier snapshot, and \
              restore it into a separate cluster; see operate/restore.md"
         )),

@@ -4,7 +4,6 @@
 //! after a failure, [`Outages`] repeats requests that have worked before.
 
 use std::cell::{Cell, RefCell};
-use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -14,8 +13,7 @@ use keswick_providers::aws::inspection::{
 use tokio::time::{Instant, sleep};
 
 use super::settings::{StoreSettings, is_offline};
-use crate::terminal::output::{print_note, print_stderr};
-use crate::terminal::progress::ERASE_LINE;
+use crate::terminal::output::print_note;
 
 /// How long a scan of all objects waits for one outage to end.
 const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
@@ -190,9 +188,6 @@ impl OutageTimer {
 
         let is_notable = gap.obstacle != Obstacle::Overload || since.elapsed() >= SILENT_OVERLOAD;
         if is_notable && !self.is_reported.replace(true) {
-            if io::stderr().is_terminal() {
-                print_stderr(ERASE_LINE);
-            }
             let minutes = self.limit.as_secs() / 60;
             print_note(&format!(
                 "waiting up to {minutes} minutes for the store: {}",

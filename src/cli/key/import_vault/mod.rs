@@ -9,19 +9,20 @@ mod copy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use futures_util::{StreamExt as _, stream};
 use keswick_base::text::quoting::quote;
-use keswick_client::Client;
+use keswick_client::{Client, ClientError};
 use keswick_providers::vault::TransitSource;
+use keswick_wire::key::KeyDescription;
 
 use self::args::ImportVaultArgs;
 use self::copy::Copier;
+use crate::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 use crate::connect;
 use crate::failure::Failure;
 use crate::glob::Glob;
 use crate::terminal::output::print_note;
 use crate::unchecked::OrReport as _;
-use crate::vault_source::{CONCURRENT_COPIES, copy_all, note_only_in_cluster};
+use crate::vault_source::{copy_all, note_only_in_cluster};
 
 const COMMAND: &str = "kes key import-vault";
 
@@ -106,24 +107,21 @@ async fn note_keys_deleted_at_source(
         return not_checked(&"the cluster has too many other keys; select fewer with a pattern");
     }
 
-    let mut described = stream::iter(&others)
-        .map(|name| cluster.describe_key_with_versions(name))
-        .buffered(CONCURRENT_COPIES)
-        .zip(stream::iter(&others));
-
     let mut imported = Vec::new();
-    while let Some((key, name)) = described.next().await {
+    let receive = async |name: &str, key: Result<KeyDescription, ClientError>| {
         match key {
-            Ok(key) if key.imported.is_some() && key.state.is_empty() => {
-                imported.push(name.clone());
+            Ok(key) if key.imported.is_some() && key.state.is_enabled() => {
+                imported.push(name.to_owned());
             }
-            Err(error) if error.status() != Some(404) => {
-                not_checked(&error);
-                break;
-            }
+            Err(error) if error.status() != Some(404) => return Err(error),
             Ok(_) | Err(_) => {}
         }
+        Ok(())
+    };
+    if let Err(error) = describe_each(cluster, &others, KEYSTORE_RATE, receive).await {
+        not_checked(&error);
     }
+
     note_only_in_cluster("keys from Vault", &imported, "see 'kes key disable'");
 }
 

@@ -9,11 +9,12 @@ use keswick_base::os::files;
 use keswick_base::os::input_file;
 use keswick_base::text::quoting::quote;
 use keswick_base::text::{base64, decoding};
-use keswick_client::Client;
+use keswick_client::{Client, ClientError};
 use keswick_crypto::hash::HashAlgorithm;
 use keswick_crypto::signing::SigningKeyType;
 use keswick_crypto::tls::pem;
 use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_wire::key::KeyDescription;
 use keswick_wire::signing::{SignatureRequest, VersionPublicKey, parse_sign_response};
 use keswick_wire::transit::parse_signature;
 use serde_json::json;
@@ -21,9 +22,11 @@ use serde_json::json;
 use self::args::{KeyPublicArgs, KeySignArgs, KeyVerifyArgs, SignatureArgs};
 use super::encryption::{MESSAGE_IS_FILE_NAME, message};
 use crate::args::positional::Arguments;
+use crate::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, print_note};
+use crate::unchecked::OrReport as _;
 
 /// Longest message for the key types that need all of it. In base64, it fits into a request
 /// together with a signature.
@@ -180,15 +183,25 @@ pub(super) async fn is_signing_key(client: &Client, name: &str) -> bool {
     describe(client, name, "").await.is_ok()
 }
 
-/// Explains the consequences of a rotation if `name` is a signing key.
-pub(super) async fn note_rotation(client: &Client, name: &str) {
-    if is_signing_key(client, name).await {
-        print_note(&format!(
-            "each version of {} has its own public key, which verifiers need: see 'kes key \
-             public'. Clients of the AWS KMS API keep using version 1",
-            quote(name)
-        ));
-    }
+/// Explains the consequences of a rotation for each of `names` that is a signing key.
+pub(super) async fn note_rotations(client: &Client, names: &[String]) {
+    let receive = async |name, key: Result<KeyDescription, ClientError>| {
+        match key {
+            Ok(key) if !key.public_keys.is_empty() => print_note(&format!(
+                "each version of {} has its own public key, which verifiers need: see 'kes key \
+                 public'. Clients of the AWS KMS API keep using version 1",
+                quote(name)
+            )),
+            Err(error) if !error.is_refusal() => return Err(error),
+            // A rotation needs no right to describe the key.
+            Ok(_) | Err(_) => {}
+        }
+        Ok(())
+    };
+
+    describe_each(client, names, KEYSTORE_RATE, receive)
+        .await
+        .or_report("whether a signing key was rotated");
 }
 
 /// Returns the type of the signing key `name`, and the public keys of its enabled versions.

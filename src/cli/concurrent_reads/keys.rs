@@ -1,0 +1,76 @@
+//! Describes many keys. A server reads each uncached key from its keystore for that, so the
+//! requests are slow enough to leave most of an external keystore's quota to the clients.
+
+use keswick_client::{Client, ClientError};
+use keswick_keystore::StoreDescription;
+use keswick_wire::key::KeyDescription;
+use keswick_wire::routes;
+
+use super::ConcurrentReads;
+use super::pace::Pace;
+use crate::connect::rights::Rights;
+
+/// Number of keys that are read from an external keystore each second, unless the user chooses
+/// another rate. The rate is fixed, because no keystore reports its quota in advance, and Vault can
+/// block all requests for a while once the quota is used up.
+pub(crate) const KEYSTORE_RATE: u32 = 25;
+
+/// Maximum number of keys that are described without asking where they are stored.
+const FEW_KEYS_MAX: usize = 8;
+
+/// Where a server keeps its keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyLocation {
+    /// In a cluster, in files or in memory.
+    Local,
+    /// In a service that may have a quota.
+    External,
+    /// At a central server, or the status of the server is not available.
+    Unknown,
+}
+
+impl KeyLocation {
+    /// Queries the status of a server, if the user has the right to.
+    pub(crate) async fn of(client: &Client) -> Self {
+        let kind = async {
+            let rights = Rights::of(client).await.ok()?;
+            rights.require(routes::STATUS, "").ok()?;
+            let (status, _) = client.status().await.ok()?;
+            Some(status.keystore?.kind)
+        };
+
+        match kind.await.as_deref() {
+            None | Some(StoreDescription::CENTRAL) => Self::Unknown,
+            Some(kind) if StoreDescription::LOCAL.contains(&kind) => Self::Local,
+            Some(_) => Self::External,
+        }
+    }
+}
+
+/// Describes the keys `names` with their versions, and passes the results to `receive` in that
+/// order. At most `rate` requests a second reach an external keystore.
+///
+/// # Errors
+///
+/// The first error of `receive`.
+pub(crate) async fn describe_each<'n, E>(
+    client: &Client,
+    names: &'n [String],
+    rate: u32,
+    receive: impl AsyncFnMut(&'n str, Result<KeyDescription, ClientError>) -> Result<(), E>,
+) -> Result<(), E> {
+    let reads = ConcurrentReads::new(client, "Reading the keys");
+    if names.len() > FEW_KEYS_MAX && KeyLocation::of(client).await != KeyLocation::Local {
+        reads.pace.replace(Pace::limited_to(rate));
+    }
+
+    let describe = async |name| {
+        let key = client.describe_key_with_versions(name).await?;
+        // Only a cluster that stores its keys itself records their uses.
+        if key.uses_recorded_since.is_some() && reads.pace.borrow().is_limited() {
+            reads.pace.replace(Pace::unlimited());
+        }
+        Ok(key)
+    };
+    reads.for_each(names, describe, receive).await
+}

@@ -1,0 +1,48 @@
+//! `kes key ls --long` and `--unused`, which show when keys were last used.
+
+mod printer;
+mod unused;
+
+use keswick_base::text::quoting::quote;
+use keswick_client::{Client, ClientError};
+use keswick_wire::error::{KEY_NOT_FOUND, NOT_ALLOWED};
+use keswick_wire::key::KeyDescription;
+
+use self::printer::Printer;
+use self::unused::UnusedFilter;
+use super::args::KeyListArgs;
+use crate::concurrent_reads::keys::describe_each;
+use crate::failure::{Failure, OrFailure as _};
+use crate::terminal::output::print_note;
+
+/// Describes and prints the keys `names`.
+pub(super) async fn run(
+    client: &Client,
+    mut names: Vec<String>,
+    args: &KeyListArgs,
+) -> Result<(), Failure> {
+    names.sort_unstable();
+    let mut printer = Printer::new(&names, args);
+    let mut filter = args.unused.map(UnusedFilter::new);
+
+    let receive = async |name, key: Result<KeyDescription, ClientError>| match key {
+        Ok(key) if filter.as_mut().is_none_or(|filter| filter.accepts(&key)) => printer.add(key),
+        Ok(_) => Ok(()),
+        // The key was removed after it was listed.
+        Err(error) if error.is_api(404, KEY_NOT_FOUND) => Ok(()),
+        // A named admin is denied only the keys that the server reserves for itself.
+        Err(error) if error.is_api(403, NOT_ALLOWED) && is_admin(client).await => {
+            print_note(&format!("the server's own key {} is left out", quote(name)));
+            Ok(())
+        }
+        Err(error) => Err(error).or_failure("failed to describe keys: "),
+    };
+    describe_each(client, &names, args.rate, receive).await?;
+
+    printer.finish()?;
+    filter.map_or(Ok(()), UnusedFilter::report_unknown)
+}
+
+async fn is_admin(client: &Client) -> bool {
+    client.describe_self().await.is_ok_and(|user| user.admin)
+}

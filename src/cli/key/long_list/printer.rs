@@ -1,0 +1,123 @@
+//! Prints the descriptions of many keys, as far as possible while they arrive.
+
+use std::time::{Duration, Instant};
+
+use keswick_base::text::printable::escape_for_display;
+use keswick_wire::key::KeyDescription;
+
+use crate::failure::Failure;
+use crate::key::args::KeyListArgs;
+use crate::key::lifecycle::last_use_text;
+use crate::terminal::output::{Output, json};
+use crate::terminal::time;
+
+/// Time for which output is collected before it is written. A command that fails sooner prints no
+/// partial list.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Receives one key after another, and prints them in the format that the user has chosen.
+pub(super) struct Printer {
+    output: Output,
+    format: Format,
+    /// Text that has not been written yet.
+    pending: String,
+    flushed_at: Instant,
+}
+
+enum Format {
+    /// One JSON array.
+    Json { is_empty: bool },
+    /// One name on each line.
+    Names,
+    /// The two columns that scripts read.
+    Columns { name_width: usize },
+    /// A table whose widths depend on all of its rows, so it is printed at the end.
+    Table(Vec<[String; 4]>),
+}
+
+impl Printer {
+    /// Prepares a list of some or all of the keys `names`.
+    pub(super) fn new(names: &[String], args: &KeyListArgs) -> Self {
+        let output = Output::detect();
+        let (format, start) = if args.list.json {
+            (Format::Json { is_empty: true }, "[".to_owned())
+        } else if args.list.quiet {
+            (Format::Names, String::new())
+        } else if output.terminal || args.unused.is_some() {
+            (Format::Table(Vec::new()), String::new())
+        } else {
+            let name_width = names.iter().map(String::len).fold("Key".len(), usize::max);
+            let header = format!("{:<name_width$}  Last use\n", "Key");
+            (Format::Columns { name_width }, header)
+        };
+
+        Self {
+            output,
+            format,
+            pending: start,
+            flushed_at: Instant::now(),
+        }
+    }
+
+    pub(super) fn add(&mut self, key: KeyDescription) -> Result<(), Failure> {
+        match &mut self.format {
+            Format::Json { is_empty } => {
+                let separator = if *is_empty { "" } else { "," };
+                self.pending += &format!("{separator}{}", json(&key, false)?);
+                *is_empty = false;
+            }
+            Format::Names => self.pending += &format!("{}\n", escape_for_display(&key.name)),
+            Format::Columns { name_width } => self.pending += &columns(&key, *name_width),
+            Format::Table(rows) => rows.push(table_row(key)),
+        }
+
+        if self.flushed_at.elapsed() >= FLUSH_INTERVAL {
+            self.output.print(&self.pending)?;
+            self.pending.clear();
+            self.flushed_at = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Prints the rest of the list.
+    pub(super) fn finish(self) -> Result<(), Failure> {
+        let rest = match self.format {
+            Format::Json { .. } => self.pending + "]\n",
+            Format::Names | Format::Columns { .. } => self.pending,
+            Format::Table(rows) => {
+                let header = ["Key", "Created", "State", "Last use"];
+                self.output.table(header, rows.into_iter())
+            }
+        };
+        self.output.print(&rest)
+    }
+}
+
+/// Formats the line for scripts. The state follows the two columns, unless the key is enabled.
+fn columns(key: &KeyDescription, name_width: usize) -> String {
+    let name = escape_for_display(&key.name);
+    let last_use = last_use_text(key.last_use.as_ref());
+    if key.state.is_enabled() {
+        format!("{name:<name_width$}  {last_use}\n")
+    } else {
+        let state = escape_for_display(key.state.name());
+        format!("{name:<name_width$}  {last_use}  {state}\n")
+    }
+}
+
+fn table_row(key: KeyDescription) -> [String; 4] {
+    let state = if !key.state.is_enabled() {
+        key.state.name()
+    } else if key.deletion_protected {
+        "protected"
+    } else {
+        ""
+    };
+
+    [
+        key.name,
+        time::format_in_server_zone(&key.created_at),
+        state.to_owned(),
+        last_use_text(key.last_use.as_ref()),
+    ]
+}
