@@ -1,18 +1,19 @@
 #!/usr/bin/env python3
-"""Relays TCP connections over a simulated link between two sites: link.py FROM:TO...
+"""Relays TCP connections over a simulated link between two sites."""
 
-Each argument is a port to listen on and the port to connect to, both on loopback. A round trip takes 80 ms, and all
-connections share 10 Mbit/s.
-"""
-
+import argparse
 import asyncio
 import contextlib
 import functools
-import sys
 import time
 
-DELAY_SECONDS = 0.04
-BYTES_PER_SECOND = 1_250_000
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("--round-trip", type=int, default=80, help="in milliseconds")
+parser.add_argument("--megabits", type=int, default=10, help="per second, for all connections together")
+parser.add_argument("pairs", nargs="+", metavar="FROM:[HOST:]TO", help="a port to listen on, and the port to connect to, by default on loopback")
+OPTIONS = parser.parse_args()
+DELAY_SECONDS: float = OPTIONS.round_trip / 2000
+BYTES_PER_SECOND: int = OPTIONS.megabits * 125_000
 
 
 class Link:
@@ -42,10 +43,10 @@ class Link:
         await in_flight.put((0, b""))
         await delivery
 
-    async def relay(self, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def relay(self, host: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await asyncio.sleep(2 * DELAY_SECONDS)
         try:
-            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
+            far_reader, far_writer = await asyncio.open_connection(host, port)
         except OSError:
             writer.close()
             return
@@ -55,9 +56,10 @@ class Link:
 async def main(pairs: list[str]) -> None:
     link = Link()
     for pair in pairs:
-        source, target = map(int, pair.split(":"))
-        await asyncio.start_server(functools.partial(link.relay, target), "127.0.0.1", source)
+        source, *host, target = pair.split(":")
+        relay = functools.partial(link.relay, host[0] if host else "127.0.0.1", int(target))
+        await asyncio.start_server(relay, "127.0.0.1", int(source))
     await asyncio.Event().wait()
 
 
-asyncio.run(main(sys.argv[1:]))
+asyncio.run(main(OPTIONS.pairs))
