@@ -112,10 +112,9 @@ impl fmt::Display for DenialReason<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.denied.fmt(f)?;
         if self.ignores_case {
-            f.write_str(", which ignores case because the keystore may do so")
-        } else {
-            Ok(())
+            f.write_str(", which ignores case because the keystore may do so")?;
         }
+        Ok(())
     }
 }
 
@@ -470,10 +469,10 @@ impl Guard {
     /// [`Refusal::NotAllowed`] if a rule matches.
     pub fn check_deny_rules(&self, request: &Request<'_>, path: &str) -> Result<(), Refusal> {
         let policies = self.authorizer.policies();
-        let Some(assigned) = policies
-            .assigned_policy(&request.identity)
-            .filter(|_| !policies.is_admin(&request.identity))
-        else {
+        if policies.is_admin(&request.identity) {
+            return Ok(());
+        }
+        let Some(assigned) = policies.assigned_policy(&request.identity) else {
             return Ok(());
         };
 

@@ -205,18 +205,20 @@ fn has_external_keystore(api: &Api) -> bool {
 }
 
 fn not_ready(api: &Api) -> BTreeMap<String, String> {
-    let described = phase::all_obstacles(api).into_iter().map(|phase| {
-        let details = match phase {
-            Phase::Sealed => api.seal_status().map(|sealed| sealed.to_string()),
-            Phase::Starting => api
-                .cluster
-                .as_ref()
-                .and_then(ClusterAdmin::bootstrap_wait_reason),
-            _ => None,
-        };
-        (phase.as_str().to_owned(), details.unwrap_or_default())
-    });
-    described.collect()
+    phase::all_obstacles(api)
+        .into_iter()
+        .map(|phase| {
+            let details = match phase {
+                Phase::Sealed => api.seal_status().map(|sealed| sealed.to_string()),
+                Phase::Starting => api
+                    .cluster
+                    .as_ref()
+                    .and_then(ClusterAdmin::bootstrap_wait_reason),
+                _ => None,
+            };
+            (phase.as_str().to_owned(), details.unwrap_or_default())
+        })
+        .collect()
 }
 
 fn bundle_files(api: &Api) -> BundleFiles {

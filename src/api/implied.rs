@@ -27,14 +27,18 @@ pub fn implied_permissions(policy: &Policy) -> Vec<ImplicitClusterGrant> {
             .filter(|route| !has_explicit_rule(policy, route))
     };
 
-    let allowed = policy.allow().iter().map(|pattern| ImplicitClusterGrant {
-        pattern: pattern.as_str().to_owned(),
-        routes: changes()
-            .map(|route| route.path)
-            .filter(|path| covers(pattern.as_str(), path))
-            .collect(),
-    });
-    allowed.filter(|right| !right.routes.is_empty()).collect()
+    policy
+        .allow()
+        .iter()
+        .map(|pattern| ImplicitClusterGrant {
+            pattern: pattern.as_str().to_owned(),
+            routes: changes()
+                .map(|route| route.path)
+                .filter(|path| covers(pattern.as_str(), path))
+                .collect(),
+        })
+        .filter(|right| !right.routes.is_empty())
+        .collect()
 }
 
 /// Returns whether `policy` explicitly allows `route` or denies it entirely.

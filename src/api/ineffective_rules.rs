@@ -21,18 +21,18 @@ pub struct IneffectiveRule {
 /// Returns the policy rules that match no API path. Cluster-only paths count as API paths.
 pub fn ineffective_rules(policy: &Policy) -> Vec<IneffectiveRule> {
     let allow = policy.allow().iter().filter(|rule| !grants_any(rule));
-    let void = allow.chain(
-        policy
-            .deny()
-            .iter()
-            .filter(|rule| !matches_any(rule.as_str())),
-    );
+    let deny = policy
+        .deny()
+        .iter()
+        .filter(|rule| !matches_any(rule.as_str()));
 
-    void.map(|pattern| IneffectiveRule {
-        pattern: pattern.clone(),
-        meant: suggest_correction(pattern.as_str()),
-    })
-    .collect()
+    allow
+        .chain(deny)
+        .map(|pattern| IneffectiveRule {
+            pattern: pattern.clone(),
+            meant: suggest_correction(pattern.as_str()),
+        })
+        .collect()
 }
 
 /// Returns whether an allow rule grants access to any route. A wildcard match may not be enough,

@@ -113,12 +113,11 @@ impl Resources {
     /// Returns whether the server's own certificate lasts for years, and has at most 90 days left
     /// at the Unix time `now`. Blocks.
     fn is_certificate_announced(&self, now: i64) -> bool {
-        let expiry = self
-            .certificates
+        self.certificates
             .iter()
             .find(|(setting, _)| setting == "tls.cert")
-            .and_then(|(_, path)| Expiry::of_chain(certificates_at(path).get(..1)?));
-        expiry.is_some_and(|expiry| expiry.is_announced(now))
+            .and_then(|(_, path)| Expiry::of_chain(certificates_at(path).get(..1)?))
+            .is_some_and(|expiry| expiry.is_announced(now))
     }
 }
 

@@ -49,14 +49,14 @@ pub(crate) fn keystore_status(view: &KeystoreStatusSnapshot) -> KeystoreStatus {
 }
 
 fn migration_status(view: &MigrationView) -> KeystoreMigration {
+    let step = if view.is_complete {
+        "complete"
+    } else {
+        "copying"
+    };
     KeystoreMigration {
         to: view.to.clone(),
-        step: if view.is_complete {
-            "complete"
-        } else {
-            "copying"
-        }
-        .to_owned(),
+        step: step.to_owned(),
         seen: view.seen,
         copied: view.copied,
         conflicts: view.conflicts.clone(),

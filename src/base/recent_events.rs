@@ -26,9 +26,11 @@ impl<T: Clone> RecentEvents<T> {
 
     /// Returns the values of the events that are at most `age` old, oldest first.
     pub fn within(&self, age: Duration) -> Vec<T> {
-        let events = self.lock();
-        let recent = events.iter().filter(|(at, _)| at.elapsed() <= age);
-        recent.map(|(_, value)| value.clone()).collect()
+        self.lock()
+            .iter()
+            .filter(|(at, _)| at.elapsed() <= age)
+            .map(|(_, value)| value.clone())
+            .collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<(Instant, T)>> {

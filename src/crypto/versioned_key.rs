@@ -163,8 +163,8 @@ impl VersionedKey {
 
     /// Returns the version number that is used for encryption.
     pub fn active_version(&self) -> u32 {
-        let used = self.active_later_version();
-        used.map_or(FIRST_VERSION, |version| version.number)
+        self.active_later_version()
+            .map_or(FIRST_VERSION, |version| version.number)
     }
 
     /// Returns the highest version number of this key.
@@ -254,8 +254,8 @@ impl VersionedKey {
             return Ok(plaintext);
         }
 
-        let mut added = self.added.iter();
-        added
+        self.added
+            .iter()
             .find_map(|added| added.open(ciphertext, context).ok())
             .ok_or(NotAuthentic)
     }
@@ -265,11 +265,11 @@ impl VersionedKey {
     }
 
     fn version(&self, number: u32) -> Option<&LaterVersion> {
-        self.later.get(
-            self.later
-                .binary_search_by_key(&number, |version| version.number)
-                .ok()?,
-        )
+        let index = self
+            .later
+            .binary_search_by_key(&number, |version| version.number)
+            .ok()?;
+        self.later.get(index)
     }
 }
 

@@ -258,11 +258,11 @@ async fn read_body(
     limit: usize,
 ) -> Result<bool, RemoteError> {
     loop {
-        let Some(chunk) = response
+        let chunk = response
             .chunk()
             .await
-            .map_err(|error| convert_reqwest_error(response.url(), &error))?
-        else {
+            .map_err(|error| convert_reqwest_error(response.url(), &error))?;
+        let Some(chunk) = chunk else {
             return Ok(true);
         };
 

@@ -125,11 +125,10 @@ fn matches_entry(entry: &str, host: &str, port: u16) -> bool {
     let pattern = match entry.rsplit_once(':') {
         // The colons of an IPv6 address don't introduce a port.
         Some((pattern, wanted)) if parse_ip(entry).is_none() => {
-            if wanted.parse() == Ok(port) {
-                pattern
-            } else {
+            if wanted.parse() != Ok(port) {
                 return false;
             }
+            pattern
         }
         _ => entry,
     };

@@ -81,14 +81,8 @@ pub(crate) fn pause(made: usize, result: &Result<RemoteResponse, RemoteError>) -
 
 /// Parses a `Retry-After` header in seconds. Ignores the date form, because clocks differ.
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    headers
-        .get(RETRY_AFTER)?
-        .to_str()
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
-        .map(Duration::from_secs)
+    let seconds = headers.get(RETRY_AFTER)?.to_str().ok()?.trim().parse();
+    seconds.ok().map(Duration::from_secs)
 }
 
 #[cfg(test)]

@@ -434,12 +434,12 @@ impl<L: Authenticator> SessionInner<L> {
             return;
         }
 
-        let full_lifetime = token.times.map(|times| times.full_lifetime);
-        let renewed = if token.may_be_renewed() {
-            self.login.renew(&token.secret).await
-        } else {
+        if !token.may_be_renewed() {
             return drop(self.log_in(&mut gate).await);
-        };
+        }
+
+        let full_lifetime = token.times.map(|times| times.full_lifetime);
+        let renewed = self.login.renew(&token.secret).await;
         match renewed {
             Err(error) if is_token_error(&error) => {
                 if gate.failures == 0 {

@@ -26,8 +26,7 @@ fn respond_ok(_: &FakeRequest) -> FakeResponse {
 fn settings(servers: &[&FakeServer]) -> ClientSettings {
     let addresses = servers
         .iter()
-        .map(|server| server.url())
-        .map(|url| Url::parse(&url).expect("a URL"))
+        .map(|server| Url::parse(&server.url()).expect("a URL"))
         .collect();
     ClientSettings {
         // The timeouts must be long enough for a busy machine.

@@ -115,10 +115,10 @@ impl Provider {
 
     /// Decrypts a ciphertext from [`Self::encrypt`]. Works for any version of the key.
     pub(crate) async fn decrypt(&self, ciphertext: &[u8]) -> Result<SecretBytes, ProviderError> {
-        let decrypted = self.call_with_failover(|server| async {
+        self.call_with_failover(|server| async {
             Ok(server.decrypt(&self.key, ciphertext, CONTEXT).await?)
-        });
-        decrypted.await
+        })
+        .await
     }
 
     /// Runs `call` on one server after another, starting with the one that last responded. Stops at
@@ -202,11 +202,11 @@ impl Provider {
             }
         });
 
-        if futures_util::future::join_all(asked).await.contains(&false) {
-            Err(ProviderError::Unsettled)
-        } else {
-            Ok(())
+        let accepted = futures_util::future::join_all(asked).await;
+        if accepted.contains(&false) {
+            return Err(ProviderError::Unsettled);
         }
+        Ok(())
     }
 
     /// Returns the Kubernetes key ID for a key version, and remembers that version as the last one

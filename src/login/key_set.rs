@@ -115,12 +115,11 @@ impl RemoteKeySet {
             .filter_map(PublicKey::from_jwk)
             .collect::<Arc<[_]>>();
         if keys.is_empty() {
-            Err(RemoteError::Malformed(
+            return Err(RemoteError::Malformed(
                 "its key set has no supported key for signatures".to_owned(),
-            ))
-        } else {
-            Ok(keys)
+            ));
         }
+        Ok(keys)
     }
 
     fn key_set_url(&self, discovery: &Value, issuer: &str) -> Result<Url, RemoteError> {
@@ -132,8 +131,9 @@ impl RemoteKeySet {
             )));
         }
 
-        let url = parse_url(text("jwks_uri")).ok();
-        url.filter(|url| ["https", self.client.address().scheme()].contains(&url.scheme()))
+        parse_url(text("jwks_uri"))
+            .ok()
+            .filter(|url| ["https", self.client.address().scheme()].contains(&url.scheme()))
             .ok_or_else(|| {
                 RemoteError::Malformed(
                     "its discovery document has no https:// URL in 'jwks_uri'".to_owned(),

@@ -230,10 +230,9 @@ impl Name {
         }
 
         if addresses.is_empty() {
-            Err(self.error().unwrap_or_else(|| self.unfinished()))
-        } else {
-            Ok(addresses)
+            return Err(self.error().unwrap_or_else(|| self.unfinished()));
         }
+        Ok(addresses)
     }
 
     /// Returns why the current addresses are unknown, or `None` if the last lookup has succeeded.

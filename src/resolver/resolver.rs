@@ -125,23 +125,23 @@ impl Resolver {
 
     /// Describes each recent slow or failed lookup of a name whose last addresses serve.
     pub fn warnings(&self) -> Vec<String> {
-        let names = self.names();
-        let recent = names
+        self.names()
             .values()
-            .filter(|name| name.idle_time() < WARNING_LIFETIME);
-        recent.filter_map(|name| name.warning()).collect()
+            .filter(|name| name.idle_time() < WARNING_LIFETIME)
+            .filter_map(|name| name.warning())
+            .collect()
     }
 
     /// Starts a lookup of `host`, unless one is running or has begun within `interval`.
     fn start(&self, host: &str, interval: Duration) -> Result<Arc<Name>, LookupError> {
         let mut names = self.names();
         if names.len() >= NAMES_MAX && !names.contains_key(host) {
-            let Some((_, oldest)) = names
+            let longest_idle = names
                 .iter()
                 .map(|(host, name)| (name.idle_time(), host.clone()))
                 .max()
-                .filter(|(time, _)| !time.is_zero())
-            else {
+                .filter(|(time, _)| !time.is_zero());
+            let Some((_, oldest)) = longest_idle else {
                 let error = io::Error::other("too many lookups are in progress");
                 return Err(LookupError::failed(host, &error));
             };

@@ -33,9 +33,8 @@ fn address(host: u8, port: u16) -> SocketAddr {
 }
 
 fn respond(responses: &Responses, hosts: &[u8]) {
-    responses
-        .send(Ok(hosts.iter().map(|host| address(*host, 0)).collect()))
-        .expect("sent");
+    let addresses = hosts.iter().map(|host| address(*host, 0)).collect();
+    responses.send(Ok(addresses)).expect("sent");
 }
 
 /// Returns a port at which 127.0.0.1 drops all connection requests while the other value lives.

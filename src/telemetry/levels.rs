@@ -136,8 +136,9 @@ impl EffectiveLevels {
             return change.severity;
         }
 
-        let mut configured = self.configured.modules.iter();
-        configured
+        self.configured
+            .modules
+            .iter()
             .find(|(configured, _)| *configured == module)
             .map_or(self.configured.default, |(_, severity)| *severity)
     }
@@ -166,11 +167,10 @@ mod tests {
     fn the_modules_are_the_folders_of_the_source() {
         let (source, mut named) = (concat!(env!("CARGO_MANIFEST_DIR"), "/.."), BTreeSet::new());
         let folders = |path: &str| {
-            let folders = std::fs::read_dir(path)
+            std::fs::read_dir(path)
                 .expect("a folder")
                 .flatten()
-                .filter(|entry| entry.path().is_dir());
-            folders
+                .filter(|entry| entry.path().is_dir())
                 .filter_map(|entry| entry.file_name().into_string().ok())
                 .collect::<Vec<_>>()
         };

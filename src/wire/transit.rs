@@ -93,12 +93,13 @@ impl TransitRequest {
     /// `body`. The parser accepts raw control characters and invalid UTF-8, which need up to six
     /// times as many bytes in the response.
     fn check_references(&self, body: &[u8]) -> Result<(), InvalidBody> {
-        let references = self
+        let reference_bytes: usize = self
             .batch
             .iter()
             .flatten()
-            .map(BatchItem::escaped_reference_bytes);
-        if references.sum::<usize>() <= body.len() + ENVELOPE_BYTES {
+            .map(BatchItem::escaped_reference_bytes)
+            .sum();
+        if reference_bytes <= body.len() + ENVELOPE_BYTES {
             Ok(())
         } else {
             Err(InvalidBody)

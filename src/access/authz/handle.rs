@@ -259,11 +259,10 @@ impl Authorizer {
         static ADMIN: LazyLock<Arc<str>> = LazyLock::new(|| ADMIN_POLICY.into());
 
         let policies = self.policies.load();
-        Some(Arc::clone(if policies.is_admin(identity) {
-            &ADMIN
-        } else {
-            policies.assigned_policy(identity)?.name
-        }))
+        if policies.is_admin(identity) {
+            return Some(Arc::clone(&ADMIN));
+        }
+        Some(Arc::clone(policies.assigned_policy(identity)?.name))
     }
 
     /// Returns the current policies.

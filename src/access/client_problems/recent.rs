@@ -97,8 +97,8 @@ impl RecentProblems {
                 age: age(latest),
                 message: redact_keys(&summary.message).into_owned(),
                 ..summary.clone()
-            });
-        let reported = reported.collect::<Vec<_>>();
+            })
+            .collect::<Vec<_>>();
 
         let left_out = recent.len() - reported.len();
         (reported, left_out)

@@ -107,9 +107,10 @@ fn list_rotations(
         return Err(invalid("IncludeKeyMaterial must be ROTATIONS_ONLY"));
     }
 
-    let limit = Some(body.limit.unwrap_or(LIST_PAGE))
-        .filter(|limit| (1..=ROTATIONS_PAGE_MAX).contains(limit))
-        .ok_or_else(|| invalid("Limit must be from 1 to 1000"))?;
+    let limit = body.limit.unwrap_or(LIST_PAGE);
+    if !(1..=ROTATIONS_PAGE_MAX).contains(&limit) {
+        return Err(invalid("Limit must be from 1 to 1000"));
+    }
 
     let first = body
         .marker
@@ -175,11 +176,8 @@ async fn list_aliases_of_key(
             )
         });
 
-    let mut aliases = stored.chain(
-        alias_by_name(api, &key.name, scope)
-            .await?
-            .map(|alias| (key.name.clone(), alias)),
-    );
+    let by_name = alias_by_name(api, &key.name, scope).await?;
+    let mut aliases = stored.chain(by_name.map(|alias| (key.name.clone(), alias)));
 
     let limit = body.limit.map_or(usize::MAX, |limit| limit.max(1));
     let items = aliases

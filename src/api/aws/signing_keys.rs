@@ -102,15 +102,12 @@ async fn sign_or_verify(
         return Err(invalid("Signature must have 1 to 6144 bytes"));
     }
 
-    if api
-        .keys()
-        .verify(Permission::of(&request.common)?, Verify(input))
-        .await?
-    {
-        Ok(json!({ "SignatureValid": true, "SigningAlgorithm": algorithm }))
-    } else {
-        Err(KeyError::Signature(SignatureError::Mismatch))
+    let permission = Permission::of(&request.common)?;
+    let is_valid = api.keys().verify(permission, Verify(input)).await?;
+    if !is_valid {
+        return Err(KeyError::Signature(SignatureError::Mismatch));
     }
+    Ok(json!({ "SignatureValid": true, "SigningAlgorithm": algorithm }))
 }
 
 fn public_key(known: KeyDescription) -> Result<Value, KeyError> {
@@ -126,7 +123,7 @@ fn public_key(known: KeyDescription) -> Result<Value, KeyError> {
         .find(|key| key.version == FIRST_VERSION)
         .ok_or(KeyError::Signature(SignatureError::DisabledVersion))?;
 
-    let mut response = Value::from_iter(purpose_fields(Some(key_type)));
+    let mut response: Value = purpose_fields(Some(key_type)).into_iter().collect();
     response["PublicKey"] = base64::encode(&first.der).into();
     Ok(response)
 }

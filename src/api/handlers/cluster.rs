@@ -421,13 +421,13 @@ fn migration_status(overview: &ClusterStatusView) -> MigrationStatus {
     };
 
     let copying = overview.copying.clone().unwrap_or_default();
+    let destination = if migration.into_cluster {
+        "cluster"
+    } else {
+        "keystore"
+    };
     MigrationStatus {
-        to: if migration.into_cluster {
-            "cluster"
-        } else {
-            "keystore"
-        }
-        .to_owned(),
+        to: destination.to_owned(),
         step: match migration.step {
             MigrationStep::Starting => "starting",
             MigrationStep::Copying => "copying",

@@ -186,11 +186,10 @@ pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     };
     let warning = api.keys().change(permission, delete).await?.warning;
 
-    Ok(if warning.is_empty() {
-        Reply::empty()
-    } else {
-        Reply::json(to_go_json(&KeyDeletionResponse { warning }))
-    })
+    if warning.is_empty() {
+        return Ok(Reply::empty());
+    }
+    Ok(Reply::json(to_go_json(&KeyDeletionResponse { warning })))
 }
 
 pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {

@@ -154,13 +154,8 @@ fn parse_restore(request: RestoreOrPurgeRequest) -> Result<Restore, ApiError> {
     let how = match (request.to, request.add, request.hmac) {
         (None, false, false) => RestoreHow::OriginalName,
         (None, true, gives_hmac) => RestoreHow::AddToKey { gives_hmac },
-        (Some(to), false, false) => {
-            if is_valid_name(&to) {
-                RestoreHow::As(to)
-            } else {
-                return Err(keswick_keys::KeyError::InvalidName(to).into());
-            }
-        }
+        (Some(to), false, false) if is_valid_name(&to) => RestoreHow::As(to),
+        (Some(to), false, false) => return Err(keswick_keys::KeyError::InvalidName(to).into()),
         _ => return Err(ApiError::InvalidBody),
     };
 

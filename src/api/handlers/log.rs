@@ -139,12 +139,10 @@ mod tests {
             sender.send(number).expect("a subscriber");
         }
         drop(sender);
-        let lines: Vec<Bytes> = until_drained(events, draining, |number, lost| {
+        let lines = until_drained(events, draining, |number, lost| {
             format!("{number} {lost:?}").into_bytes()
-        })
-        .map(|line| line.expect("a line"))
-        .collect()
-        .await;
+        });
+        let lines: Vec<Bytes> = lines.map(|line| line.expect("a line")).collect().await;
         assert_eq!(lines, ["3 Some(3)", "4 None"]);
     }
 }

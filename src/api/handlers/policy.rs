@@ -195,11 +195,10 @@ pub(crate) async fn policies_for_lookup(
 ) -> Result<Arc<PolicySet>, ApiError> {
     let known = api.authorizer.policies();
     let found = find(&known);
-    let Some(cluster) = api
-        .policies
-        .as_ref()
-        .filter(|_| found != Some(Source::Configuration))
-    else {
+    if found == Some(Source::Configuration) {
+        return Ok(known);
+    }
+    let Some(cluster) = &api.policies else {
         return Ok(known);
     };
 

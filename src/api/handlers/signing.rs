@@ -80,12 +80,10 @@ async fn parse<T: DeserializeOwned + Send + 'static>(
     offload_if_large(body.len(), move || serde_json::from_slice(&body))
         .await?
         .map_err(|error| {
-            ApiError::Unusable(
-                format!(
-                    "invalid request body: {}",
-                    truncate(&error.to_string(), 300)
-                )
-                .into(),
-            )
+            let message = format!(
+                "invalid request body: {}",
+                truncate(&error.to_string(), 300)
+            );
+            ApiError::Unusable(message.into())
         })
 }

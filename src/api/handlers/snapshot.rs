@@ -176,10 +176,11 @@ pub(crate) async fn commit_merge(
     let recorder = api.audit.own_changes().clone();
 
     let merged = async move {
-        Ok(restores
+        let summary = restores
             .merge(id, &recorder)
             .await
-            .inspect_err(|error| tracing::warn!(%error, "failed to merge the snapshot"))?)
+            .inspect_err(|error| tracing::warn!(%error, "failed to merge the snapshot"))?;
+        Ok(summary)
     };
 
     let message =

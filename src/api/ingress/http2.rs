@@ -466,12 +466,11 @@ mod tests {
         let (client, server) = duplex(1 << 16);
         let served = async move {
             let mut connection = h2::server::handshake(server).await.expect("a handshake");
-            let mut respond = connection
+            let (_, mut respond) = connection
                 .accept()
                 .await
                 .expect("a request")
-                .expect("a stream")
-                .1;
+                .expect("a stream");
             let reply = Reply {
                 body,
                 ..Reply::empty()

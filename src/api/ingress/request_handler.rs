@@ -187,11 +187,10 @@ impl RequestHandler {
         head: &RequestHead<'_>,
     ) -> Result<Option<Peer>, ApiError> {
         let tls = self.tls.load();
-        if connection.chain.is_trusted_by(&tls) {
-            forwarded_peer(&self.api, &tls, &connection.peer, head.headers)
-        } else {
-            Err(ApiError::OutdatedConnection)
+        if !connection.chain.is_trusted_by(&tls) {
+            return Err(ApiError::OutdatedConnection);
         }
+        forwarded_peer(&self.api, &tls, &connection.peer, head.headers)
     }
 
     /// Returns the certificates of the connection, and the one that a proxy has forwarded.

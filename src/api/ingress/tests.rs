@@ -187,10 +187,9 @@ fn resetting_a_stream_cancels_its_request() {
         for round in 0..4 {
             let streams: Vec<_> = (0..H2_STREAMS_MAX as usize)
                 .map(|number| {
-                    client
-                        .send_request(describe(round * 1000 + number), true)
-                        .expect("a stream")
-                        .0
+                    let request = describe(round * 1000 + number);
+                    let (response, _) = client.send_request(request, true).expect("a stream");
+                    response
                 })
                 .collect();
             let all = i64::from(H2_STREAMS_MAX);

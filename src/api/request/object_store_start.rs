@@ -75,10 +75,12 @@ async fn error_for_any_body(api: &Api, request: &RoutedRequest<'_>, refusal: Ref
         return refusal.into();
     }
 
-    let Some(name) = KeyName::parse(request.resource()).filter(|_| may_decrypt(api, request))
-    else {
+    let Some(name) = KeyName::parse(request.resource()) else {
         return ApiError::CreateDenied;
     };
+    if !may_decrypt(api, request) {
+        return ApiError::CreateDenied;
+    }
 
     let check = api.keys().gives_data_keys(name);
     match with_lazy_timeout(request.settings.timeout, check).await {

@@ -29,9 +29,10 @@ pub(crate) fn begin(
         let path = &*redact_name(path);
         let pattern = route.path;
         let resource = if pattern.ends_with('/') { "{name}" } else { "" };
-        let key = matches!(route.operation, Operation::Key(_))
-            .then(|| path.get(pattern.len()..))
-            .flatten();
+        let key = match route.operation {
+            Operation::Key(_) => path.get(pattern.len()..),
+            _ => None,
+        };
 
         let route = format!("{pattern}{resource}");
         let method = match head.method {

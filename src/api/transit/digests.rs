@@ -74,18 +74,13 @@ pub(super) async fn hmac(
         return batch::respond(api, request, call, data, run).await;
     }
 
-    Ok(if verifies {
-        data_reply(
-            request,
-            &json!({ "valid": verify(api, request, data).await? }),
-        )
+    if verifies {
+        let is_valid = verify(api, request, data).await?;
+        Ok(data_reply(request, &json!({ "valid": is_valid })))
     } else {
-        text_reply(
-            request,
-            "hmac",
-            &compute(api, request, data, version).await?,
-        )
-    })
+        let hmac = compute(api, request, data, version).await?;
+        Ok(text_reply(request, "hmac", &hmac))
+    }
 }
 
 /// Returns the `key_version` of `item`, or `default` if it has none.

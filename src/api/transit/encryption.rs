@@ -127,12 +127,10 @@ pub(super) async fn data_key(
 
     let (plaintext, ciphertext) = match bits {
         None | Some(Some(256)) => {
+            let generate = Transit(Generate { context }, query);
             let key = api
                 .keys()
-                .use_key(
-                    permission.for_transit(),
-                    Transit(Generate { context }, query),
-                )
+                .use_key(permission.for_transit(), generate)
                 .await?;
             (SecretBytes::new(key.plaintext.to_vec()), key.ciphertext)
         }

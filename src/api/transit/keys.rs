@@ -124,7 +124,7 @@ pub(super) async fn create(
             .add_detail("unchanged", Detail::text("the key exists"));
         warnings.push("the key already existed, and its settings are unchanged".to_owned());
     } else {
-        drop(created?);
+        created?;
     }
 
     let data = describe_after_change(api, describe)
@@ -409,10 +409,9 @@ mod tests {
         let versions =
             json!([{ "version": 1, "state": "disabled" }, { "version": 2 }, { "version": 3 }]);
         let description = json!({ "name": "k", "versions": versions }).to_string();
-        let data = key_data(
-            &keswick_wire::key::parse_key_description(description.as_bytes())
-                .expect("a description"),
-        );
+        let description = keswick_wire::key::parse_key_description(description.as_bytes())
+            .expect("a description");
+        let data = key_data(&description);
         assert_eq!(data["min_decryption_version"], 2);
         assert_eq!(data["latest_version"], 3);
     }

@@ -204,11 +204,12 @@ fn token_lifetime(settings: &TokenSettings) -> Result<u64, ApiError> {
     }
 
     let limits = [settings.ttl, settings.lease, settings.explicit_max_ttl];
-    Ok(limits
+    let shortest = limits
         .into_iter()
         .flatten()
         .filter(|seconds| *seconds > 0)
-        .fold(TOKEN_LEASE_SECONDS, u64::min))
+        .fold(TOKEN_LEASE_SECONDS, u64::min);
+    Ok(shortest)
 }
 
 /// Returns the token with which the client has authenticated, or the placeholder for its
@@ -286,11 +287,10 @@ pub(super) async fn is_known(api: &Api, identity: &Identity) -> Result<bool, Api
     }
 
     // Another node may have assigned a policy in the meantime.
-    if api.authorizer.catch_up().await {
-        Ok(api.authorizer.is_known_identity(identity))
-    } else {
-        Err(Refusal::Undecided.into())
+    if !api.authorizer.catch_up().await {
+        return Err(Refusal::Undecided.into());
     }
+    Ok(api.authorizer.is_known_identity(identity))
 }
 
 fn token_reply(api: &Api, request: &RoutedRequest<'_>, token: &str, identity: &Identity) -> Reply {

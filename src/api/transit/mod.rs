@@ -55,12 +55,11 @@ pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<Trans
         return unserved::needs_vault_response(api, head).then_some(None);
     };
 
-    Some(
-        settings
-            .find(head)
-            .or_else(|| route::find_login(&routes.logins, head))
-            .filter(|_| !unserved::has_namespace(head)),
-    )
+    let found = settings
+        .find(head)
+        .or_else(|| route::find_login(&routes.logins, head))
+        .filter(|_| !unserved::has_namespace(head));
+    Some(found)
 }
 
 /// Rejects a request that has arrived at the port of another API.

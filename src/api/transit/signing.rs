@@ -181,24 +181,20 @@ pub(super) async fn export_public_key(
 
         let keys = selected
             .map(|key| {
-                (
-                    key.version.to_string(),
-                    encode(&PublicKey {
-                        key_type,
-                        der: key.der,
-                    })
-                    .into(),
-                )
+                let public_key = PublicKey {
+                    key_type,
+                    der: key.der,
+                };
+                (key.version.to_string(), encode(&public_key).into())
             })
             .collect::<Map<_, _>>();
 
         if keys.is_empty() {
-            Err(KeyError::Signature(SignatureError::InvalidInput(
+            return Err(KeyError::Signature(SignatureError::InvalidInput(
                 "version does not exist or is disabled",
-            )))
-        } else {
-            Ok(json!({ "name": known.name, "type": key_type.as_str(), "keys": keys }))
+            )));
         }
+        Ok(json!({ "name": known.name, "type": key_type.as_str(), "keys": keys }))
     };
 
     Ok(data_reply(

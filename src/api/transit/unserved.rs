@@ -108,7 +108,7 @@ pub(super) fn reject(api: &Api, head: &RequestHead<'_>, peer: &Peer) -> Reply {
         "'transit.enabled' is off on this node"
     } else if is_for_kv {
         "its mount is not in 'transit.kv_mount' of this node, or it is not a supported request \
-             of KV version 2"
+         of KV version 2"
     } else if head.path.contains("/export/") {
         "secret keys cannot be exported"
     } else {
@@ -133,14 +133,12 @@ pub(super) fn reject(api: &Api, head: &RequestHead<'_>, peer: &Peer) -> Reply {
 
 /// Records the request of a known client for a diagnosis, and logs it unless it is a repetition.
 fn report(api: &Api, head: &RequestHead<'_>, peer: &Peer, result: &str) {
-    let Some(identity) = peer
-        .identity
-        .as_ref()
-        .ok()
-        .filter(|client| api.authorizer.is_known_identity(client))
-    else {
+    let Ok(identity) = &peer.identity else {
         return;
     };
+    if !api.authorizer.is_known_identity(identity) {
+        return;
+    }
 
     let path = redact_name(truncate(head.path, PATH_BYTES_MAX));
     let message = format!("the Vault request for '{path}' got {result}");

@@ -77,12 +77,13 @@ pub(super) async fn respond(
     };
 
     // A body without either field is invalid. Report that instead of a missing right.
-    let (index, route) =
-        if fields.has_signature || (!fields.has_hmac && !allows(&hmac) && allows(&signature)) {
-            (signature_index, signature)
-        } else {
-            (hmac_index, hmac)
-        };
+    let is_for_signature =
+        fields.has_signature || (!fields.has_hmac && !allows(&hmac) && allows(&signature));
+    let (index, route) = if is_for_signature {
+        (signature_index, signature)
+    } else {
+        (hmac_index, hmac)
+    };
 
     let mut request = RoutedRequest::new(api, head, peer, index, route.path);
     dispatch(

@@ -27,10 +27,6 @@ pub struct DiskSpace {
 pub fn device_of(path: &Path) -> Option<u64> {
     // The ancestors of a relative path don't include the working directory.
     let path = std::path::absolute(path).ok()?;
-    system::device(
-        &path
-            .ancestors()
-            .filter_map(|path| path.metadata().ok())
-            .next()?,
-    )
+    let metadata = path.ancestors().find_map(|path| path.metadata().ok())?;
+    system::device(&metadata)
 }

@@ -230,10 +230,9 @@ pub fn archive(folder: &Path, stem: &str, content: &[u8]) -> Result<(), FileErro
     let path = folder.join(format!("{stem}.{:.12}", digest(content)));
     let missing = (!folder.is_dir()).then(|| folder.to_owned());
     if exists(&path)? {
-        Ok(())
-    } else {
-        create_tree_of_bytes(missing.as_slice(), &[(&path, content)])
+        return Ok(());
     }
+    create_tree_of_bytes(missing.as_slice(), &[(&path, content)])
 }
 
 /// Returns the SHA-256 digest of `content` in hex.
@@ -300,21 +299,21 @@ fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileEr
     let existed = output_file::exists(&path).map_err(failed("open", &path))?;
     let has_snapshot = existed && fs::hard_link(&path, &backup).is_ok();
 
-    let completed = file
-        .publish()
-        .map_err(failed("open", &path))
-        .and_then(|()| {
-            sync_parent(&path)
-                .and_then(|()| publish_all(files))
-                .inspect_err(|_| {
-                    // Ignore the errors: the caller reports the one that caused the rollback.
-                    if has_snapshot {
-                        let _ = fs::rename(&backup, &path);
-                    } else if !existed {
-                        let _ = fs::remove_file(&path);
-                    }
-                })
-        });
+    let roll_back = || {
+        // Ignore the errors: the caller reports the one that caused the rollback.
+        if has_snapshot {
+            let _ = fs::rename(&backup, &path);
+        } else if !existed {
+            let _ = fs::remove_file(&path);
+        }
+    };
+
+    let published = file.publish().map_err(failed("open", &path));
+    let completed = published.and_then(|()| {
+        sync_parent(&path)
+            .and_then(|()| publish_all(files))
+            .inspect_err(|_| roll_back())
+    });
 
     if has_snapshot {
         // Ignore the error: the rollback has renamed the backup.

@@ -27,13 +27,12 @@ pub fn check_mounted(directory: &Path) -> io::Result<()> {
     let is_unmounted =
         has_marker(directory) && is_on_root(directory) && !is_on_root(Path::new(DATA_VOLUME));
     if is_unmounted {
-        Err(io::Error::other(
+        return Err(io::Error::other(
             "the directory would disappear with the container; mount a volume or a folder of the \
              host there",
-        ))
-    } else {
-        Ok(())
+        ));
     }
+    Ok(())
 }
 
 fn has_marker(directory: &Path) -> bool {

@@ -361,7 +361,11 @@ mod tests {
             ("memory.limit_in_bytes", "1073741824", false),
         ] {
             let read = |path: &Path| {
-                String::from_iter(path.to_string_lossy().ends_with(file).then_some(content))
+                if path.to_string_lossy().ends_with(file) {
+                    content.to_owned()
+                } else {
+                    String::new()
+                }
             };
             assert_eq!(group_forbids_swap(read), is_forbidden, "{file} {content}");
         }

@@ -35,13 +35,8 @@ fn versions(paths: &[PathBuf]) -> Vec<Option<FileVersion>> {
     let mut versions = Vec::new();
     for path in paths {
         versions.push(version(path));
-        versions.extend(
-            std::fs::read_dir(path)
-                .into_iter()
-                .flatten()
-                .flatten()
-                .map(|entry| version(&entry.path())),
-        );
+        let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+        versions.extend(entries.map(|entry| version(&entry.path())));
     }
     versions
 }

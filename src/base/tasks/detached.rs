@@ -36,11 +36,9 @@ impl<T: Send + 'static> DetachedWork<T> {
     /// Waits until the work has the age `limit`. Returns `None` if it is still running then, and an
     /// error if its thread has failed. Must not be called again after it has returned a result.
     pub async fn result_by(&mut self, limit: Duration) -> Option<io::Result<T>> {
-        Some(
-            timeout_at(self.began + limit, &mut self.result)
-                .await
-                .ok()?
-                .map_err(|_| io::Error::other("failed to run a thread")),
-        )
+        let result = timeout_at(self.began + limit, &mut self.result)
+            .await
+            .ok()?;
+        Some(result.map_err(|_| io::Error::other("failed to run a thread")))
     }
 }

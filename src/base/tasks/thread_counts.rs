@@ -55,7 +55,11 @@ pub enum ThreadCountError {
 }
 
 fn other_remedy(has_several_workers: bool) -> String {
-    String::from_iter(has_several_workers.then(|| format!(", or lower {WORKERS_VARIABLE}")))
+    if has_several_workers {
+        format!(", or lower {WORKERS_VARIABLE}")
+    } else {
+        String::new()
+    }
 }
 
 /// What a process may use. `usize::MAX` stands for no limit.

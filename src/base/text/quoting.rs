@@ -44,10 +44,8 @@ pub fn powershell_string(text: &str) -> String {
 
 /// Quotes `text` for a POSIX shell, if it needs that.
 pub fn shell_word(text: &str) -> String {
-    if text
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "/._-:,".contains(c))
-    {
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "/._-:,".contains(c);
+    if text.chars().all(is_safe) {
         text.to_owned()
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))

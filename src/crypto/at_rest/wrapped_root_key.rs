@@ -68,12 +68,10 @@ impl WrappedRootKey {
 
         let id = parts
             .next()
-            .filter(|id| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
-        let id = RootKeyId(
-            id.and_then(|id| u64::from_str_radix(id, 16).ok())
-                .ok_or(InvalidWrappedKey)?
-                .to_be_bytes(),
-        );
+            .filter(|id| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+            .and_then(|id| u64::from_str_radix(id, 16).ok())
+            .ok_or(InvalidWrappedKey)?;
+        let id = RootKeyId(id.to_be_bytes());
 
         let mut copies = Vec::new();
         let mut shares = None;

@@ -120,10 +120,11 @@ impl AwsAlgorithm {
 
     /// Returns the names of the algorithms that keys of `key_type` support.
     pub fn names_for(key_type: SigningKeyType) -> Vec<&'static str> {
-        let fitting = AWS_ALGORITHMS
+        AWS_ALGORITHMS
             .iter()
-            .filter(|known| known.key_types.contains(&key_type));
-        fitting.map(|known| known.name).collect()
+            .filter(|known| known.key_types.contains(&key_type))
+            .map(|known| known.name)
+            .collect()
     }
 }
 

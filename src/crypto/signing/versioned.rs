@@ -176,10 +176,10 @@ impl VersionedSigningKey {
             }
         }
 
-        Err(if self.has_version(number) {
-            SignatureError::Mismatch
+        if self.has_version(number) {
+            Err(SignatureError::Mismatch)
         } else {
-            SignatureError::UnknownVersion
-        })
+            Err(SignatureError::UnknownVersion)
+        }
     }
 }

@@ -151,10 +151,9 @@ proptest! {
 #[test]
 fn the_key_for_aws_client_secrets_stays_restricted() {
     let made = |created_by: &str| {
-        VersionedKey::from(
-            KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, created_by)
-                .expect("random bytes"),
-        )
+        let first = KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, created_by)
+            .expect("random bytes");
+        VersionedKey::from(first)
     };
     let mut rotated = made(CLIENTS_KEY_CREATOR);
     rotated.add(2, version(Cipher::Aes256), true);

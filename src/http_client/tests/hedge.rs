@@ -132,12 +132,8 @@ async fn rejected_requests_do_not_wait_for_addresses_that_are_known_to_be_silent
     assert!(first.await.is_err());
 
     let change = Request::new(Method::POST, "/");
-    let responses = join_all(
-        [&read, &change]
-            .repeat(REMOTE_REQUESTS_MAX)
-            .into_iter()
-            .map(|request| client.send(request)),
-    );
+    let requests = [&read, &change].repeat(REMOTE_REQUESTS_MAX);
+    let responses = join_all(requests.into_iter().map(|request| client.send(request)));
     for response in tokio::time::timeout(limit, responses)
         .await
         .expect("in time")

@@ -67,22 +67,22 @@ mod tests {
     #[test]
     fn a_flapping_receiver_is_logged_once_a_minute() {
         let lines = capture_log_lines(|_| {
-            tokio::runtime::Builder::new_current_thread()
+            let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_time()
                 .start_paused(true)
                 .build()
-                .expect("a runtime")
-                .block_on(async {
-                    let mut failures = ExportFailureLog::new("traces");
-                    for _ in 0..90 {
-                        failures.record_failure(1, "refused", "http://collector");
-                        failures.record_success();
-                        tokio::time::advance(Duration::from_secs(1)).await;
-                    }
-                    tokio::time::advance(EXPORT_FAILURE_LOG_INTERVAL).await;
+                .expect("a runtime");
+            runtime.block_on(async {
+                let mut failures = ExportFailureLog::new("traces");
+                for _ in 0..90 {
+                    failures.record_failure(1, "refused", "http://collector");
                     failures.record_success();
-                    failures.record_success();
-                });
+                    tokio::time::advance(Duration::from_secs(1)).await;
+                }
+                tokio::time::advance(EXPORT_FAILURE_LOG_INTERVAL).await;
+                failures.record_success();
+                failures.record_success();
+            });
         });
         let [first, second, over] = lines.as_slice() else {
             panic!("{lines:?}");

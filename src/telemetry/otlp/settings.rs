@@ -35,16 +35,13 @@ pub struct ExportSettings {
 
 impl PartialEq for ExportSettings {
     fn eq(&self, other: &Self) -> bool {
-        let mut pairs =
-            self.headers
-                .iter()
-                .zip(&other.headers)
-                .map(|((name, value), (other, other_value))| {
-                    name == other && value.expose() == other_value.expose()
-                });
+        let mut pairs = self.headers.iter().zip(&other.headers);
+        let has_same_headers = self.headers.len() == other.headers.len()
+            && pairs.all(|((name, value), (other_name, other_value))| {
+                name == other_name && value.expose() == other_value.expose()
+            });
 
-        self.headers.len() == other.headers.len()
-            && pairs.all(|is_same| is_same)
+        has_same_headers
             && (
                 &self.endpoint,
                 self.protocol,

@@ -98,9 +98,9 @@ pub(crate) fn http_client(settings: &ExportSettings) -> Result<reqwest::Client, 
         .dns_resolver(HttpResolver(move |_: &str| security))
         .no_proxy();
     if let Some(ca) = ca_certificates(settings)? {
-        client = client.tls_certs_only(
-            reqwest::Certificate::from_pem_bundle(&ca).map_err(|error| error.to_string())?,
-        );
+        let certificates =
+            reqwest::Certificate::from_pem_bundle(&ca).map_err(|error| error.to_string())?;
+        client = client.tls_certs_only(certificates);
     }
     client.build().map_err(|error| error.to_string())
 }

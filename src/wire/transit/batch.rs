@@ -27,12 +27,14 @@ impl BatchItem {
     /// Returns the length of the reference in a response. Valid JSON needs at least as many bytes
     /// for it in the request.
     pub(super) fn escaped_reference_bytes(&self) -> usize {
-        let lengths = self.reference.bytes().map(|byte| match byte {
-            b'"' | b'\\' | b'\x08' | b'\x0c' | b'\n' | b'\r' | b'\t' => 2,
-            ..b' ' => 6,
-            _ => 1,
-        });
-        lengths.sum()
+        self.reference
+            .bytes()
+            .map(|byte| match byte {
+                b'"' | b'\\' | b'\x08' | b'\x0c' | b'\n' | b'\r' | b'\t' => 2,
+                ..b' ' => 6,
+                _ => 1,
+            })
+            .sum()
     }
 }
 

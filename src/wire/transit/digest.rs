@@ -59,12 +59,8 @@ impl<'de> Members<'de> for DigestRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
         if is_field(name, "batch_input") {
             let items = object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
-            self.data.batch = items.map(|items| {
-                items
-                    .into_iter()
-                    .map(|DigestItem(item)| item)
-                    .collect::<Vec<_>>()
-            });
+            self.data.batch =
+                items.map(|items| items.into_iter().map(|DigestItem(item)| item).collect());
         } else if is_field(name, "algorithm") || is_field(name, "hash_algorithm") {
             let algorithm = short_text(map)?;
             if algorithm.is_some() && self.algorithm.is_some() && algorithm != self.algorithm {

@@ -242,11 +242,10 @@ pub fn list_response<'a>(
         text.push_str("]}");
     });
 
-    if body.len() <= LISTING_BYTES_MAX {
-        Ok(body)
-    } else {
-        Err("the names in this folder exceed 32 MiB; use 'kes kv ls'")
+    if body.len() > LISTING_BYTES_MAX {
+        return Err("the names in this folder exceed 32 MiB; use 'kes kv ls'");
     }
+    Ok(body)
 }
 
 #[cfg(test)]

@@ -56,8 +56,7 @@ impl<'de> Members<'de> for SigningRequest {
         if is_field(name, "batch_input") {
             let items: Option<Vec<Item>> = object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
             self.has_hmac |= items.iter().flatten().any(|item| item.has_hmac);
-            self.data.batch =
-                items.map(|items| items.into_iter().map(|item| item.item).collect::<Vec<_>>());
+            self.data.batch = items.map(|items| items.into_iter().map(|item| item.item).collect());
         } else if is_field(name, "hash_algorithm") {
             self.options.hash_algorithm = text(map)?;
         } else if is_field(name, "algorithm") {

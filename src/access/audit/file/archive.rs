@@ -137,11 +137,8 @@ pub fn log_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     };
 
     let current = head.with_extension("");
-    Ok(rotated_files(&current)?
-        .into_iter()
-        .map(|file| file.path)
-        .chain([current])
-        .collect())
+    let rotated = rotated_files(&current)?.into_iter().map(|file| file.path);
+    Ok(rotated.chain([current]).collect())
 }
 
 /// Lists the rotated files of the audit log at `path`, oldest first.

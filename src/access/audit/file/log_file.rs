@@ -449,10 +449,9 @@ impl LogFile {
         };
         self.device = open.inode.map(|inode| inode.device);
         if open.is_torn {
-            open.truncate_to_valid()
-        } else {
-            Ok(())
+            open.truncate_to_valid()?;
         }
+        Ok(())
     }
 
     fn abandon_file(&mut self, reason: &'static str) {
@@ -485,14 +484,16 @@ impl LogFile {
             });
         }
 
-        Ok(if !system::is_deleted(&open.file.metadata()?) {
-            PathState::Moved
-        } else if there.is_some_and(|there| there.is_file() && there.len() > 0) {
-            // Editors such as `sed -i` replace the file with an edited copy.
-            PathState::Changed
+        if !system::is_deleted(&open.file.metadata()?) {
+            return Ok(PathState::Moved);
+        }
+
+        // Editors such as `sed -i` replace the file with an edited copy.
+        if there.is_some_and(|there| there.is_file() && there.len() > 0) {
+            Ok(PathState::Changed)
         } else {
-            PathState::Removed
-        })
+            Ok(PathState::Removed)
+        }
     }
 
     /// Starts a new file. Fails instead of overwriting an unrelated file at the same path.

@@ -90,8 +90,9 @@ pub(in crate::audit) fn is_line_signed_by(line: &[u8], public_key: &[u8; 32]) ->
 /// Returns whether `text` contains the start of another audit log line, which means that a newline
 /// was overwritten. JSON strings can't cause a false match, because their quotes are escaped.
 fn contains_another_line(text: &[u8]) -> bool {
-    let braces = text.iter().enumerate().filter(|(_, byte)| **byte == b'{');
-    braces
+    text.iter()
+        .enumerate()
+        .filter(|(_, byte)| **byte == b'{')
         .filter_map(|(at, _)| text.get(at..))
         .any(|rest| rest.starts_with(b"{\"seq\":"))
 }

@@ -257,8 +257,11 @@ pub(in crate::audit) fn string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
     // Most strings need no escaping. This `fold` has no early exit, so it can check many bytes at a
     // time.
-    let bytes = text.as_bytes().iter();
-    if bytes.fold(false, |has, byte| has | may_need_escaping(byte)) {
+    let may_need_escapes = text
+        .as_bytes()
+        .iter()
+        .fold(false, |has, byte| has | may_need_escaping(byte));
+    if may_need_escapes {
         escape(out, text);
     } else {
         out.extend_from_slice(text.as_bytes());

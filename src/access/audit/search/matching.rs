@@ -21,14 +21,12 @@ const IDENTITY_PREFIX_MIN: usize = 8;
 
 /// Returns the name of the operation with the request path `path`.
 pub fn operation_of(path: &str) -> &str {
-    let path = SecretRight::ALL
-        .map(SecretRight::path)
-        .into_iter()
-        .chain([
-            routes::CLUSTER_KV_RESTORE,
-            routes::CLUSTER_KV_PURGE,
-            routes::CLUSTER_KV_IMPORT,
-        ])
+    let mut secret_routes = SecretRight::ALL.map(SecretRight::path).into_iter().chain([
+        routes::CLUSTER_KV_RESTORE,
+        routes::CLUSTER_KV_PURGE,
+        routes::CLUSTER_KV_IMPORT,
+    ]);
+    let path = secret_routes
         .find(|route| path.starts_with(route))
         .unwrap_or(path);
 
@@ -137,13 +135,12 @@ impl<'a> Matcher<'a> {
     fn matches(&mut self, activity: &Activity, former_key: &str) -> bool {
         let query = self.query;
         let has_key = |wanted: &str| {
-            [&*activity.key, &*activity.other_key, former_key]
-                .into_iter()
-                .any(|name| {
-                    wanted
-                        .strip_suffix('*')
-                        .map_or(name == wanted, |start| name.starts_with(start))
-                })
+            let names = [&*activity.key, &*activity.other_key, former_key];
+            names.into_iter().any(|name| {
+                wanted
+                    .strip_suffix('*')
+                    .map_or(name == wanted, |start| name.starts_with(start))
+            })
         };
 
         accepts(&query.key, &query.or_keys, has_key)

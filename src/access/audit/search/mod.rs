@@ -87,7 +87,7 @@ fn time_text(seconds: i64) -> String {
 /// [`io::Error`] if `path` can't be read.
 pub fn logs_at(path: &Path) -> io::Result<BTreeSet<PathBuf>> {
     if !path.metadata()?.is_dir() {
-        return Ok(BTreeSet::from_iter(log_of(path)));
+        return Ok(log_of(path).into_iter().collect());
     }
 
     std::fs::read_dir(path)?

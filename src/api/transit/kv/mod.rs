@@ -83,8 +83,8 @@ pub(super) async fn config(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
 
 async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let path = secret_path(request)?;
-    let number =
-        parse_version(&parameter(request.head.query, "version").into()).map_err(invalid_request)?;
+    let requested = parameter(request.head.query, "version");
+    let number = parse_version(&requested.into()).map_err(invalid_request)?;
 
     let (version, json) = secrets(api)?.read(&path, number).await?;
     if request.common.is_audited() {

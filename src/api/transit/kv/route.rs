@@ -63,10 +63,10 @@ pub(in crate::transit) fn find(method: &str, mount: &str, below: &str) -> KvMatc
     }
 
     let (segment, path) = below.split_once('/').unwrap_or((below, ""));
-    let Some((.., operation)) = KV_ROUTES
+    let found = KV_ROUTES
         .into_iter()
-        .find(|route| (route.0, route.1) == (method, segment))
-    else {
+        .find(|route| (route.0, route.1) == (method, segment));
+    let Some((.., operation)) = found else {
         return if is_kv_segment(segment) || below == "config" {
             KvMatch::Unsupported
         } else {

@@ -23,12 +23,11 @@ pub fn binary_output() -> io::Result<File> {
 fn without_pipe(stream: BorrowedHandle<'_>) -> io::Result<File> {
     let file = File::from(stream.try_clone_to_owned()?);
     if winapi_util::file::typ(&file)?.is_pipe() {
-        Err(io::Error::other(
+        return Err(io::Error::other(
             "PowerShell may corrupt binary data in a pipe or after '>'; name a file instead",
-        ))
-    } else {
-        Ok(file)
+        ));
     }
+    Ok(file)
 }
 
 pub fn enable_control_sequences() {

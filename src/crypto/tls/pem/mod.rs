@@ -196,8 +196,8 @@ fn is_encrypted_block(block: &PemBlock) -> bool {
 
 /// Returns the first private key block of a file.
 fn private_key_block(pem: &[u8]) -> Result<PemBlock, PemError> {
-    let mut blocks = blocks(pem).into_iter();
-    blocks
+    blocks(pem)
+        .into_iter()
         .find(PemBlock::is_private_key)
         .ok_or(PemError::NoPrivateKey)
 }

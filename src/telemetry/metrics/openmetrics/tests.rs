@@ -134,12 +134,11 @@ fn check_histogram(name: &str, family: &Family) {
 #[test]
 fn a_strict_parser_accepts_the_whole_output() {
     let (metrics, figures) = super::super::tests::populated_metrics();
-    let families = read(
-        &metrics
-            .snapshot(&figures)
-            .render(Format::OpenMetrics)
-            .expect("text"),
-    );
+    let text = metrics
+        .snapshot(&figures)
+        .render(Format::OpenMetrics)
+        .expect("text");
+    let families = read(&text);
     assert!(families.len() > 50, "{}", families.len());
     let mut names = BTreeSet::new();
     for (name, family) in &families {
