@@ -20,7 +20,7 @@ use crate::costly_requests::Turn;
 use crate::limits::REQUEST_BODY_TIMEOUT;
 use crate::message::error::ApiError;
 use crate::message::error_reply::status_and_message;
-use crate::message::incoming::{Body, BodyReceiver};
+use crate::message::incoming::{Body, BodyReceiver, RequestHead};
 use crate::message::reply::{Reply, ReplyBody};
 use crate::request::deadline::with_lazy_timeout;
 use crate::request::routed_request::RoutedRequest;
@@ -55,44 +55,33 @@ pub(crate) trait FrontEndOperation: Copy {
 }
 
 /// Authorizes `request`, reads its body and serves it.
+///
+/// Steps that rarely wait are boxed, so that they don't enlarge the future of every request.
 pub(crate) async fn dispatch(
     api: &Api,
     call: impl FrontEndOperation,
     request: &mut RoutedRequest<'_>,
     receiver: &mut impl BodyReceiver,
 ) -> Reply {
+    // Authorize the client.
     let access = request.settings.access;
-    let mut checked_at = request.head.received;
-    let checked = match api.guard().check(&mut request.common, access) {
-        Err(Refusal::Undecided) => match api.seal_status() {
-            Some(sealed) => return refuse(api, call, request, &ApiError::Sealed(sealed)),
-            None => {
-                let checked = Box::pin(api.guard().check_again(&mut request.common, access)).await;
-                checked_at = Instant::now();
-                checked
-            }
+    let authorized_at = match api.guard().check(&mut request.common, access) {
+        Ok(()) => request.head.received,
+        Err(refusal) => match Box::pin(resolve_refusal(api, request, refusal, receiver)).await {
+            Ok(authorized_at) => authorized_at,
+            Err(error) => return refuse(api, call, request, &error),
         },
-        checked => checked,
     };
-    if let Err(refusal) = checked {
-        let error = Box::pin(object_store_start::error_before_body(
-            api, request, refusal, receiver,
-        ))
-        .await;
-        return refuse(api, call, request, &error);
-    }
     span::identify(&request.common);
 
+    // Read the body.
     let timeout = request.settings.timeout;
-    let longest = call.body_bytes_max(request.route);
-    let declared =
-        usize::try_from(request.head.body_bytes.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
-    let body = receiver
-        .receive(declared.min(longest), body_timeout(timeout))
-        .await;
-    let is_body_lost = longest > 0 && request.head.may_have_lost(&body);
-    let may_start_store = object_store_start::may_be_first_request(request.head, &body);
+    let bytes_max = call.body_bytes_max(request.route);
+    let keep = declared_body_bytes(request.head).min(bytes_max);
+    let body = receiver.receive(keep, body_timeout(timeout)).await;
+    let body_facts = BodyFacts::of(request.head, &body, bytes_max);
 
+    // Queue a costly request behind the others of its client.
     let _turn = match request.route.operation.costly_kind() {
         Some(kind) => match Box::pin(wait_for_turn(api, request, kind)).await {
             None => return refuse(api, call, request, &ApiError::Overloaded),
@@ -101,84 +90,182 @@ pub(crate) async fn dispatch(
         None => None,
     };
 
+    // The permission may have been revoked while the request was waiting.
     let mut active = ActiveRequest::start(&api.metrics, request);
-    if active.started.duration_since(checked_at) > PERMISSION_AGE_MAX
-        && let Err(refusal) =
-            Box::pin(api.guard().check_after_delay(&mut request.common, access)).await
+    if active.started.duration_since(authorized_at) > PERMISSION_AGE_MAX
+        && let Err(error) = Box::pin(authorize_again(api, request, &body)).await
     {
-        let error = object_store_start::error_after_body(api, request, refusal, &body);
-        let error = Box::pin(error).await;
         let reply = refuse(api, call, request, &error);
         active.status = Some(reply.status);
         return reply;
     }
 
+    // Run the handler. Pin it here: moving it would cost more than running it.
     let request = &*request;
-    let result = match (body, api.seal_status()) {
-        (Body::TimedOut, _) => Err(ApiError::BodyTimedOut),
-        // An orchestrator must not restart a server because it is overloaded.
-        (Body::Overloaded, _) if request.route.operation != Operation::Live => {
-            Err(ApiError::MemoryLimit)
-        }
-        (_, Some(sealed)) if !call.is_served_while_sealed() => Err(ApiError::Sealed(sealed)),
-        (body, _) => {
-            // Pin the handler here: moving it would cost more than running it.
-            let handler = pin!(for_request(
-                request.common.info.trace,
-                call.serve(api, request, body)
-            ));
-
-            let span = &request.common.info.span;
-            let result = if span.is_disabled() {
-                with_lazy_timeout(timeout, handler).await
-            } else {
-                with_lazy_timeout(timeout, handler)
-                    .instrument(span.clone())
-                    .await
-            };
-            result.unwrap_or(Err(ApiError::TimedOut))
-        }
+    let result = if let Some(error) = reason_not_to_serve(api, call, request, &body) {
+        Err(error)
+    } else {
+        let info = &request.common.info;
+        let handler = pin!(for_request(info.trace, call.serve(api, request, body)));
+        let result = if info.span.is_disabled() {
+            with_lazy_timeout(timeout, handler).await
+        } else {
+            with_lazy_timeout(timeout, handler)
+                .instrument(info.span.clone())
+                .await
+        };
+        result.unwrap_or(Err(ApiError::TimedOut))
     };
 
+    // A success turns into an error without memory for the response, or if a mandatory audit
+    // record can't be written.
     let result = match result {
-        Ok(Reply {
-            body: ReplyBody::Bytes(bytes),
-            ..
-        }) if !receiver.reserve_response(bytes.len()) => Err(ApiError::MemoryLimit),
-        // If a mandatory audit record can't be written, the success turns into an error.
+        Ok(reply) if !reserve_memory(receiver, &reply) => Err(ApiError::MemoryLimit),
         Ok(reply) => match request.common.succeeded(reply.status).await {
             Ok(()) => Ok(reply),
             Err(unwritable) => Err(unwritable.into()),
         },
-        Err(error) if is_body_lost && error.is_about_body() => Err(ApiError::LostBody),
-        Err(ApiError::Key(error)) if may_start_store && error.is_forwarded_denial() => {
-            Err(ApiError::ObjectStoreDenied)
-        }
-        Err(error) => Err(error),
+        Err(error) => Err(body_facts.adjust_error(error)),
     };
 
+    // Respond.
     let reply = match result {
         Ok(mut reply) => {
             cluster_id::report_required_root_keys(api, request.head, &mut reply);
             span::end(&request.common, reply.status);
             reply
         }
-        Err(error) => {
-            let span = &request.common.info.span;
-            span.in_scope(|| log_failure(api, &request.common, &error));
-
-            let mut reply = refuse(api, call, request, &error);
-            // Close the connection, because the unread rest of an oversized body would be parsed as
-            // the next request.
-            reply.close |= matches!(
-                error,
-                ApiError::InvalidBody | ApiError::InvalidImportBody | ApiError::BodyTooLarge(_)
-            ) && declared > longest;
-            reply
-        }
+        Err(error) => log_and_refuse(api, call, request, &error, body_facts),
     };
-
     active.status = Some(reply.status);
+    reply
+}
+
+/// Handles the `refusal` of a request whose body is unread. If this node's policies may be
+/// outdated, checks the request again with those of the leader. Returns the time at which the
+/// request was authorized after all, or the error for the client.
+async fn resolve_refusal(
+    api: &Api,
+    request: &mut RoutedRequest<'_>,
+    mut refusal: Refusal,
+    receiver: &mut impl BodyReceiver,
+) -> Result<Instant, ApiError> {
+    if refusal == Refusal::Undecided {
+        if let Some(sealed) = api.seal_status() {
+            return Err(ApiError::Sealed(sealed));
+        }
+
+        let access = request.settings.access;
+        match api.guard().check_again(&mut request.common, access).await {
+            Ok(()) => return Ok(Instant::now()),
+            Err(final_refusal) => refusal = final_refusal,
+        }
+    }
+
+    Err(object_store_start::error_before_body(api, request, refusal, receiver).await)
+}
+
+/// Authorizes a request again after it has waited. Returns the error for the client if it has lost
+/// its permission.
+async fn authorize_again(
+    api: &Api,
+    request: &mut RoutedRequest<'_>,
+    body: &Body,
+) -> Result<(), ApiError> {
+    let guard = api.guard();
+    let access = request.settings.access;
+    match guard.check_after_delay(&mut request.common, access).await {
+        Ok(()) => Ok(()),
+        Err(refusal) => {
+            Err(object_store_start::error_after_body(api, request, refusal, body).await)
+        }
+    }
+}
+
+/// Returns the declared length of the body, or `usize::MAX` if the client has declared none.
+fn declared_body_bytes(head: &RequestHead<'_>) -> usize {
+    usize::try_from(head.body_bytes.unwrap_or(u64::MAX)).unwrap_or(usize::MAX)
+}
+
+/// Facts about a request body that decide how a failure is reported. They are collected before the
+/// handler consumes the body.
+#[derive(Clone, Copy)]
+struct BodyFacts {
+    /// Whether the client may have lost the body when it failed over to this server.
+    may_be_lost: bool,
+    /// Whether the request may be the first one of a starting MinIO.
+    may_start_object_store: bool,
+    /// Whether the declared length exceeds the operation's limit, or is unknown.
+    may_be_oversized: bool,
+}
+
+impl BodyFacts {
+    fn of(head: &RequestHead<'_>, body: &Body, bytes_max: usize) -> Self {
+        Self {
+            may_be_lost: bytes_max > 0 && head.may_have_lost(body),
+            may_start_object_store: object_store_start::may_be_first_request(head, body),
+            may_be_oversized: declared_body_bytes(head) > bytes_max,
+        }
+    }
+
+    /// Replaces an `error` to which MinIO would react wrongly. MinIO must repeat a request whose
+    /// body it has lost, and must not start without its key.
+    fn adjust_error(self, error: ApiError) -> ApiError {
+        match error {
+            error if self.may_be_lost && error.is_about_body() => ApiError::LostBody,
+            ApiError::Key(error) if self.may_start_object_store && error.is_forwarded_denial() => {
+                ApiError::ObjectStoreDenied
+            }
+            error => error,
+        }
+    }
+}
+
+/// Returns why an authorized request can't be passed to its handler, or `None` if it can.
+fn reason_not_to_serve(
+    api: &Api,
+    call: impl FrontEndOperation,
+    request: &RoutedRequest<'_>,
+    body: &Body,
+) -> Option<ApiError> {
+    match (body, api.seal_status()) {
+        (Body::TimedOut, _) => Some(ApiError::BodyTimedOut),
+        // An orchestrator must not restart a server because it is overloaded.
+        (Body::Overloaded, _) if request.route.operation != Operation::Live => {
+            Some(ApiError::MemoryLimit)
+        }
+        (_, Some(sealed)) if !call.is_served_while_sealed() => Some(ApiError::Sealed(sealed)),
+        _ => None,
+    }
+}
+
+/// Reserves memory for the body of `reply`. Returns `false` if there is not enough.
+fn reserve_memory(receiver: &mut impl BodyReceiver, reply: &Reply) -> bool {
+    match &reply.body {
+        ReplyBody::Bytes(bytes) => receiver.reserve_response(bytes.len()),
+        ReplyBody::Empty | ReplyBody::Stream(_) => true,
+    }
+}
+
+/// Logs the failure of an authorized request, and returns the error response.
+fn log_and_refuse(
+    api: &Api,
+    call: impl FrontEndOperation,
+    request: &RoutedRequest<'_>,
+    error: &ApiError,
+    body_facts: BodyFacts,
+) -> Reply {
+    let span = &request.common.info.span;
+    span.in_scope(|| log_failure(api, &request.common, error));
+
+    let mut reply = refuse(api, call, request, error);
+    // Close the connection, because the unread rest of an oversized body would be parsed as the
+    // next request.
+    reply.close |= body_facts.may_be_oversized
+        && matches!(
+            error,
+            ApiError::InvalidBody | ApiError::InvalidImportBody | ApiError::BodyTooLarge(_)
+        );
     reply
 }
 
