@@ -3,22 +3,23 @@
 //! Hot path: the policy check in `authz`, plus three reads to check the audit log's health, if
 //! there is an audit log.
 
+mod other_paths;
+mod problem_log;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::identity::Identity;
-use keswick_telemetry::metrics::Rejection;
 use keswick_wire::diagnosis::ClientProblemKind;
-use keswick_wire::error::NOT_ALLOWED;
-use keswick_wire::released_texts::POLICIES_UNAVAILABLE;
 use tokio::runtime::Handle;
 
-use crate::audit::{AuditLogUnwritable, AuditSink, Detail};
+use crate::audit::AuditSink;
 use crate::authz::{AccessDenied, Authorizer, Permit};
 use crate::caller::AuthenticationError;
-use crate::client_problems::{ClientProblem, ClientProblems, KeyPart};
-use crate::request::{Failure, Request, RequestInfo};
+use crate::client_problems::ClientProblems;
+use crate::refusal::Refusal;
+use crate::request::{Request, RequestInfo};
 
 /// Reason for denying what no policy can grant.
 const NOT_ADMIN: &str = "the client is not the admin";
@@ -39,66 +40,6 @@ pub enum Access {
     Admin,
     /// Only the configured admin, because the effect would outlast the revocation of a named admin.
     ConfiguredAdmin,
-}
-
-/// Why a request is rejected.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
-    /// The client cannot be identified.
-    NotAuthenticated(AuthenticationError),
-    /// The client lacks the permission.
-    NotAllowed,
-    /// This node's copy of the cluster's policies may be outdated. The node must catch up with the
-    /// leader before it can decide.
-    Undecided,
-    /// The audit log is mandatory and can't be written.
-    Unrecorded,
-}
-
-impl Refusal {
-    /// Returns the rejection reason to report in metrics.
-    pub fn rejection(self) -> Rejection {
-        match self {
-            Self::NotAuthenticated(_) => Rejection::Identity,
-            Self::NotAllowed => Rejection::Policy,
-            Self::Undecided | Self::Unrecorded => Rejection::NotServing,
-        }
-    }
-}
-
-impl fmt::Display for Refusal {
-    /// Formats the error message for the client.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotAuthenticated(AuthenticationError::SeveralCertificates) => {
-                "tls: received more than one client certificate"
-            }
-            Self::NotAuthenticated(_) => "tls: client certificate is required",
-            Self::NotAllowed => NOT_ALLOWED,
-            Self::Undecided => POLICIES_UNAVAILABLE,
-            Self::Unrecorded => "audit log not writable",
-        })
-    }
-}
-
-impl Failure for Refusal {
-    fn status(&self) -> u16 {
-        match self {
-            Self::NotAuthenticated(_) => 400,
-            Self::NotAllowed => 403,
-            Self::Undecided | Self::Unrecorded => 503,
-        }
-    }
-
-    fn is_denied(&self) -> bool {
-        !matches!(self, Self::Undecided | Self::Unrecorded)
-    }
-}
-
-impl From<AuditLogUnwritable> for Refusal {
-    fn from(_: AuditLogUnwritable) -> Self {
-        Self::Unrecorded
-    }
 }
 
 /// Why the policies deny a request, formatted for the log.
@@ -423,123 +364,6 @@ impl Guard {
                 .needs_read_barrier(&request.identity, decided)
     }
 
-    /// Checks that the client of `request` may also use a second key, which the request body names.
-    /// `operation` is the API path without the key name.
-    ///
-    /// # Errors
-    ///
-    /// [`Refusal`] if the client may not use the key, or if this node can't get the current
-    /// policies.
-    pub async fn check_second_key(
-        &self,
-        request: &Request<'_>,
-        operation: &str,
-        key: &str,
-    ) -> Result<(), Refusal> {
-        if request.key_name() != Some(key) {
-            request.has_second_key.set(true);
-        }
-        if request.trail.is_some() {
-            request.add_detail("other_key", Detail::text(key));
-        }
-
-        if self.is_reserved(key) && !self.is_admin(&request.identity) {
-            return Err(Refusal::NotAllowed);
-        }
-
-        let path = &format!("{operation}{key}");
-        let mut decided = self.decide(&request.identity, path);
-        if self.is_undecided(request, &decided) {
-            if !self.authorizer.catch_up().await {
-                return Err(Refusal::Undecided);
-            }
-            decided = self.decide(&request.identity, path);
-        }
-
-        decided
-            .map(drop)
-            .map_err(|denied| self.refuse_other_path(request, path, &denied))
-    }
-
-    /// Checks that no `deny` rule of the client matches `path`, which the request doesn't name but
-    /// has the effect of. No `allow` rule is needed.
-    ///
-    /// # Errors
-    ///
-    /// [`Refusal::NotAllowed`] if a rule matches.
-    pub fn check_deny_rules(&self, request: &Request<'_>, path: &str) -> Result<(), Refusal> {
-        let policies = self.authorizer.policies();
-        if policies.is_admin(&request.identity) {
-            return Ok(());
-        }
-        let Some(assigned) = policies.assigned_policy(&request.identity) else {
-            return Ok(());
-        };
-
-        let ignores_case = (self.ignores_case)();
-        let rule = if ignores_case {
-            assigned.policy.matching_deny_rule_ignoring_case(path)
-        } else {
-            assigned.policy.matching_deny_rule(path)
-        };
-        let Some(rule) = rule.cloned() else {
-            return Ok(());
-        };
-
-        let policy = Arc::clone(assigned.name);
-        let denied = AccessDenied::Rule { policy, rule };
-        Err(self.refuse_other_path(
-            request,
-            path,
-            &DenialReason {
-                denied,
-                ignores_case,
-            },
-        ))
-    }
-
-    /// Logs that the client may not use `path`, which is not the path of its request.
-    fn refuse_other_path(
-        &self,
-        request: &Request<'_>,
-        path: &str,
-        denied: &DenialReason<'_>,
-    ) -> Refusal {
-        let reason = denied.to_string();
-        let problem = ClientProblem {
-            topic: path,
-            ..request.problem(ClientProblemKind::Denied, &reason, false)
-        };
-        self.log_problem(request, &problem);
-        Refusal::NotAllowed
-    }
-
-    /// Returns whether the client would be allowed to call another `path`. Unlike
-    /// [`Self::check_second_key`], this never waits for the leader, and returns false if the
-    /// policies may be outdated.
-    pub fn allows(&self, request: &Request<'_>, path: &str) -> bool {
-        let decided = self.decide(&request.identity, path);
-        decided.is_ok() && !self.is_undecided(request, &decided)
-    }
-
-    /// Returns whether this node's policies allow `identity` to call `path`, whatever their age.
-    pub fn policy_allows(&self, identity: &Identity, path: &str) -> bool {
-        self.decide(identity, path).is_ok()
-    }
-
-    /// Returns what follows `route` in each `allow` rule of `identity` that starts with it.
-    pub fn rules_below(&self, identity: &Identity, route: &str) -> Vec<String> {
-        let policies = self.authorizer.policies();
-        let rules = policies
-            .assigned_policy(identity)
-            .map_or(&[][..], |assigned| assigned.policy.allow());
-        rules
-            .iter()
-            .filter_map(|rule| rule.as_str().strip_prefix(route))
-            .map(str::to_owned)
-            .collect()
-    }
-
     /// Decides whether `identity` may call `path`. `deny` rules may match case-insensitively, but
     /// `allow` rules are always case-sensitive.
     fn decide<'p>(&self, identity: &Identity, path: &'p str) -> Result<Permit, DenialReason<'p>> {
@@ -573,98 +397,5 @@ impl Guard {
                 ignores_case: true,
             }),
         }
-    }
-
-    /// Returns the recent problems of all clients.
-    pub fn client_problems(&self) -> &ClientProblems {
-        &self.problems
-    }
-
-    /// Records and logs why an authorized client can't use the key that its request names, or that
-    /// `version` of it.
-    pub fn log_key_problem(
-        &self,
-        request: &Request<'_>,
-        kind: ClientProblemKind,
-        part: KeyPart,
-        cause: &str,
-    ) {
-        let cause = if request.has_second_key.get() {
-            &format!("{cause} (or this applies to the second key of the request)")
-        } else {
-            cause
-        };
-
-        let problem = ClientProblem {
-            key: request.key_name(),
-            part: match part {
-                KeyPart::Whole if request.has_second_key.get() => KeyPart::Unknown,
-                part => part,
-            },
-            topic: cause,
-            ..request.problem(kind, cause, false)
-        };
-        self.log_problem(request, &problem);
-    }
-
-    /// Records and logs that a request to `route` is rejected, because its client has too many
-    /// costly requests in progress.
-    pub fn log_busy_client(&self, request: &Request<'_>, route: &str) {
-        let name = self.authorizer.policy_name(&request.identity);
-        let client = name.map_or("the client".to_owned(), |name| {
-            format!("the client '{name}'")
-        });
-        let cause = format!("{client} has too many requests to {route} in progress, and gets 503");
-
-        let problem = ClientProblem {
-            topic: route,
-            ..request.problem(
-                ClientProblemKind::BusyClient,
-                &cause,
-                !request.is_authorized,
-            )
-        };
-        self.log_problem(request, &problem);
-    }
-
-    /// Records and logs why a login has failed.
-    pub fn log_failed_login(&self, request: &Request<'_>, kind: ClientProblemKind, cause: &str) {
-        let problem = ClientProblem {
-            topic: cause,
-            ..request.problem(kind, cause, true)
-        };
-        self.log_problem(request, &problem);
-    }
-
-    /// Records a malformed request body, and returns whether the client's limit allows a log line
-    /// about it.
-    pub fn record_invalid_body(&self, request: &Request<'_>, cause: &str) -> bool {
-        let problem = request.problem(
-            ClientProblemKind::InvalidBody,
-            cause,
-            !request.is_authorized,
-        );
-        self.problems.record(&problem, request.info.received)
-    }
-
-    /// Records and logs why a request is denied.
-    fn log_rejection(
-        &self,
-        request: &Request<'_>,
-        reason: &dyn fmt::Display,
-        is_unknown_client: bool,
-    ) {
-        let reason = reason.to_string();
-        self.log_problem(
-            request,
-            &request.problem(ClientProblemKind::Denied, &reason, is_unknown_client),
-        );
-    }
-
-    /// Logs a problem: as a warning the first time, and at debug level for repetitions and beyond
-    /// the client's limit.
-    fn log_problem(&self, request: &Request<'_>, problem: &ClientProblem<'_>) {
-        let is_news = self.problems.record(problem, request.info.received);
-        request.log_denied(problem.message, is_news);
     }
 }

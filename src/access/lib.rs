@@ -15,11 +15,13 @@ mod change;
 mod client_problems;
 mod guard;
 mod limits;
+mod refusal;
 mod request;
 #[cfg(test)]
 mod tests;
 
 pub use caller::{AuthenticationError, Peer};
 pub use client_problems::{ClientProblem, ClientProblems, KeyPart};
-pub use guard::{Access, Guard, Refusal};
+pub use guard::{Access, Guard};
+pub use refusal::Refusal;
 pub use request::{Failure, Request, RequestInfo};

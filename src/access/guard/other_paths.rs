@@ -1,0 +1,132 @@
+//! Checks a client's rights to paths other than that of its request, such as for a second key.
+
+use std::sync::Arc;
+
+use keswick_base::identity::Identity;
+use keswick_wire::diagnosis::ClientProblemKind;
+
+use super::{DenialReason, Guard};
+use crate::audit::Detail;
+use crate::authz::AccessDenied;
+use crate::client_problems::ClientProblem;
+use crate::refusal::Refusal;
+use crate::request::Request;
+
+impl Guard {
+    /// Checks that the client of `request` may also use a second key, which the request body names.
+    /// `operation` is the API path without the key name.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal`] if the client may not use the key, or if this node can't get the current
+    /// policies.
+    pub async fn check_second_key(
+        &self,
+        request: &Request<'_>,
+        operation: &str,
+        key: &str,
+    ) -> Result<(), Refusal> {
+        if request.key_name() != Some(key) {
+            request.has_second_key.set(true);
+        }
+        if request.trail.is_some() {
+            request.add_detail("other_key", Detail::text(key));
+        }
+
+        if self.is_reserved(key) && !self.is_admin(&request.identity) {
+            return Err(Refusal::NotAllowed);
+        }
+
+        let path = &format!("{operation}{key}");
+        let mut decided = self.decide(&request.identity, path);
+        if self.is_undecided(request, &decided) {
+            if !self.authorizer.catch_up().await {
+                return Err(Refusal::Undecided);
+            }
+            decided = self.decide(&request.identity, path);
+        }
+
+        decided
+            .map(drop)
+            .map_err(|denied| self.refuse_other_path(request, path, &denied))
+    }
+
+    /// Checks that no `deny` rule of the client matches `path`, which the request doesn't name but
+    /// has the effect of. No `allow` rule is needed.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal::NotAllowed`] if a rule matches.
+    pub fn check_deny_rules(&self, request: &Request<'_>, path: &str) -> Result<(), Refusal> {
+        let policies = self.authorizer.policies();
+        if policies.is_admin(&request.identity) {
+            return Ok(());
+        }
+        let Some(assigned) = policies.assigned_policy(&request.identity) else {
+            return Ok(());
+        };
+
+        let ignores_case = (self.ignores_case)();
+        let rule = if ignores_case {
+            assigned.policy.matching_deny_rule_ignoring_case(path)
+        } else {
+            assigned.policy.matching_deny_rule(path)
+        };
+        let Some(rule) = rule.cloned() else {
+            return Ok(());
+        };
+
+        let policy = Arc::clone(assigned.name);
+        let denied = AccessDenied::Rule { policy, rule };
+        Err(self.refuse_other_path(
+            request,
+            path,
+            &DenialReason {
+                denied,
+                ignores_case,
+            },
+        ))
+    }
+
+    /// Logs that the client may not use `path`, which is not the path of its request.
+    fn refuse_other_path(
+        &self,
+        request: &Request<'_>,
+        path: &str,
+        denied: &DenialReason<'_>,
+    ) -> Refusal {
+        let reason = denied.to_string();
+        let problem = ClientProblem {
+            topic: path,
+            ..request.problem(ClientProblemKind::Denied, &reason, false)
+        };
+        self.log_problem(request, &problem);
+        Refusal::NotAllowed
+    }
+
+    /// Returns whether the client would be allowed to call another `path`. Unlike
+    /// [`Self::check_second_key`], this never waits for the leader, and returns false if the
+    /// policies may be outdated.
+    pub fn allows(&self, request: &Request<'_>, path: &str) -> bool {
+        let decided = self.decide(&request.identity, path);
+        decided.is_ok() && !self.is_undecided(request, &decided)
+    }
+
+    /// Returns whether this node's policies allow `identity` to call `path`, whatever their age.
+    pub fn policy_allows(&self, identity: &Identity, path: &str) -> bool {
+        self.decide(identity, path).is_ok()
+    }
+
+    /// Returns what follows `route` in each `allow` rule of `identity` that starts with it.
+    pub fn rules_below(&self, identity: &Identity, route: &str) -> Vec<String> {
+        let policies = self.authorizer.policies();
+        let rules = policies
+            .assigned_policy(identity)
+            .map_or(&[][..], |assigned| assigned.policy.allow());
+        rules
+            .iter()
+            .filter_map(|rule| rule.as_str().strip_prefix(route))
+            .map(str::to_owned)
+            .collect()
+    }
+}

@@ -1,0 +1,104 @@
+//! Logs why a client's request has failed, and records the problem for `kes diagnose`.
+
+use std::fmt;
+
+use keswick_wire::diagnosis::ClientProblemKind;
+
+use super::Guard;
+use crate::client_problems::{ClientProblem, ClientProblems, KeyPart};
+use crate::request::Request;
+
+impl Guard {
+    /// Returns the recent problems of all clients.
+    pub fn client_problems(&self) -> &ClientProblems {
+        &self.problems
+    }
+
+    /// Records and logs why an authorized client can't use the key that its request names, or that
+    /// `version` of it.
+    pub fn log_key_problem(
+        &self,
+        request: &Request<'_>,
+        kind: ClientProblemKind,
+        part: KeyPart,
+        cause: &str,
+    ) {
+        let cause = if request.has_second_key.get() {
+            &format!("{cause} (or this applies to the second key of the request)")
+        } else {
+            cause
+        };
+
+        let problem = ClientProblem {
+            key: request.key_name(),
+            part: match part {
+                KeyPart::Whole if request.has_second_key.get() => KeyPart::Unknown,
+                part => part,
+            },
+            topic: cause,
+            ..request.problem(kind, cause, false)
+        };
+        self.log_problem(request, &problem);
+    }
+
+    /// Records and logs that a request to `route` is rejected, because its client has too many
+    /// costly requests in progress.
+    pub fn log_busy_client(&self, request: &Request<'_>, route: &str) {
+        let name = self.authorizer.policy_name(&request.identity);
+        let client = name.map_or("the client".to_owned(), |name| {
+            format!("the client '{name}'")
+        });
+        let cause = format!("{client} has too many requests to {route} in progress, and gets 503");
+
+        let problem = ClientProblem {
+            topic: route,
+            ..request.problem(
+                ClientProblemKind::BusyClient,
+                &cause,
+                !request.is_authorized,
+            )
+        };
+        self.log_problem(request, &problem);
+    }
+
+    /// Records and logs why a login has failed.
+    pub fn log_failed_login(&self, request: &Request<'_>, kind: ClientProblemKind, cause: &str) {
+        let problem = ClientProblem {
+            topic: cause,
+            ..request.problem(kind, cause, true)
+        };
+        self.log_problem(request, &problem);
+    }
+
+    /// Records a malformed request body, and returns whether the client's limit allows a log line
+    /// about it.
+    pub fn record_invalid_body(&self, request: &Request<'_>, cause: &str) -> bool {
+        let problem = request.problem(
+            ClientProblemKind::InvalidBody,
+            cause,
+            !request.is_authorized,
+        );
+        self.problems.record(&problem, request.info.received)
+    }
+
+    /// Records and logs why a request is denied.
+    pub(super) fn log_rejection(
+        &self,
+        request: &Request<'_>,
+        reason: &dyn fmt::Display,
+        is_unknown_client: bool,
+    ) {
+        let reason = reason.to_string();
+        self.log_problem(
+            request,
+            &request.problem(ClientProblemKind::Denied, &reason, is_unknown_client),
+        );
+    }
+
+    /// Logs a problem: as a warning the first time, and at debug level for repetitions and beyond
+    /// the client's limit.
+    pub(super) fn log_problem(&self, request: &Request<'_>, problem: &ClientProblem<'_>) {
+        let is_news = self.problems.record(problem, request.info.received);
+        request.log_denied(problem.message, is_news);
+    }
+}
