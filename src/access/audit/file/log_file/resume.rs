@@ -1,0 +1,152 @@
+//! Opens the audit log at the start of a server, and continues after its last valid line. Notes
+//! any damage or gap, which the first batch then reports.
+
+use std::io;
+
+use keswick_base::os::unwritten;
+use keswick_crypto::random;
+use keswick_crypto::signature::SigningKey;
+
+use super::{LogFile, RecoveryFinding};
+use crate::audit::error::AuditLogError;
+use crate::audit::file::archive::RotatedFileArchiver;
+use crate::audit::file::recovery::{self, ExistingLog, FileEnding, HeadFileState};
+use crate::audit::format::chain::Chain;
+use crate::audit::settings::{FileSettings, SyncPolicy};
+
+impl LogFile {
+    /// Opens the audit log to continue after its last valid line. Writes no lines yet.
+    pub(in crate::audit) fn open(
+        settings: FileSettings,
+        key: SigningKey,
+        node: &str,
+        archive: RotatedFileArchiver,
+    ) -> Result<Self, AuditLogError> {
+        let found = recovery::inspect_log(&settings.path, &key.public_key())?;
+        let id = match found.chain {
+            Some(id) => id,
+            None => random::array()?,
+        };
+
+        let mut log = Self {
+            chain: Chain::new(id, found.place, key, node),
+            chain_id: id,
+            settings,
+            open: None,
+            reason: match found.chain {
+                Some(_) => "started",
+                None => "new chain",
+            },
+            finding: None,
+            buffer: Vec::new(),
+            is_dirty: false,
+            aside: None,
+            moved: None,
+            device: None,
+            has_foreign_change: false,
+            syslog: None,
+            archive,
+        };
+        log.resume_existing(&found)
+            .map_err(|source| AuditLogError::io("open", &log.settings.path, source))?;
+
+        if found.file.is_some()
+            && log.settings.sync != SyncPolicy::Never
+            && let Err(error) = unwritten::rewrite_lost_pages(&log.settings.path)
+        {
+            tracing::warn!(
+                file = %log.settings.path.display(),
+                "failed to check whether all records in the audit log are on the disk: {error}"
+            );
+        }
+
+        Ok(log)
+    }
+
+    /// Returns the ID of the chain in hexadecimal, a space, and the number of its lines.
+    pub(in crate::audit) fn chain_end(&self) -> String {
+        format!("{} {}", hex::encode(self.chain_id), self.chain.place.next)
+    }
+
+    /// Reports a gap in the next batch, unless the server's previous run has closed this chain.
+    pub(in crate::audit) fn check_previous_run(&mut self, closed_chain: &str) {
+        // A log from a backup has the same chain, but fewer lines.
+        let has_run = closed_chain.split_once(' ').is_some_and(|(id, lines)| {
+            id == hex::encode(self.chain_id)
+                && lines
+                    .parse::<u64>()
+                    .is_ok_and(|lines| lines <= self.chain.place.next)
+        });
+
+        if !has_run {
+            self.finding.get_or_insert(RecoveryFinding {
+                lacks_run: true,
+                cut_bytes: 0,
+                missing: None,
+                head: HeadFileState::Agrees,
+            });
+        }
+    }
+
+    /// Returns whether a gap that was found at the start is not in the file yet.
+    pub(in crate::audit) fn has_unwritten_finding(&self) -> bool {
+        self.finding.is_some()
+    }
+
+    fn resume_existing(&mut self, found: &ExistingLog) -> io::Result<()> {
+        let Some(file) = found.file else {
+            if found.head != HeadFileState::Missing && found.head != HeadFileState::Agrees {
+                self.finding = Some(RecoveryFinding {
+                    lacks_run: false,
+                    cut_bytes: 0,
+                    missing: found.missing,
+                    head: found.head,
+                });
+            }
+            return Ok(());
+        };
+
+        // If the node crashed after creating the log file but before writing the head file, the log
+        // contains only a header.
+        let is_new = found.head == HeadFileState::Missing && found.place.next == file.first + 1;
+        let is_well = found.missing.is_none() && (found.head == HeadFileState::Agrees || is_new);
+
+        // The head file may lag behind the log.
+        self.is_dirty = true;
+        if file.end == FileEnding::Closed && is_well {
+            self.aside = Some(file.first);
+            return Ok(());
+        }
+
+        let cut_bytes = match file.end {
+            FileEnding::Torn(bytes) => bytes,
+            _ => 0,
+        };
+        self.finding = Some(RecoveryFinding {
+            lacks_run: false,
+            cut_bytes,
+            missing: found.missing,
+            head: if is_new {
+                HeadFileState::Agrees
+            } else {
+                found.head
+            },
+        });
+
+        if matches!(file.end, FileEnding::Closed | FileEnding::Damaged) {
+            self.reason = match file.end {
+                FileEnding::Damaged => "damaged",
+                _ => "started",
+            };
+            self.aside = Some(file.first);
+            return Ok(());
+        }
+
+        let mut open = self.open_file()?;
+        open.bytes = file.good_bytes;
+        open.is_torn = true;
+        open.first = file.first;
+        self.open = Some(open);
+        Ok(())
+    }
+}

@@ -1,0 +1,285 @@
+//! Starts a new audit log file when the current one is too large or too old, or when another
+//! process has moved, deleted or modified it.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use keswick_base::os::atomic_file::{parent_of, sync_directory};
+use keswick_base::os::system::{self, inode};
+
+use super::{LogFile, OpenFile};
+use crate::audit::file::archive::highest_rotated_number;
+use crate::audit::file::preallocation::Preallocation;
+use crate::audit::settings::SyncPolicy;
+
+/// Upper bound on the size of a header line.
+const TORN_START_BYTES: u64 = 4096;
+
+impl LogFile {
+    /// Returns whether another process has changed, replaced or deleted the file since the last
+    /// call.
+    pub(in crate::audit) fn take_foreign_change(&mut self) -> bool {
+        std::mem::take(&mut self.has_foreign_change)
+    }
+
+    /// Returns whether the path leads to a log on another mount than before, which must be opened
+    /// as at a start. Writing on would overwrite the head file of that log.
+    pub(in crate::audit) fn is_remounted(&self) -> bool {
+        let Ok(there) = std::fs::metadata(&self.settings.path) else {
+            return false;
+        };
+
+        let has_reappeared = self.moved.is_some_and(|(moved, _)| moved == inode(&there));
+        let is_elsewhere = self.device.is_some() && self.device != system::device(&there);
+        is_elsewhere && there.len() > 0 && !has_reappeared
+    }
+
+    /// Ensures that a usable log file is open. Starts a new file if the current one is too large or
+    /// too old, or if another process has moved, deleted or modified it.
+    pub(super) fn prepare(&mut self) -> io::Result<()> {
+        if let Some(open) = &self.open {
+            let due = open.bytes >= self.settings.rotate_bytes
+                || open.since.elapsed() >= self.settings.rotate_age;
+            match self.check_path()? {
+                PathState::Own if due && open.bytes > 0 && !open.is_torn => {
+                    let first = open.first;
+                    self.end_file("rotated")?;
+
+                    // The `close` line has been written, so nothing may be appended even if the
+                    // head file update fails.
+                    let synced = self.sync_sealed();
+                    if self.open.is_some() {
+                        self.abandon_file("rotated");
+                    }
+                    self.aside = Some(first);
+                    synced?;
+                }
+                PathState::Own => {}
+                PathState::Moved => {
+                    tracing::warn!(
+                        file = %self.settings.path.display(),
+                        "audit log renamed by another process; starting a new file"
+                    );
+                    self.moved = Some((open.inode, open.first));
+                    // The moved file is intact, so try to close it cleanly. Ignore the error: the
+                    // next file's header also records why the file was replaced.
+                    let _ = self
+                        .end_file("moved away")
+                        .and_then(|()| self.sync_sealed());
+                    self.abandon_file("moved away");
+                }
+                PathState::Removed => {
+                    tracing::error!(
+                        file = %self.settings.path.display(),
+                        "audit log deleted by another process; its records are lost, starting a \
+                         new file"
+                    );
+                    self.abandon_file("removed");
+                    self.has_foreign_change = true;
+                }
+                PathState::Changed => {
+                    tracing::error!(
+                        file = %self.settings.path.display(),
+                        "audit log modified by another process; renaming the file and starting a \
+                         new one"
+                    );
+                    let first = open.first;
+                    self.abandon_file("changed");
+                    self.has_foreign_change = true;
+                    self.aside = Some(first);
+                }
+            }
+        }
+
+        if self.open.is_none()
+            && let Some((moved, first)) = self.moved
+            && let Ok(there) = std::fs::metadata(&self.settings.path)
+            && inode(&there) == moved
+        {
+            self.aside = Some(first);
+        }
+
+        if let Some(first) = self.aside {
+            // Update the head file first. Until the next file has a header, only the head file
+            // records where the chain continues.
+            self.sync_sealed()?;
+            self.rename_to_rotated(first)?;
+            self.aside = None;
+            self.archive.start_cleanup();
+        }
+
+        if self.open.is_none() {
+            self.open = Some(self.open_new()?);
+        }
+
+        let Some(open) = &mut self.open else {
+            return Ok(());
+        };
+        self.device = open.inode.map(|inode| inode.device);
+        if open.is_torn {
+            open.truncate_to_valid()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn abandon_file(&mut self, reason: &'static str) {
+        self.open = None;
+        self.reason = reason;
+    }
+
+    /// Checks whether the audit log's path still refers to the open file, and whether that file is
+    /// unmodified.
+    fn check_path(&self) -> io::Result<PathState> {
+        let Some(open) = &self.open else {
+            return Ok(PathState::Own);
+        };
+
+        let there = match std::fs::metadata(&self.settings.path) {
+            Ok(there) => Some(there),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+
+        if let Some(there) = &there
+            && inode(there) == open.inode
+        {
+            let is_changed =
+                there.len() < open.bytes || (there.len() > open.bytes && !open.is_torn);
+            return Ok(if is_changed {
+                PathState::Changed
+            } else {
+                PathState::Own
+            });
+        }
+
+        if !system::is_deleted(&open.file.metadata()?) {
+            return Ok(PathState::Moved);
+        }
+
+        // Editors such as `sed -i` replace the file with an edited copy.
+        if there.is_some_and(|there| there.is_file() && there.len() > 0) {
+            Ok(PathState::Changed)
+        } else {
+            Ok(PathState::Removed)
+        }
+    }
+
+    /// Starts a new file. Fails instead of overwriting an unrelated file at the same path.
+    fn open_new(&self) -> io::Result<OpenFile> {
+        let open = self.open_file()?;
+        if open.is_torn && !is_torn_start(&self.settings.path)? {
+            let message = "another file has the name of the audit log; move that file away";
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
+        }
+        Ok(open)
+    }
+
+    /// Opens or creates the file at the audit log's path.
+    pub(super) fn open_file(&self) -> io::Result<OpenFile> {
+        let path = &self.settings.path;
+        let file =
+            system::open_with_mode(OpenOptions::new().append(true).create(true), path, 0o640)?;
+        let metadata = file.metadata()?;
+
+        if self.settings.sync != SyncPolicy::Never {
+            sync_directory(parent_of(path))?;
+        }
+
+        Ok(OpenFile {
+            inode: inode(&metadata),
+            is_torn: metadata.len() > 0,
+            file,
+            bytes: 0,
+            first: self.chain.place.next,
+            since: Instant::now(),
+            room: Preallocation::default(),
+        })
+    }
+
+    /// Renames the current audit log file to its rotated name.
+    fn rename_to_rotated(&self, first: u64) -> io::Result<()> {
+        // Sequence numbers restart with a new hash chain. Number its files after those of the
+        // former chain, which they would otherwise overwrite. The cleanup also deletes the lowest
+        // numbers first.
+        let highest = highest_rotated_number(&self.settings.path)?;
+        let number = highest.map_or(first, |highest| first.max(highest.saturating_add(1)));
+
+        std::fs::rename(
+            &self.settings.path,
+            rotated_name(&self.settings.path, number),
+        )?;
+        if self.settings.sync != SyncPolicy::Never {
+            sync_directory(parent_of(&self.settings.path))?;
+        }
+
+        Ok(())
+    }
+}
+
+enum PathState {
+    /// The path refers to the open file, which is unmodified.
+    Own,
+    /// The open file was renamed.
+    Moved,
+    /// The open file was deleted.
+    Removed,
+    /// Another process has truncated, appended to or replaced the open file.
+    Changed,
+}
+
+/// Returns the path for a rotated log file. The suffix is zero-padded, so that file names sort by
+/// age.
+fn rotated_name(path: &Path, number: u64) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(format!(".{number:016}"));
+    PathBuf::from(name)
+}
+
+/// Returns whether the file contains only an incomplete first line, left by a failed write.
+fn is_torn_start(path: &Path) -> io::Result<bool> {
+    let mut start = Vec::new();
+    File::open(path)?
+        .take(TORN_START_BYTES)
+        .read_to_end(&mut start)?;
+
+    let is_short = start.len() < usize::try_from(TORN_START_BYTES).unwrap_or(usize::MAX);
+    let begins = start.starts_with(b"{\"seq\":") || b"{\"seq\":".starts_with(&start);
+    Ok(is_short && begins && !start.contains(&b'\n'))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::audit::tests::{TestLog, write};
+    use crate::audit::verify::Problem;
+
+    /// Simulates two crashes during rotation. The first occurs between the `close` line and the
+    /// head file update, the second before the new file's header is written.
+    #[test]
+    fn the_chain_continues_after_a_kill_at_any_step_of_a_rotation() {
+        let log = TestLog::new();
+        let mut file = log.open();
+        write(&mut file, 0..2);
+        let head = log.head();
+        file.close().expect("ended");
+        log.put_head(&head);
+        assert_eq!(log.verify().finding, None);
+        for number in 1..3 {
+            let mut file = log.open();
+            file.prepare().expect("a new file");
+            drop(file);
+            assert_eq!(log.text(), b"", "no header yet");
+            assert_eq!(log.verify().finding, None, "kill {number}");
+        }
+        let mut file = log.open();
+        write(&mut file, 2..3);
+        file.close().expect("ended");
+        let report = log.verify();
+        assert_eq!((report.finding, report.requests), (None, 9));
+        // Verification detects a file that was emptied.
+        log.put(b"");
+        let finding = log.verify().finding.expect("a finding");
+        assert_eq!(finding.problem, Problem::CutOff);
+    }
+}
