@@ -4,14 +4,19 @@
 //! Files are streamed, including compressed ones.
 
 mod diagnosis;
+mod report;
+mod reported_loss;
 pub(super) mod source;
+mod truncation;
 
 use std::path::{Path, PathBuf};
 
-use super::file::head::{Head, head_path};
+use super::file::head::Head;
 use super::format::envelope::{ChainedLine, hash};
-use super::format::line::{Hash, LineType, UNRECORDED_RUN, from_hex, hex};
+use super::format::line::{Hash, LineType, from_hex, hex};
+pub use report::{Problem, Report, VerificationFailure};
 use source::{Line, Source};
+use truncation::read_head;
 
 /// Options for verifying an audit log.
 pub struct Options {
@@ -25,74 +30,6 @@ pub struct Options {
     pub head: Option<PathBuf>,
     /// Whether to verify without a head file. Truncation at the end is then undetectable.
     pub without_head: bool,
-}
-
-/// The result of verifying an audit log.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
-    /// Number of valid lines.
-    pub lines: u64,
-    /// Number of request records among the valid lines.
-    pub requests: u64,
-    /// Sequence number of the first line.
-    pub first: Option<u64>,
-    /// Sequence number of the last valid line.
-    pub last: Option<u64>,
-    /// The public key used to check the signatures, in hexadecimal.
-    pub public_key: String,
-    /// Informational messages for the operator. They don't indicate errors.
-    pub notes: Vec<String>,
-    /// The first verification failure, or `None` if the audit log is intact.
-    pub finding: Option<VerificationFailure>,
-}
-
-/// An audit log verification failure and its location.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VerificationFailure {
-    /// Path of the affected file.
-    pub file: PathBuf,
-    /// Line number, starting at 1.
-    pub line: u64,
-    /// Sequence number of the affected record, if known.
-    pub seq: Option<u64>,
-    /// The kind of verification failure.
-    pub problem: Problem,
-    /// Human-readable explanation.
-    pub detail: String,
-}
-
-/// The ways in which an audit log can fail verification.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Problem {
-    /// A file cannot be read.
-    Unreadable,
-    /// A record was modified.
-    Changed,
-    /// Records are missing.
-    Dropped,
-    /// A record is out of order.
-    Reordered,
-    /// The following lines belong to another hash chain.
-    Spliced,
-    /// The end of the log is missing.
-    CutOff,
-    /// The log is signed with a different key than expected.
-    OtherKey,
-}
-
-impl Problem {
-    /// Returns the name that verification reports use for this kind of failure.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Unreadable => "unreadable",
-            Self::Changed => "changed",
-            Self::Dropped => "dropped",
-            Self::Reordered => "reordered",
-            Self::Spliced => "spliced",
-            Self::CutOff => "cut off",
-            Self::OtherKey => "other key",
-        }
-    }
 }
 
 /// A line that correctly continues the hash chain.
@@ -153,29 +90,6 @@ pub fn verify(options: &Options) -> Report {
         verifier.report.public_key = public_key_text(&key);
     }
     verifier.report
-}
-
-fn read_head(options: &Options) -> Option<Vec<u8>> {
-    if options.without_head {
-        return None;
-    }
-    if let Some(path) = &options.head {
-        return std::fs::read(path).ok();
-    }
-
-    let last = options.files.last()?;
-    let read = |log: &Path| std::fs::read(head_path(log)).ok();
-    read(last).or_else(|| read(&base_log_path(last)?))
-}
-
-/// Strips the numeric suffix from a rotated file's path to get the audit log's path. Returns `None`
-/// if there is no such suffix.
-fn base_log_path(path: &Path) -> Option<PathBuf> {
-    let name = path.to_str()?;
-    let name = name.strip_suffix(".zst").unwrap_or(name);
-    let (log, number) = name.rsplit_once('.')?;
-    let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
-    is_number.then(|| PathBuf::from(log))
 }
 
 type VerifyResult<T> = Result<T, Box<VerificationFailure>>;
@@ -404,188 +318,6 @@ impl Verifier {
                     kind: envelope.kind,
                 });
             }
-        }
-
-        Ok(())
-    }
-
-    /// Processes a `lost` or `recovered` line, which the node writes to report missing audit
-    /// records.
-    fn check_reported_loss(
-        &mut self,
-        line: &Line<'_>,
-        envelope: &ChainedLine<'_>,
-    ) -> VerifyResult<()> {
-        let fields = envelope.fields().unwrap_or_default();
-        let number = |name: &str| fields.get(name).and_then(serde_json::Value::as_u64);
-        let place = format!("{} line {}", line.at.file.display(), line.at.line);
-
-        if envelope.kind == LineType::Lost {
-            let number = |name| number(name).unwrap_or(0);
-            let lost = number("lost");
-            let refused = number("refused");
-            let denied = number("denied");
-
-            if lost + refused > 0 {
-                self.report.notes.push(format!(
-                    "{place}: the node could not write: {lost} requests have no record, {refused} \
-                     were refused"
-                ));
-            }
-
-            if denied > 0 {
-                self.report.notes.push(format!(
-                    "{place}: {denied} requests of clients that no policy knows have no record: \
-                     there were too many of the kind"
-                ));
-            }
-            return Ok(());
-        }
-
-        if let (Some(from), Some(to)) = (number("missing_from"), number("missing_to")) {
-            let detail = format!(
-                "records {from} to {to} were gone when the node was started, and it noted so"
-            );
-            return Err(finding(line.at, Some(from), Problem::CutOff, detail));
-        }
-
-        let head = fields
-            .get("head")
-            .and_then(|head| head.as_str())
-            .unwrap_or_default();
-        if head != "agrees" {
-            let detail = format!("the head was {head} when the node was started, and it noted so");
-            return Err(finding(
-                line.at,
-                Some(envelope.seq),
-                Problem::CutOff,
-                detail,
-            ));
-        }
-
-        if fields
-            .get("cause")
-            .is_some_and(|cause| cause == UNRECORDED_RUN)
-        {
-            let note = format!("{place}: the node had run without writing this log");
-            self.report.notes.push(note);
-            return Ok(());
-        }
-
-        self.report.notes.push(format!(
-            "{place}: the node was not ended well (killed, or a crash); {} bytes of a torn record \
-             were cut off",
-            number("cut_bytes").unwrap_or(0)
-        ));
-        Ok(())
-    }
-
-    /// Handles an unterminated line, which results from a crash or a write in progress. It is
-    /// accepted only at the end of the last file.
-    fn check_torn_line(&mut self, line: Line<'_>, is_last: bool) -> VerifyResult<()> {
-        let expected = self.last.as_ref().map(|last| last.seq + 1);
-        if self.is_complete(is_last) {
-            self.report.notes.push(format!(
-                "{} line {}: the last record is not complete: it is being written, or the node was \
-                 killed",
-                line.at.file.display(),
-                line.at.line
-            ));
-            return Ok(());
-        }
-
-        let detail = "the file ends within a record".to_owned();
-        Err(finding(line.at, expected, Problem::CutOff, detail))
-    }
-
-    /// Handles an empty log file, which results from a crash or a rotation in progress. Only the
-    /// last file may be empty.
-    fn check_empty_file(&mut self, path: &Path, is_last: bool) -> VerifyResult<()> {
-        if self.is_complete(is_last) {
-            self.report.notes.push(format!(
-                "{}: the file is empty: it is being begun, or the node was killed",
-                path.display()
-            ));
-            return Ok(());
-        }
-
-        let at = Position {
-            file: path.to_owned(),
-            line: 1,
-        };
-        let detail = "the file is empty".to_owned();
-        Err(finding(&at, None, Problem::CutOff, detail))
-    }
-
-    /// Returns whether this is the last log file and verification has reached the line referenced
-    /// by the head file.
-    fn is_complete(&self, is_last: bool) -> bool {
-        match (&self.head, &self.last) {
-            (Some(head), Some(last)) => is_last && head.seq <= last.seq,
-            _ => false,
-        }
-    }
-
-    /// Checks the end of the log against the head file.
-    fn check_end(&mut self, options: &Options, has_head: bool) -> VerifyResult<()> {
-        let Some(last) = self.last.clone() else {
-            return Ok(());
-        };
-
-        if self.unsealed > 0 {
-            self.report.notes.push(format!(
-                "the last {} records are not sealed by a signature",
-                self.unsealed
-            ));
-        }
-
-        let next = last.seq + 1;
-        let Some(head) = &self.head else {
-            if has_head {
-                let detail = "the head is malformed, or signed with another key".to_owned();
-                return Err(finding(&last.at, Some(last.seq), Problem::CutOff, detail));
-            }
-
-            if last.kind == LineType::Close || options.without_head {
-                self.report.notes.push(
-                    "there is no head: whether there is more after these files is not known"
-                        .to_owned(),
-                );
-                return Ok(());
-            }
-
-            let detail = "the file was not ended, and there is no head to tell whether it is whole \
-                          (--head, or --without-head)";
-            return Err(finding(
-                &last.at,
-                Some(next),
-                Problem::CutOff,
-                detail.to_owned(),
-            ));
-        };
-
-        if Some(head.chain) != self.chain {
-            let detail = "the head is that of another chain".to_owned();
-            return Err(finding(&last.at, Some(last.seq), Problem::Spliced, detail));
-        }
-
-        if head.seq > last.seq {
-            if last.kind == LineType::Close {
-                self.report.notes.push(format!(
-                    "the chain goes on after these files, at least to record {}",
-                    head.seq
-                ));
-                return Ok(());
-            }
-
-            let detail = format!("records {next} to {} at least are missing", head.seq);
-            return Err(finding(&last.at, Some(next), Problem::CutOff, detail));
-        }
-
-        let is_covered = self.report.first.is_some_and(|first| head.seq >= first);
-        if is_covered && !self.head_is_met {
-            let detail = "the head has another hash for this record".to_owned();
-            return Err(finding(&last.at, Some(head.seq), Problem::Changed, detail));
         }
 
         Ok(())
