@@ -1,0 +1,121 @@
+//! Response bodies and limits of the routes that save, inspect, restore and merge snapshot files.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::status::reader;
+
+/// Content type of the response of `/v1/cluster/snapshot`.
+pub const SNAPSHOT_CONTENT_TYPE: &str = "application/octet-stream";
+
+/// Maximum chunk size when uploading a snapshot file to `/v1/cluster/restore/data/`.
+pub const RESTORE_CHUNK_BYTES_MAX: usize = 512 << 10;
+
+/// Response body of `/v1/cluster/restore/begin`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct RestoreBeginResponse {
+    /// ID that identifies this restore in later requests.
+    pub id: String,
+}
+
+/// Response body of `/v1/cluster/restore/commit/`. Summarizes the restored data.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct RestoreSummary {
+    /// Number of keys.
+    pub keys: u64,
+    /// Number of policies.
+    pub policies: u64,
+    /// Number of identities.
+    pub identities: u64,
+}
+
+/// Response body of `/v1/cluster/merge/compare/` and `/v1/cluster/merge/commit/`. Compares a
+/// snapshot file's keys with the cluster's.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct MergeSummary {
+    /// Keys in the snapshot file that were missing from the cluster.
+    pub missing: TruncatedKeyList,
+    /// Keys that were deleted in the cluster, or of which a version was, and stay deleted.
+    pub deleted: TruncatedKeyList,
+    /// Keys that can't be fully merged, for example because the cluster has a different key with
+    /// the same name.
+    pub conflicts: TruncatedKeyList,
+    /// Number of keys that both the snapshot file and the cluster have.
+    pub same: u64,
+    /// Deleted but restorable keys in the snapshot file that were missing from the cluster.
+    pub removed: TruncatedKeyList,
+    /// The reasons for the conflicts. Empty if the server does not report them.
+    pub reasons: Vec<String>,
+    /// Whether the snapshot file uses keys or versions that the cluster had lost, as opposed to
+    /// deleted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lost: bool,
+    /// Whether the snapshot file may hold the only copy of a key or of its settings, even if `lost`
+    /// is not set. `None` after a merge, or if the server does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub needed: Option<bool>,
+}
+
+/// A count of keys, with a truncated list of their names.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct TruncatedKeyList {
+    /// Total number of keys.
+    pub count: u64,
+    /// The first 10 000 names.
+    pub names: Vec<String>,
+}
+
+impl TruncatedKeyList {
+    /// Returns whether the count is 0.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Counts `names` and keeps the first `MERGED_NAMES_MAX`.
+    pub fn of(names: &BTreeSet<String>) -> Self {
+        Self {
+            count: names.len() as u64,
+            names: names.iter().take(MERGED_NAMES_MAX).cloned().collect(),
+        }
+    }
+}
+
+/// Maximum number of key names per category in a [`MergeSummary`].
+const MERGED_NAMES_MAX: usize = 10_000;
+
+/// Response body of `/v1/cluster/snapshot/inspect`. Summarizes a snapshot file.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct SnapshotSummary {
+    /// ID of the cluster that the snapshot file was saved from, in hex.
+    pub cluster_id: String,
+    /// ID of the root key that decrypts the snapshot file, in hex.
+    pub root_key_id: String,
+    /// Number of keys.
+    pub keys: u64,
+    /// Number of policies.
+    pub policies: u64,
+    /// Number of identities.
+    pub identities: u64,
+    /// Whether the snapshot file comes from this cluster and the cluster keeps its keys in an
+    /// external keystore.
+    pub keys_elsewhere: bool,
+    /// Reason why restoring the snapshot file may fail; omitted if none is known.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub problem: String,
+}
+
+reader!(parse_restore_begun -> RestoreBeginResponse, "/v1/cluster/restore/begin");
+reader!(parse_restore_summary -> RestoreSummary, "/v1/cluster/restore/commit/");
+reader!(parse_merge_summary -> MergeSummary, "/v1/cluster/merge/commit/");
+reader!(parse_snapshot_summary -> SnapshotSummary, "/v1/cluster/snapshot/inspect");
