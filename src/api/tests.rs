@@ -4,6 +4,7 @@ mod aws;
 mod busy_client;
 mod clients_key;
 mod names;
+mod transit_listing;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -166,15 +167,19 @@ impl TestApi {
     async fn send(
         &self,
         method: &str,
-        path: &str,
+        target: &str,
         headers: Vec<(&'static str, String)>,
         peer: &Peer,
         body: &str,
     ) -> (u16, String) {
+        let (path, query) = match target.split_once('?') {
+            Some((path, query)) => (path, Some(query)),
+            None => (target, None),
+        };
         let head = RequestHead {
             method,
             path,
-            query: None,
+            query,
             version: "2",
             body_bytes: None,
             traceparent: None,
