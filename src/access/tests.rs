@@ -99,6 +99,7 @@ async fn rejected_requests_are_recorded_and_logged() {
         decided
     };
     let no_certificate = Refusal::NotAuthenticated(AuthenticationError::NoCertificate);
+
     let lines = capture_log_lines(|log| {
         log.configure(Levels::uniform(Severity::DEBUG), Format::Text);
         assert_eq!(check(&peer("app"), Access::Authorized), Ok(()));
@@ -113,6 +114,7 @@ async fn rejected_requests_are_recorded_and_logged() {
             assert_eq!(check(&peer, access), Err(refusal));
         }
     });
+
     let told = [
         "\"the client is not the admin\" req.method=PUT req.path=/v1/backup req.ip=192.0.2.7 \
          req.identity=app ",
@@ -124,6 +126,7 @@ async fn rejected_requests_are_recorded_and_logged() {
     for (line, told) in lines.iter().zip(told) {
         assert!(line.contains(told), "{line}");
     }
+
     let requests = [
         // These requests were dropped before completion.
         "/v1/backup - app failed 499 lost",
@@ -198,6 +201,7 @@ async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
     };
     authorizer.set_policy_source(source.clone());
     let guard = Guard::new(authorizer, recorder.sink(), Handle::current());
+
     let check = async |who: &str| {
         let peer = peer(who);
         let mut request = receive(&guard, &peer, KEY);
@@ -216,6 +220,7 @@ async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
         };
         (first, last, also)
     };
+
     let (undecided, denied) = (Err(Refusal::Undecided), Err(Refusal::NotAllowed));
     assert_eq!(Refusal::Undecided.status(), 503);
 
@@ -277,6 +282,7 @@ async fn the_outcome_of_a_change_is_recorded_after_its_client_disconnects() {
     let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
     let app = peer("app");
+
     for (path, outcome) in [
         ("/done", Ok(())),
         ("/absent", Err(FakeFailure(404))),
@@ -285,6 +291,7 @@ async fn the_outcome_of_a_change_is_recorded_after_its_client_disconnects() {
         let mut request = receive(&guard, &app, path);
         let checked = guard.check(&mut request, Access::Authorized);
         assert_eq!(checked, Ok(()));
+
         let (begun, is_begun) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         let work = async move {
@@ -296,12 +303,14 @@ async fn the_outcome_of_a_change_is_recorded_after_its_client_disconnects() {
             done = change => panic!("it cannot end yet: {done:?}"),
             begun = is_begun => begun.expect("it has begun"),
         }
+
         drop(request);
         end.send(outcome).expect("it goes on");
         while recorder.sink().queue_len() > 0 {
             polling::pause().await;
         }
     }
+
     let requests = [
         "/done - app allowed 200 lost",
         "/absent - app failed 404 lost",
@@ -323,6 +332,7 @@ async fn only_records_of_unknown_clients_are_rate_limited() {
         let refused = guard.check(&mut request, Access::Admin);
         request.failed(&refused.expect_err("a refusal"));
     };
+
     let lines = capture_log_lines(|_| {
         for who in ["other", "app"] {
             (0..TIMES).for_each(|_| refuse(who));
@@ -333,6 +343,7 @@ async fn only_records_of_unknown_clients_are_rate_limited() {
     };
     assert!(stranger.contains("level=WARN") && stranger.contains("not the admin"));
     assert!(known.contains("level=WARN") && known.contains("not the admin"));
+
     let requests = recorder.requests().await;
     let count = |who: &str| {
         let is_of = |request: &&String| request.contains(who);
@@ -379,6 +390,7 @@ async fn success_records_of_unknown_clients_are_rate_limited() {
     let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
     let path = "/v1/identity/self/describe";
+
     for who in ["other", "app"] {
         let peer = peer(who);
         for _ in 0..TIMES {
@@ -387,16 +399,19 @@ async fn success_records_of_unknown_clients_are_rate_limited() {
             assert!(request.succeeded(204).await.is_ok());
         }
     }
+
     let other = peer("other");
     let mut denied = receive(&guard, &other, "/v1/status");
     let refusal = guard.check(&mut denied, Access::Authorized);
     denied.failed(&refusal.expect_err("a refusal"));
+
     for _ in 0..TIMES {
         let mut request = receive(&guard, &other, "/v1/cluster/unseal");
         assert_eq!(guard.check(&mut request, Access::Identified), Ok(()));
         let change = guard.run_recorded(&request, async { Ok::<_, FakeFailure>(()) });
         assert_eq!(change.await, Ok(()));
     }
+
     let requests = recorder.requests().await;
     let count = |path: &str, who: &str| {
         let is_it = |request: &&String| request.contains(path) && request.contains(who);

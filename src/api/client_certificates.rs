@@ -119,6 +119,7 @@ mod tests {
             ApiKey::generate().expect("a key"),
             Timestamp::now().seconds,
         );
+
         let connect = |lifetime_days: u64, day: i64| {
             let not_after = Duration::from_secs(lifetime_days * 86_400);
             let request = CertificateRequest {
@@ -140,14 +141,19 @@ mod tests {
             )
         };
         let due = |day: i64| clients.due(start + day * 86_400, |_| true).len();
+
         let (lasting, _) = (connect(100, 0), connect(100, 1));
         assert_eq!([due(89), due(91)], [0, 1]);
+
         drop(lasting);
         assert_eq!(due(91), 0);
+
         connect(100, 92);
         assert_eq!(due(93), 1);
+
         connect(200, 93);
         assert_eq!(due(93), 0);
+
         connect(100, 94);
         assert_eq!(clients.due(start + 94 * 86_400, |_| false), []);
     }

@@ -123,6 +123,7 @@ mod tests {
                 &[],
             ),
         ];
+
         for (allow, deny, expected) in cases {
             let policy = Policy::new(allow.iter().copied(), deny.iter().copied());
             let found = implied_permissions(&policy);

@@ -131,6 +131,7 @@ mod tests {
             let found: Vec<_> = found.iter().map(|void| void.meant.as_deref()).collect();
             assert_eq!(found, [meant], "{rule}");
         }
+
         let rules = [
             "*",
             "/*",

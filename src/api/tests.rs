@@ -69,6 +69,7 @@ impl TestApi {
         );
         let policies = PolicySet::new(admin.clone(), Timestamp::ZERO, [app].into_iter());
         let authorizer = Authorizer::new(Published::new(policies.expect("policies")));
+
         let recorder = CapturingAuditSink::start(100);
         let gateway = KeystoreHandle::new(store, Handle::current());
         let uptime = Uptime::start();
@@ -79,6 +80,7 @@ impl TestApi {
             mounts: vec!["transit".to_owned()],
             requires_certificate: false,
         };
+
         let api = Api::new(Context {
             authorizer,
             cache: KeyCache::new(gateway.clone()),

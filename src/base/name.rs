@@ -263,6 +263,7 @@ mod tests {
         ] {
             assert!(is_valid_name(name), "{name}");
         }
+
         for name in [
             "",
             "_",
@@ -308,6 +309,7 @@ mod tests {
     fn each_name_with_dots_has_exactly_one_entry_name() {
         assert_eq!(entry_name("orders.eu"), "orders-eu--dots40-");
         assert_eq!(entry_name("orders-eu"), "orders-eu");
+
         for name in [
             "a.b-c",
             "a-b.c",
@@ -319,6 +321,7 @@ mod tests {
             assert!(!is_valid_key_name(&entry) && !has_dots(&entry), "{entry}");
             assert_eq!(dotted_name_of_entry(&entry).as_deref(), Some(name));
         }
+
         for entry in [
             "a-b",
             "a.b",

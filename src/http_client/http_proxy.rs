@@ -189,6 +189,7 @@ mod tests {
         const NAME: &str = "https://vault.corp.test:8200";
         const V4: &str = "https://192.0.2.10";
         const V6: &str = "https://[2001:db8::1]:8200";
+
         for (url, exceptions, is_direct) in [
             (NAME, "", false),
             (NAME, "other, Corp.Test", true),

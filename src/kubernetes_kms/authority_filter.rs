@@ -232,6 +232,7 @@ mod tests {
         // The second block refers to the client's header table.
         let second = encoder.encode(fields(b"/run/kms.sock"));
         let padded = [&[2][..], &[0; PRIORITY_BYTES], &first[..3], &[0; 2]].concat();
+
         let (frames, end) = filter(&[
             (TYPE_HEADERS, FLAG_PADDED | FLAG_PRIORITY, padded),
             (TYPE_CONTINUATION, FLAG_END_HEADERS, first[3..].to_vec()),
@@ -239,6 +240,7 @@ mod tests {
             (TYPE_DATA, FLAG_END_STREAM, b"data".to_vec()),
         ]);
         assert_eq!(end, ErrorKind::UnexpectedEof);
+
         let flags = frames.iter().map(|frame| frame.flags).collect::<Vec<_>>();
         assert_eq!(
             flags,
@@ -248,6 +250,7 @@ mod tests {
                 FLAG_END_STREAM
             ]
         );
+
         let mut decoder = Decoder::new();
         let expected = fields(b"localhost").map(|(name, value)| (name.to_vec(), value.to_vec()));
         for frame in &frames[..2] {

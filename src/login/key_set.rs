@@ -177,11 +177,13 @@ mod tests {
                 ]}),
             ),
         });
+
         let document = json!({"issuer": "name", "jwks_uri": keys.url()});
         let issuer = FakeServer::start(move |request| match request.header("authorization") {
             Some("Bearer own") => FakeResponse::json(200, &document),
             _ => FakeResponse::empty(403),
         });
+
         let token = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&token, "own\r\n").expect("written");
         let access = IssuerAccess {
@@ -192,6 +194,7 @@ mod tests {
             let client = IssuerClient::new(&parse_url(&issuer.url()).expect("a URL"), &access);
             RemoteKeySet::new(client.expect("a client"), Some(name.to_owned()))
         };
+
         let error = set_of("name/")
             .refresh_for_login()
             .await
@@ -206,6 +209,7 @@ mod tests {
             (set.refresh_for_login().await, set.cached().len()),
             (Ok(()), 1)
         );
+
         tokio::time::pause();
         tokio::time::advance(KEY_AGE_MAX).await;
         assert!(set.cached().is_empty());

@@ -185,10 +185,12 @@ mod tests {
             let held = sink.0.lock().expect("lock");
             let console = Console::start("test", sink.clone()).expect("a thread");
             console.set_format(format);
+
             for _ in 0..CONSOLE_QUEUE + 3 {
                 console.write_line("{}".to_owned());
             }
             drop(held);
+
             let deadline = Instant::now() + polling::WAIT_TIMEOUT;
             let told = loop {
                 let written = sink.0.lock().expect("lock").clone();
@@ -199,6 +201,7 @@ mod tests {
                 assert!(Instant::now() < deadline, "nothing is told");
                 polling::pause_thread();
             };
+
             match format {
                 Format::Json => {
                     let record: serde_json::Value = serde_json::from_str(&told).expect("JSON");

@@ -219,6 +219,7 @@ mod tests {
                 .encode_to_string(&families.into_inner())
                 .expect("text")
         };
+
         for line in [
             "kes_keystore_up 1",
             "kes_keystore_latency_seconds 0.003",
@@ -236,6 +237,7 @@ mod tests {
                 text(&figures)
             );
         }
+
         figures.is_up = false;
         figures.offline_left = Some(Duration::from_secs(20));
         for line in [

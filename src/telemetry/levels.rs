@@ -174,6 +174,7 @@ mod tests {
                 .filter_map(|entry| entry.file_name().into_string().ok())
                 .collect::<Vec<_>>()
         };
+
         for name in folders(source)
             .iter()
             .filter(|name| !["docs", "test_services"].contains(&name.as_str()))
@@ -193,6 +194,7 @@ mod tests {
                 named.insert(Module::of_target(&target).expect(&target).name());
             }
         }
+
         assert!(named.into_iter().eq(MODULES));
     }
 

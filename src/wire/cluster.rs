@@ -66,6 +66,7 @@ mod tests {
         let begun = RestoreBeginResponse { id: "7".to_owned() };
         assert_eq!(text(&begun), "{\"id\":\"7\"}\n");
         assert_eq!(parse_restore_begun(b"{\"id\":\"7\"}").ok(), Some(begun));
+
         let summary = RestoreSummary {
             keys: 3,
             policies: 2,
@@ -75,6 +76,7 @@ mod tests {
         assert_eq!(text(&summary), expected);
         let read = parse_restore_summary(expected.as_bytes());
         assert_eq!(read.ok(), Some(summary));
+
         let merged = MergeSummary {
             missing: TruncatedKeyList::of(&["a".to_owned()].into()),
             same: 7,
@@ -84,6 +86,7 @@ mod tests {
         assert_eq!(text(&merged), expected);
         let read = parse_merge_summary(expected.as_bytes());
         assert_eq!(read.ok(), Some(merged));
+
         let rotation = RotationSummary {
             epoch: 2,
             key_id: "ab".to_owned(),

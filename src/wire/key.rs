@@ -393,11 +393,14 @@ mod tests {
             created_by: "3ecf".to_owned(),
             ..KeyDescription::default()
         };
+
         let expected = b"{\"name\":\"my-key\",\"algorithm\":\"AES256\",\"created_at\":\"2026-11-22T01:07:05.984083583Z\",\"created_by\":\"3ecf\"}\n";
         assert_eq!(to_go_json(&key), expected);
         assert_eq!(parse_key_description(expected).expect("JSON"), key);
+
         key.created_by.clear();
         assert!(!to_go_json(&key).ends_with(b"\"created_by\":\"\"}\n"));
+
         key.versions.push(KeyVersionDescription {
             version: 2,
             algorithm: "ChaCha20".to_owned(),

@@ -453,6 +453,7 @@ mod tests {
             let answer: Value = serde_json::from_slice(&body).expect("JSON");
             assert_eq!(answer["request_id"], "0123456789abcdef");
         }
+
         let body = ciphertext_response(&7, 3, b"hi", Some(&b"ab"[..]));
         let answer: Value = serde_json::from_slice(&body).expect("JSON");
         let data = serde_json::json!({
@@ -461,6 +462,7 @@ mod tests {
             "plaintext": "YWI=",
         });
         assert_eq!(answer["data"], data);
+
         assert_eq!(error_response(""), b"{\"errors\":[]}\n");
         assert_eq!(error_response("a\"b"), b"{\"errors\":[\"a\\\"b\"]}\n");
     }

@@ -455,11 +455,13 @@ fn older_files_are_compressed_and_the_oldest_removed() {
     log.settings.keep_files = 3;
     log.settings.compress = true;
     let mut file = log.open();
+
     let is_tidy = |log: &TestLog| {
         let files = log.files();
         let ended = |path: &PathBuf| path.extension().is_some_and(|end| end == "zst");
         files.len() == 4 && files.iter().filter(|path| ended(path)).count() == 3
     };
+
     // Write in small steps: writing outpaces compression, and a file that is rotated during a
     // cleanup is not compressed until the next cleanup.
     let comes_to_rest = |log: &TestLog| {
@@ -469,6 +471,7 @@ fn older_files_are_compressed_and_the_oldest_removed() {
         }
         is_tidy(log)
     };
+
     let mut group = 0;
     while !comes_to_rest(&log) {
         write(&mut file, group..group + 1);
@@ -476,6 +479,7 @@ fn older_files_are_compressed_and_the_oldest_removed() {
         assert!(group < 1_000, "{:?}", log.files());
     }
     file.sync().expect("sealed");
+
     let report = log.verify();
     assert_eq!(report.finding, None);
     assert!(report.requests >= 9, "{report:?}");
@@ -561,6 +565,7 @@ fn start_writer(log: &TestLog, mode: Mode) -> (AuditLog, Metrics) {
 async fn records_of_many_threads_are_each_written_once() {
     let log = TestLog::new();
     let (trail, _metrics) = start_writer(&log, Mode::Required);
+
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..500 {
         let trail = trail.clone();
@@ -582,6 +587,7 @@ async fn records_of_many_threads_are_each_written_once() {
     }
     assert!(tasks.join_all().await.iter().all(Result::is_ok));
     trail.close(Duration::from_secs(10)).await;
+
     let report = log.verify();
     assert_eq!((report.finding, report.requests), (None, 500));
     for number in 0..500 {
@@ -607,18 +613,21 @@ async fn an_unwritable_log_rejects_requests_until_it_recovers() {
     let log = TestLog::new();
     let (trail, _metrics) = start_writer(&log, Mode::Required);
     write_one(&trail, 0).await.expect("written");
+
     let away = log.dir.path().join("audit.jsonl.0-moved");
     std::fs::rename(log.path(), &away).expect("moved");
     std::fs::create_dir(log.path()).expect("in the way");
     assert!(write_one(&trail, 1).await.is_err(), "not written");
     let refuses = || trail.check(Instant::now()).is_err();
     assert!(refuses(), "refused before anything is done");
+
     std::fs::remove_dir(log.path()).expect("out of the way");
     while refuses() {
         polling::pause().await;
     }
     write_one(&trail, 2).await.expect("written");
     trail.close(Duration::from_secs(10)).await;
+
     let report = log.verify();
     assert_eq!((report.finding, report.requests), (None, 3));
     let text = String::from_utf8(log.text()).expect("UTF-8");

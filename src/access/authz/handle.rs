@@ -294,8 +294,10 @@ mod tests {
                 .map(drop)
                 .map_err(|denied| denied.to_string())
         };
+
         assert_eq!(refused("app", "/v1/key/create/my-key"), Ok(()));
         assert_eq!(refused("root", "/v1/status"), Ok(()));
+
         for (who, path, expected) in [
             (
                 "app",

@@ -108,6 +108,7 @@ mod tests {
             ("", "", false),
             ("", "/", false),
         ];
+
         for (pattern, path, expected) in table {
             assert_eq!(
                 Pattern::from(pattern).matches(path),

@@ -282,6 +282,7 @@ mod tests {
         ] {
             let path = format!("/v1/key/{operation}/my-key");
             let allows = |allow: &str, deny: &str| Policy::new([allow], [deny]).allows(&path);
+
             for rule in [
                 "*",
                 "/*",
@@ -293,6 +294,7 @@ mod tests {
             ] {
                 assert!(!allows(rule, ""), "{rule} {path}");
             }
+
             let named = format!("/v1/key/{operation}/*");
             let short = format!("/v1/key/{operation}*");
             for rule in [&named, &short, &path, &format!("/v1/key/{operation}/my*")] {
@@ -303,6 +305,7 @@ mod tests {
             }
             assert!(!allows(&format!("/v1/key/{operation}/other"), ""));
         }
+
         assert!(Policy::new(["/v1/key/*"], []).allows("/v1/key/decrypt/rotate"));
     }
 

@@ -477,6 +477,7 @@ mod tests {
                 "kes: policy 'p1' is defined multiple times",
             ),
         ];
+
         for (sources, expected) in table {
             assert_eq!(build(sources).expect_err(expected).to_string(), expected);
         }

@@ -111,6 +111,7 @@ mod tests {
             );
             Some(Notice::EndsSoon(text))
         };
+
         assert_eq!(tell(400 * DAY), None);
         assert_eq!(tell(7 * DAY), None);
         assert_eq!(tell(7 * DAY - 1), soon("in 6 days"));
@@ -121,6 +122,7 @@ mod tests {
             matches!(tell(-1), Some(Notice::NotValid(text)) if text.contains("expired at 2026"))
         );
         assert_eq!(tell(-900), None);
+
         // The certificate was replaced, and the new one also approaches its expiry.
         assert_eq!(tell(30 * DAY), None);
         assert_eq!(tell(DAY - 1), soon("within a day"));

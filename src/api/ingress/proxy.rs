@@ -191,10 +191,12 @@ mod tests {
             .clone();
         let bare = base64::encode(&der);
         assert!(bare.contains('+'));
+
         let pem = format!("-----BEGIN CERTIFICATE-----\n{bare}\n-----END CERTIFICATE-----\n");
         let aws = pem.replace(' ', "%20").replace('\n', "%0A");
         let nginx = aws.replace('+', "%2B");
         let envoy = format!("Hash=00;Cert=\"{nginx}\";Subject=\"CN=a\"");
+
         for value in [
             &aws,
             &nginx,
@@ -209,6 +211,7 @@ mod tests {
                 "{value}"
             );
         }
+
         assert!(parse_certificate(format!("{envoy},{envoy}").as_bytes()).is_err());
     }
 

@@ -184,6 +184,7 @@ fn resetting_a_stream_cancels_its_request() {
         let served = RunningServer::start();
         served.store.hold(true);
         let mut client = served.connect().await;
+
         for round in 0..4 {
             let streams: Vec<_> = (0..H2_STREAMS_MAX as usize)
                 .map(|number| {
@@ -196,6 +197,7 @@ fn resetting_a_stream_cancels_its_request() {
             served
                 .wait_until("all are active", |served| served.active() == all)
                 .await;
+
             // Keys are loaded in separate tasks, shortly after their requests start.
             let asked = (round + 1) * H2_STREAMS_MAX as usize;
             served
@@ -203,12 +205,14 @@ fn resetting_a_stream_cancels_its_request() {
                     served.store.calls(Operation::Get) == asked
                 })
                 .await;
+
             drop(streams);
             served
                 .wait_until("none is active", |served| served.active() == 0)
                 .await;
             client = client.ready().await.expect("an open connection");
         }
+
         // Unblock the key loads. The requests that started them have been cancelled.
         served.store.hold(false);
         let (answer, _) = client.send_request(describe(0), true).expect("a stream");

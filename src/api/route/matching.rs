@@ -136,6 +136,7 @@ mod tests {
                 "{path}"
             );
         }
+
         // The client library uses `is_cluster_only_path` to explain a 404, so that function must
         // agree with the route table.
         for route in &ROUTES {
@@ -146,6 +147,7 @@ mod tests {
                 route.path
             );
         }
+
         let without_slash = "/v1/policy/write";
         assert!(matches!(find(without_slash, false), RouteMatch::NotFound));
         assert!(matches!(find(without_slash, true), RouteMatch::Redirect(_)));

@@ -64,9 +64,11 @@ async fn every_server_protects_a_clients_key_created_by_another_server() {
     ensure_keys(&*store, &[name], &creator)
         .await
         .expect("created");
+
     // This server's configuration has no `aws_kms` section.
     let other = TestApi::new(store, AwsSettings::default(), &admin, (&client, ANY, &[]));
     other.create(&client, "usual").await;
+
     for (operation, body) in [
         ("hmac", r#"{"message":"aGk="}"#),
         ("encrypt", r#"{"plaintext":"aGk="}"#),
@@ -82,6 +84,7 @@ async fn every_server_protects_a_clients_key_created_by_another_server() {
             let path = format!("/v1/key/{operation}/{key}");
             other.kes_request(who, &path, body).await
         };
+
         // Run twice: before and after the key is cached.
         for _ in 0..2 {
             let (status, text) = ask(&client, "s3-clients").await;

@@ -15,6 +15,7 @@ async fn reserved_names_and_deny_rules_ignore_case_if_the_keystore_does() {
         "/v1/key/delete/prod-*",
         "/v1/key/list/secret*",
     ];
+
     for ignores_case in [true, false] {
         let store = if ignores_case {
             MemoryStore::ignoring_case()
@@ -26,6 +27,7 @@ async fn reserved_names_and_deny_rules_ignore_case_if_the_keystore_does() {
         for name in ["aws-kms-clients", "secret", "prod-1"] {
             bench.create(&admin, name).await;
         }
+
         // In a case-sensitive keystore, these keys don't exist.
         let refused = if ignores_case { 403 } else { 404 };
         let message = r#"{"message":"aGk="}"#;
@@ -39,8 +41,10 @@ async fn reserved_names_and_deny_rules_ignore_case_if_the_keystore_does() {
             let (status, text) = bench.kes_request(&client, path, message).await;
             assert_eq!(status, refused, "{path} {text}");
         }
+
         let listed = bench.kes_request(&client, "/v1/key/list/SECRET*", "").await;
         assert_eq!(listed.0, if ignores_case { 403 } else { 200 });
+
         // Names without a `deny` rule work in any case, and the admin may use all keys.
         let used = if ignores_case { 200 } else { 404 };
         assert_eq!(

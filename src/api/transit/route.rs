@@ -575,6 +575,7 @@ mod tests {
             let found = find(method, &format!("/v1/{target}"));
             assert_eq!(found, Some((call, path.to_owned())), "{method} {target}");
         }
+
         for target in [
             "kms/transit/export/encryption-key/k/1",
             "kms/transit/encrypt/a/b",

@@ -195,6 +195,7 @@ mod tests {
             ("s", None),
             ("5s ", None),
         ];
+
         for (text, expected) in table {
             let parsed = GoDuration::parse(text).map(GoDuration::as_nanos);
             assert_eq!(parsed, expected, "{text}");

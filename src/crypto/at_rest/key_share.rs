@@ -230,14 +230,17 @@ mod tests {
                 values: Key256::new([9; 32]),
             },
         };
+
         let text = share.to_text();
         let text = text.expose();
         assert_eq!(
             text,
             "kes:share:v1:AQEBAQEBAQEDCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQn4Dyrn"
         );
+
         let read = |text: &str| KeyShare::parse(text).map(|share| share.number());
         assert_eq!(read(text), Ok(3));
+
         let prefix = KeyTextError::Prefix("kes:share:v1:");
         assert_eq!(read("kes:root:v1:AQEB"), Err(prefix.into()));
         assert_eq!(

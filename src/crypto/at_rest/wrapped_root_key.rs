@@ -158,6 +158,7 @@ mod tests {
             ("the-vault".to_owned(), b"vault:v1:abc=".to_vec()),
         ];
         let wrapped = WrappedRootKey::new(key.id(), copies);
+
         let text = wrapped.to_text();
         assert_eq!(
             text,
@@ -170,11 +171,13 @@ mod tests {
             WrappedRootKey::parse(&format!(" {text}\r\n")),
             Ok(wrapped.clone())
         );
+
         assert_eq!(
             wrapped.ciphertext_for("frankfurt"),
             Some([0, 1, 255].as_slice())
         );
         assert_eq!(wrapped.ciphertext_for("ireland"), None);
+
         assert!(wrapped.verify_unwrapped(&[7; 32]).is_some());
         assert!(
             wrapped.verify_unwrapped(&[8; 32]).is_none()

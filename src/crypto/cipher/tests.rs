@@ -67,6 +67,7 @@ fn sealing_matches_the_vectors() {
 fn each_step_matches_its_vector() {
     let iv: [u8; 16] = counting(0x10);
     let random: [u8; 28] = counting(0x10);
+
     for (cipher, one_time_key, sealed) in [
         (
             Cipher::Aes256,
@@ -86,6 +87,7 @@ fn each_step_matches_its_vector() {
         let ciphertext = key.seal(&random, b"hello kes", b"ctx").unwrap();
         assert_eq!(ciphertext, [hex(sealed), random.to_vec()].concat());
     }
+
     let empty = counting_key(Cipher::Aes256, 0).seal(&random, b"", b"");
     let tag = hex("f7dda06dd5876b24b9b08c7ae83df5b7");
     assert_eq!(empty, Ok([tag, random.to_vec()].concat()));
@@ -97,6 +99,7 @@ fn ciphertexts_of_minio_kes_decrypt() {
         let bytes = decode("dDHbTWgo+Yh3u804SYB5OyVMy6RiLeJYBQth1f6KlEU=");
         SecretKey::new(cipher, Key256::from_slice(&bytes).unwrap())
     };
+
     for (key, context, ciphertext, plaintext) in [
         (
             zero_key(Cipher::Aes256),
@@ -189,6 +192,7 @@ fn malformed_legacy_ciphertexts_do_not_open() {
             "{changed}"
         );
     }
+
     let pack = decode(LEGACY_PACK_AES);
     let trailing = [&pack[..], &[0]].concat();
     assert!(zero_key(Cipher::Aes256).open(&trailing, b"").is_err());

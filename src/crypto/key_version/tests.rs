@@ -31,12 +31,14 @@ const LAST_SECOND: Timestamp = Timestamp {
 fn stored_keys_match_the_vectors() {
     let vectors = test_vectors::load(include_str!("../testdata/stored_keys.json"));
     assert!(!vectors.is_empty());
+
     for vector in vectors {
         let note = vector.text("note");
         let stored = vector.base64("file_base64");
         let decoded = KeyVersion::decode(&stored);
         assert_eq!(decoded.is_ok(), vector.is("ok"), "{note}");
         let Ok(version) = decoded else { continue };
+
         assert_eq!(
             version.key.cipher().as_str(),
             vector.text("cipher"),
@@ -44,12 +46,14 @@ fn stored_keys_match_the_vectors() {
         );
         assert!(*version.key.bytes() == vector.key("key"), "{note}");
         assert_eq!(version.hmac.is_some(), vector.is("has_hmac"), "{note}");
+
         let created_at = match vector.text("created_at") {
             "9999-12-31T23:59:59.999999999Z" => LAST_SECOND,
             text => Timestamp::parse_rfc3339(text).unwrap(),
         };
         assert_eq!(version.created_at, created_at, "{note}");
         assert_eq!(version.created_by, vector.text("created_by"), "{note}");
+
         match &version.hmac {
             Some(hmac) => {
                 assert!(*hmac.bytes() == vector.key("hmac_key"), "{note}");
@@ -69,6 +73,7 @@ fn stored_keys_match_the_vectors() {
 fn errors_say_what_is_wrong() {
     let vectors = test_vectors::load(include_str!("../testdata/stored_keys.json"));
     let mut compared = 0;
+
     for vector in vectors {
         let expected = vector.text("error");
         let same_text = ["length", "not supported", "illegal base64"];
@@ -81,6 +86,7 @@ fn errors_say_what_is_wrong() {
         }
     }
     assert!(compared >= 8, "{compared} texts");
+
     let typed = |number| stored::SecretKey {
         signing: None,
         vault: None,
@@ -115,6 +121,7 @@ fn the_current_form_is_encoded_byte_for_byte() {
     ] {
         let encoded = version.encode().ok().unwrap();
         assert_eq!(encoded.expose(), stored.as_bytes());
+
         let mut with_newline = stored.as_bytes().to_vec();
         with_newline.push(b'\n');
         assert!(KeyVersion::decode(&with_newline).is_ok());

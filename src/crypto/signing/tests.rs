@@ -30,6 +30,7 @@ fn a_signature_verifies_only_for_its_message() {
                 "{:?}",
                 key.key_type()
             );
+
             for (message, signature) in [
                 (&b"x"[..], &signature[..]),
                 (b"", &signature[1..]),
@@ -64,8 +65,10 @@ fn a_digest_stands_for_its_message_and_needs_its_length() {
             },
             HashAlgorithm::Sha384.digest(b"x"),
         );
+
         let (_, signature) = key.sign(None, &digest, prehashed).unwrap();
         assert_eq!(key.verify(1, b"x", &signature, whole), Ok(()));
+
         for length in [0, 20, 47, 65] {
             assert_eq!(
                 key.sign(None, &vec![1; length], prehashed),

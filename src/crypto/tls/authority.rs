@@ -211,12 +211,14 @@ mod tests {
             .expect("an authority")
             .to_pem();
         let authority = Authority::from_pem(text.expose().as_bytes()).expect("the same authority");
+
         let names = ServerNames::default()
             .with("a.test")
             .with("::1")
             .with("192.0.2.1")
             .with("a.test");
         assert_eq!(names.to_list(), ["a.test", "::1", "192.0.2.1"]);
+
         for (days, expected) in [
             (5, std::cmp::Ordering::Less),
             (20, std::cmp::Ordering::Equal),
@@ -228,6 +230,7 @@ mod tests {
                 not_after: days * DAY,
                 server_auth: true,
             };
+
             let (_, signed) = authority.issue(&request).expect("signed");
             assert_eq!(ServerNames::of(&signed).as_ref(), Ok(&names));
             let [end, last] = [&signed, authority.certificate()]

@@ -96,6 +96,7 @@ mod tests {
             time: early,
             not_before: late,
         };
+
         for (certificate, expected) in [
             (
                 expired,
@@ -114,6 +115,7 @@ mod tests {
                 is_tls_mismatch(&error),
                 !expected.contains("not valid before")
             );
+
             // Connections wrap the TLS error in an `io::Error`.
             assert_eq!(cause_text(&io::Error::other(error.clone())), expected);
             assert_eq!(

@@ -37,6 +37,7 @@ fn seal(key: &VersionedKey, plaintext: &[u8], context: &[u8]) -> Vec<u8> {
 fn ciphertexts_match_the_vectors() {
     let vectors = test_vectors::load(include_str!("../testdata/versioned_ciphertexts.json"));
     assert!(!vectors.is_empty());
+
     for vector in vectors {
         let number = vector["version"].as_u64().expect("a number");
         let number = u32::try_from(number).expect("a small number");
@@ -51,11 +52,13 @@ fn ciphertexts_match_the_vectors() {
                 key
             }
         };
+
         let random = vector.hex("random").try_into().expect("28 bytes");
         let (plaintext, context) = (vector.base64("plaintext"), vector.base64("context"));
         let ciphertext = key.seal(&random, &plaintext, &context).expect("sealed");
         assert_eq!(ciphertext, vector.base64("ciphertext"), "{number}");
         assert_eq!(version_of(&ciphertext), number);
+
         let opened = key.open(&ciphertext, &context).expect("opened");
         assert_eq!(opened.expose(), plaintext);
     }

@@ -191,12 +191,14 @@ async fn timed_the_circuit_opens_during_an_outage_and_closes_after_recovery() {
     let (_held, address) = FakeServer::reserve_address();
     let server = FakeServer::start_at(address, None, Arc::new(respond_ok));
     let client = client(&[&server]);
+
     drop(server);
     for _ in 0..CIRCUIT_FAILURES {
         let error = client.send(&get("/")).await.err().expect("nobody there");
         assert!(matches!(error, RemoteError::Connect { .. }), "{error}");
         assert!(error.to_string().contains("refused"), "{error}");
     }
+
     let began = Instant::now();
     loop {
         let asked = Instant::now();
@@ -232,9 +234,11 @@ async fn a_service_that_responds_with_errors_is_unavailable_not_unreachable() {
     let server = FakeServer::start(respond_ok);
     let client = client(&[&server]);
     server.inject(&Fault::Answer(FakeResponse::empty(503)), 1000);
+
     for _ in 0..CIRCUIT_FAILURES {
         assert_eq!(client.send(&get("/")).await.expect("an answer").status, 503);
     }
+
     let error = client.send(&get("/")).await.err().expect("given up");
     assert!(
         matches!(
@@ -246,6 +250,7 @@ async fn a_service_that_responds_with_errors_is_unavailable_not_unreachable() {
         ),
         "{error}"
     );
+
     let good = client
         .probe_addresses(&get("/"), |answer| answer.status == 200)
         .await;

@@ -168,6 +168,7 @@ async fn concurrent_requests_share_one_login() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_log_in_is_shared_and_followed_by_a_pause() {
     let (service, session) = session(Service::new(None));
+
     service.fail_from_now_on(true);
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..1000 {
@@ -178,6 +179,7 @@ async fn a_failed_log_in_is_shared_and_followed_by_a_pause() {
         assert_eq!(error, Some(unreachable()));
     }
     assert_eq!(service.log_ins(), 1);
+
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(60) {
         advance(Duration::from_millis(10)).await;
@@ -188,6 +190,7 @@ async fn a_failed_log_in_is_shared_and_followed_by_a_pause() {
         "{}",
         service.log_ins()
     );
+
     service.fail_from_now_on(false);
     let back = Instant::now();
     while session.token().await.is_err() {

@@ -126,12 +126,14 @@ fn has_line(text: &str, line: &str) -> bool {
 fn labelled_counters_appear_with_their_first_count() {
     let metrics = metrics();
     let figures = NodeStats::default();
+
     let before = text(&metrics, Format::Basic, &figures);
     assert!(!before.contains("kes_http_request_success{"), "{before}");
     assert!(has_line(
         &before,
         "kes_http_response_time_bucket{le=\"0.01\"} 0"
     ));
+
     for (status, time) in [
         (200, Duration::from_millis(20)),
         (404, Duration::from_secs(20)),
@@ -142,6 +144,7 @@ fn labelled_counters_appear_with_their_first_count() {
     }
     // MinIO KES doesn't count this route.
     metrics.record_response(1, 200, Duration::from_millis(20));
+
     let figures = NodeStats {
         error_events: 3,
         ..figures

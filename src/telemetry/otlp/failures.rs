@@ -84,6 +84,7 @@ mod tests {
                 failures.record_success();
             });
         });
+
         let [first, second, over] = lines.as_slice() else {
             panic!("{lines:?}");
         };

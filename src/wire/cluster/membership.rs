@@ -94,12 +94,14 @@ mod tests {
         let expected = b"{\"name\":\"node4\",\"address\":\"h:7374\",\"learner\":true}\n";
         assert_eq!(body, expected);
         assert_eq!(parse_join(&body), Ok(request));
+
         let voter = parse_join(br#"{"Name":"n","address":null,"learner":null,"x":1}"#);
         let expected = JoinRequest {
             name: "n".to_owned(),
             ..JoinRequest::default()
         };
         assert_eq!(voter, Ok(expected));
+
         for body in [&b""[..], b"[]", b"{\"learner\":1}"] {
             assert_eq!(parse_join(body), Err(InvalidBody));
         }

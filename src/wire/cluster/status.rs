@@ -473,6 +473,7 @@ mod tests {
         assert_eq!(text(&status()), expected);
         let read = parse_cluster_status(expected.as_bytes()).expect("JSON");
         assert_eq!(read, status());
+
         let migrating = ClusterStatus {
             migration: MigrationStatus {
                 to: "cluster".to_owned(),
@@ -493,6 +494,7 @@ mod tests {
         assert_eq!(text(&migrating), expected);
         let read = parse_cluster_status(expected.as_bytes()).expect("JSON");
         assert_eq!(read, migrating);
+
         let rotated = ClusterStatus {
             root_key: RootKeyStatus {
                 old_records: vec!["node1".to_owned()],
@@ -504,6 +506,7 @@ mod tests {
         assert!(text(&rotated).contains(part), "{}", text(&rotated));
         let read = parse_cluster_status(text(&rotated).as_bytes()).expect("JSON");
         assert_eq!(read, rotated);
+
         let waiting = ClusterStatus {
             next_level: PendingFeatureLevel {
                 level: 3,
@@ -537,6 +540,7 @@ mod tests {
                 Some(health)
             );
         }
+
         for role in [
             MemberRole::Leader,
             MemberRole::Follower,
@@ -548,6 +552,7 @@ mod tests {
             assert_eq!(text(&role), word);
             assert_eq!(serde_json::from_str::<MemberRole>(&word).ok(), Some(role));
         }
+
         let newer = br#"{"health":"sleepy","members":[{"role":"witness","zone":"z"},{"role":null}],"root_key":null}"#;
         let read = parse_cluster_status(newer).expect("JSON");
         assert_eq!(read.health, ClusterHealth::Unknown);

@@ -104,6 +104,7 @@ fn each_filter_selects_its_records() {
             "{query}"
         );
     }
+
     assert!(
         log.search(json!({"client": "app"}))
             .1
@@ -138,6 +139,7 @@ fn a_gap_is_reported_only_for_its_period() {
             Some(content) => log.write(name, content),
             None => std::fs::remove_file(log.0.path().join(name)).expect("removed"),
         }
+
         assert!(log.search(json!({})).1.contains(expected), "{expected}");
         assert_eq!(log.search(unaffected.clone()).1, "", "{expected}");
     }

@@ -248,6 +248,7 @@ fn a_line_too_long_for_a_datagram_is_the_only_one_lost() {
         (SyslogTarget::Unix(path), &from_unix),
         (SyslogTarget::Udp(address(2)), &from_udp),
     ];
+
     for (target, receive) in cases {
         let copies = SyslogFixture::start(target, LIMIT);
         for group in [0, 2] {
@@ -255,6 +256,7 @@ fn a_line_too_long_for_a_datagram_is_the_only_one_lost() {
             let lines = format!("{group}\n{long}\n{}\n", group + 1);
             copies.syslog.send(lines.as_bytes());
         }
+
         for number in 0..4 {
             assert_eq!(number_of(&receive()), number);
         }

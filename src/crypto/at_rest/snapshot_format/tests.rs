@@ -139,6 +139,7 @@ fn chunks_cannot_be_cut_changed_or_moved() {
             .for_each(|&chunk| other.extend_from_slice(chunks[chunk]));
         matches!(open(&other), Err(SnapshotFormatError::NotAuthentic))
     };
+
     assert!(!refused(&[0, 1, 2]));
     for order in [
         &[][..],
@@ -155,6 +156,7 @@ fn chunks_cannot_be_cut_changed_or_moved() {
     ] {
         assert!(refused(order), "{order:?}");
     }
+
     for (number, chunk) in chunks.iter().enumerate() {
         let start = HEADER_BYTES + number * SEALED_CHUNK;
         for at in [start, start + 20, start + chunk.len() - 1] {

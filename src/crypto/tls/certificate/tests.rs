@@ -135,10 +135,12 @@ fn a_server_certificate_has_the_requested_names() {
         },
     )
     .unwrap();
+
     let certificate = parse(&der).unwrap();
     assert_eq!(certificate.subject().to_string(), "CN=my@app");
     let extended = certificate.extended_key_usage().unwrap().unwrap().value;
     assert!(extended.client_auth && extended.server_auth);
+
     let names = certificate.subject_alternative_name().unwrap().unwrap();
     let names: Vec<String> = names
         .value

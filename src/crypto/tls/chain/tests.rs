@@ -115,6 +115,7 @@ fn an_issuer_must_be_allowed_to_issue_certificates() {
             excluded_subtrees: Vec::new(),
         })
     };
+
     for (what, params) in [
         ("no CA", named("ca", IsCa::ExplicitNoCa)),
         (
@@ -140,6 +141,7 @@ fn an_issuer_must_be_allowed_to_issue_certificates() {
         let own = ca.issue(named("own", CA));
         assert_eq!(verify(&root, &[&ca], &own), unknown_issuer(), "{what}");
     }
+
     let ca = root.issue(params_with("ca", |ca| {
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];

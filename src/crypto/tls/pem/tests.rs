@@ -163,6 +163,7 @@ fn malformed_encryption_is_refused() {
         .split_once('\n')
         .unwrap()
         .0;
+
     for (was, becomes, error) in [
         ("AES-256-CBC,", "AES-256-CBC", PemError::MalformedDekInfo),
         (iv, &iv[2..], PemError::MalformedDekInfo),
@@ -178,6 +179,7 @@ fn malformed_encryption_is_refused() {
         let pem = EC_SEC1_AES256.replacen(was, becomes, 1);
         assert_eq!(key(&pem, Some("swordfish")), Err(error));
     }
+
     let empty = format!(
         "-----BEGIN PRIVATE KEY-----\nDEK-Info: AES-256-CBC,{iv}\n-----END PRIVATE KEY-----"
     );
@@ -261,6 +263,7 @@ k=\t
 -----BEGIN LAST-----
 aGk=
 ";
+
     let blocks = blocks(file.as_bytes());
     let labels: Vec<&str> = blocks.iter().map(|block| block.label.as_str()).collect();
     assert_eq!(labels, ["A", "INDENTED", "B", "C D"]);

@@ -86,6 +86,7 @@ fn a_root_as_server_certificate_needs_a_matching_name_and_validity() {
                 CertificateError::NotValidForNameContext { .. }
             ))
         ));
+
         let at = |seconds| UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
         assert!(matches!(
             verify(&server, &root, "127.0.0.1", at(1)),
@@ -99,6 +100,7 @@ fn a_root_as_server_certificate_needs_a_matching_name_and_validity() {
                 CertificateError::ExpiredContext { .. }
             ))
         ));
+
         let stranger = certificate(is_ca);
         assert!(verify(&server, &stranger, "127.0.0.1", UnixTime::now()).is_err());
     }
@@ -220,6 +222,7 @@ fn an_unsupported_certificate_is_rejected_with_a_remedy() {
     let directory = vec![GeneralSubtree::DirectoryName(
         plain.distinguished_name.clone(),
     )];
+
     for (ca, server, remedy) in [
         (params(true), any_purpose, "with the usage serverAuth"),
         (params(true), critical_policy, "certificatePolicies"),

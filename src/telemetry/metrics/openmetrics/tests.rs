@@ -140,6 +140,7 @@ fn a_strict_parser_accepts_the_whole_output() {
         .expect("text");
     let families = read(&text);
     assert!(families.len() > 50, "{}", families.len());
+
     let mut names = BTreeSet::new();
     for (name, family) in &families {
         assert!(!family.samples.is_empty(), "{name}");
@@ -162,6 +163,7 @@ fn a_strict_parser_accepts_the_whole_output() {
             check_histogram(name, family);
         }
     }
+
     let lag = &families["kes_raft_follower_lag_entries"].samples[0];
     assert_eq!(lag.1[0].1, "node \"2\"\\\n");
     // Dashboards for MinIO KES query this name.

@@ -265,6 +265,7 @@ mod tests {
         file.close().expect("ended");
         log.put_head(&head);
         assert_eq!(log.verify().finding, None);
+
         for number in 1..3 {
             let mut file = log.open();
             file.prepare().expect("a new file");
@@ -272,11 +273,13 @@ mod tests {
             assert_eq!(log.text(), b"", "no header yet");
             assert_eq!(log.verify().finding, None, "kill {number}");
         }
+
         let mut file = log.open();
         write(&mut file, 2..3);
         file.close().expect("ended");
         let report = log.verify();
         assert_eq!((report.finding, report.requests), (None, 9));
+
         // Verification detects a file that was emptied.
         log.put(b"");
         let finding = log.verify().finding.expect("a finding");
