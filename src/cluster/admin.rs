@@ -287,12 +287,8 @@ impl ClusterAdmin {
     /// that its unseal services need.
     pub fn required_root_keys(&self) -> Vec<RootKeyId> {
         let keyring = self.seals.keyring();
-        keyring
-            .keys()
-            .iter()
-            .map(RootKey::id)
-            .chain(self.kept.required_by_services())
-            .collect()
+        let own = keyring.keys().iter().map(RootKey::id);
+        own.chain(self.kept.required_by_services()).collect()
     }
 
     /// Returns what to do about a lost data directory, or `None` if this node has its directory.
@@ -401,7 +397,6 @@ impl ClusterAdmin {
         };
 
         let former = self.raft.local().serving_former_members();
-        let essential = state.essential_keys();
         ClusterStatusView {
             cluster_id: state.cluster_id(),
             node: self.raft.local().settings().name.clone(),
@@ -424,7 +419,8 @@ impl ClusterAdmin {
             other_copies: self.raft.old_records().other_copies(),
             phase,
             level,
-            essential_keys: essential
+            essential_keys: state
+                .essential_keys()
                 .map(|(name, mark)| (name.to_owned(), mark.ended_by.is_some()))
                 .collect(),
             is_directory_lost: self.raft.local().is_directory_lost(),
@@ -555,9 +551,10 @@ impl ClusterAdmin {
 
         match rotation.await {
             Ok(rotated) => rotated,
-            Err(aborted) => Err(RotationError::Propose(
-                ClusterError::task_failed(aborted).into(),
-            )),
+            Err(aborted) => {
+                let failed = ClusterError::task_failed(aborted);
+                Err(RotationError::Propose(failed.into()))
+            }
         }
     }
 

@@ -190,17 +190,20 @@ impl ClusterAdmin {
 
 /// Returns the first ten keys whose schedule reaches the limit of versions within 30 days.
 pub(crate) fn keys_near_version_limit(state: &State) -> Vec<String> {
-    let near = state.all_settings().filter_map(|(name, settings)| {
-        // Skip the usual, longer schedules. They need decades, and a lookup for every key would
-        // take too long.
-        let every = settings
-            .schedule
-            .filter(|schedule| schedule.every < 7 * 24)?
-            .every;
+    state
+        .all_settings()
+        .filter_map(|(name, settings)| {
+            // Skip the usual, longer schedules. They need decades, and a lookup for every key would
+            // take too long.
+            let every = settings
+                .schedule
+                .filter(|schedule| schedule.every < 7 * 24)?
+                .every;
 
-        let (newest, _) = state.versions_of(name).next_back()?;
-        (state.key(name)?.versions_max().saturating_sub(newest) * every < 30 * 24)
-            .then(|| name.to_owned())
-    });
-    near.take(10).collect()
+            let (newest, _) = state.versions_of(name).next_back()?;
+            (state.key(name)?.versions_max().saturating_sub(newest) * every < 30 * 24)
+                .then(|| name.to_owned())
+        })
+        .take(10)
+        .collect()
 }

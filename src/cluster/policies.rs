@@ -473,8 +473,8 @@ impl PolicyAdmin {
     ///
     /// [`PolicyChangeError::Propose`] if this node cannot catch up.
     pub async fn catch_up(&self) -> Result<(), PolicyChangeError> {
-        let caught_up = self.in_force.catch_up().await;
-        Ok(caught_up.map_err(ProposeError::from)?)
+        self.in_force.catch_up().await.map_err(ProposeError::from)?;
+        Ok(())
     }
 
     /// Returns whether this node has been out of contact with a quorum for too long. See
@@ -485,8 +485,11 @@ impl PolicyAdmin {
 
     /// Catches up with the leader, and returns the cluster's feature level.
     async fn current_level(&self) -> Result<Level, PolicyChangeError> {
-        let has_level = self.raft.levels().until_first_level().await;
-        has_level.map_err(ProposeError::from)?;
+        self.raft
+            .levels()
+            .until_first_level()
+            .await
+            .map_err(ProposeError::from)?;
         self.catch_up().await?;
         Ok(self.raft.local().with_state(State::level))
     }
@@ -535,11 +538,11 @@ impl PolicyAdmin {
     /// request sees it.
     async fn change(&self, op: Op) -> Result<(), PolicyChangeError> {
         self.raft.writes().propose(op).await?;
-        Ok(self
-            .in_force
+        self.in_force
             .until_applied()
             .await
-            .map_err(ProposeError::from)?)
+            .map_err(ProposeError::from)?;
+        Ok(())
     }
 }
 
@@ -563,11 +566,8 @@ fn update_since(known: Option<u64>, state: &State, changes: &PolicyChanges) -> R
     match known.and_then(|known| changes.since(known)) {
         Some(ids) if state.restore_in_progress().is_none() => {
             // `ids` lists policies before assignments.
-            ReplicatedUpdate::Changes(
-                ids.into_iter()
-                    .filter_map(|id| change_of(state, id))
-                    .collect(),
-            )
+            let changes = ids.into_iter().filter_map(|id| change_of(state, id));
+            ReplicatedUpdate::Changes(changes.collect())
         }
         _ => ReplicatedUpdate::All(replicated_policies(state)),
     }

@@ -90,17 +90,16 @@ impl ChangeRequest for ChangeAlias {
     fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/_-".contains(&byte);
         let alias = self.alias;
-        if (1..=250).contains(&alias.len())
+        let is_valid = (1..=250).contains(&alias.len())
             && alias.bytes().all(is_allowed)
-            && !alias.starts_with("aws/")
-        {
-            Ok(Change::Alias(alias, self.change))
-        } else {
-            Err(KeyError::InvalidAttribute(
+            && !alias.starts_with("aws/");
+        if !is_valid {
+            return Err(KeyError::InvalidAttribute(
                 "an alias has 1 to 250 letters, digits, '/', '_' and '-' after 'alias/', and does \
                  not begin with 'alias/aws/'",
-            ))
+            ));
         }
+        Ok(Change::Alias(alias, self.change))
     }
 }
 

@@ -190,15 +190,12 @@ impl Keys {
             .await
             .unwrap_or_else(|_elapsed| {
                 // Later requests don't wait. The search in the background replaces this result.
-                let error = Some(KeyError::Overloaded);
-                Ok(self.aws_secrets.set(
-                    clients_key,
-                    Search {
-                        started,
-                        error,
-                        ..known
-                    },
-                ))
+                let search = Search {
+                    started,
+                    error: Some(KeyError::Overloaded),
+                    ..known
+                };
+                Ok(self.aws_secrets.set(clients_key, search))
             })
     }
 

@@ -36,6 +36,5 @@ pub async fn offload_if_large<T: Send + 'static>(
 pub async fn on_blocking_pool<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Overloaded> {
-    let done = task::spawn_blocking(work).await;
-    done.map_err(|_| Overloaded)
+    task::spawn_blocking(work).await.map_err(|_| Overloaded)
 }

@@ -98,11 +98,10 @@ impl Keys {
                 Err(error) => Err(KeyError::store(call, error)),
             }
         };
-        Ok(self
+        let audited = self
             .guard
-            .run_audited(permission.request, event_message, work)
-            .await?
-            .1)
+            .run_audited(permission.request, event_message, work);
+        Ok(audited.await?.1)
     }
 }
 
@@ -222,12 +221,11 @@ impl ChangeRequest for Import {
             return Err(KeyError::InvalidKeySize(self.algorithm));
         };
 
-        let key = KeyVersion::import(cipher, key, Timestamp::now(), creator);
-        let value = key.ok().and_then(|key| key.encode().ok());
-        Ok(Change::Create(
-            value.ok_or(KeyError::CreateFailed)?,
-            KeyOrigin::Imported,
-        ))
+        let value = KeyVersion::import(cipher, key, Timestamp::now(), creator)
+            .ok()
+            .and_then(|key| key.encode().ok())
+            .ok_or(KeyError::CreateFailed)?;
+        Ok(Change::Create(value, KeyOrigin::Imported))
     }
 }
 

@@ -281,7 +281,9 @@ impl Keys {
             id: u128::from_str_radix(&deleted.id, 16).unwrap_or_default(),
             deleted_at: Timestamp::parse_rfc3339(&deleted.deleted_at).unwrap_or(Timestamp::ZERO),
             hours: deleted.purge_in_hours,
-            restorable_versions: (deleted.restorable_versions.iter())
+            restorable_versions: deleted
+                .restorable_versions
+                .iter()
                 .map(|one| (one.version, one.purge_in_hours))
                 .collect(),
         });

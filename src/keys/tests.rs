@@ -66,9 +66,8 @@ impl TestFrontEnd {
         let recorder = CapturingAuditSink::start(room);
         let allow = vec!["/v1/key/encrypt/key-*".to_owned()];
         let app = ("app".to_owned(), allow, Vec::new(), vec!["app".into()]);
-        let policies = Published::new(
-            PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter()).expect("policies"),
-        );
+        let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
+        let policies = Published::new(policies.expect("policies"));
         let gateway = KeystoreHandle::new(store, Handle::current());
         let authorizer = Authorizer::new(policies);
         let guard = Guard::new(authorizer, recorder.sink(), Handle::current());

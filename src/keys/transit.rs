@@ -81,11 +81,8 @@ impl<R> Transit<R> {
         if !key.has_imported_versions() {
             return Ok(combined);
         }
-        Ok(key.bound_context(
-            split_context(combined, self.1)
-                .filter(|_| !self.lacks_context(key))
-                .ok_or(KeyError::MissingContext)?,
-        ))
+        let fields = split_context(combined, self.1).filter(|_| !self.lacks_context(key));
+        Ok(key.bound_context(fields.ok_or(KeyError::MissingContext)?))
     }
 
     /// Returns the version that the request names. In a ciphertext of Vault, 0 stands for the first

@@ -61,12 +61,9 @@ impl Keys {
         // Request a version that no key has, so that a lagging node catches up first.
         let stored = gateway
             .get_from(gateway.current(), permission.name(), u32::MAX)
-            .await;
-        compare(
-            &stored.map_err(|error| KeyError::store(StoreCall::Get, error))?,
-            key,
-        )
-        .map_err(KeyError::refused)
+            .await
+            .map_err(|error| KeyError::store(StoreCall::Get, error))?;
+        compare(&stored, key).map_err(KeyError::refused)
     }
 
     fn check_import(

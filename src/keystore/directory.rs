@@ -112,9 +112,9 @@ impl Directory {
         }
 
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let opened = File::from(
-            rustix::fs::open(path, flags, Mode::empty()).map_err(|source| failed(source.into()))?,
-        );
+        let opened = rustix::fs::open(path, flags, Mode::empty())
+            .map(File::from)
+            .map_err(|source| failed(source.into()))?;
 
         let is_syncable = match sync::sync_directory(&opened) {
             Ok(()) => true,

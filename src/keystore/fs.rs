@@ -283,22 +283,20 @@ impl AsyncDirectory {
 
     /// Removes a marker file. Ignores errors, because a leftover marker file is harmless.
     pub async fn remove_marker(&self, mark: String) {
-        let _ = self
-            .run(&self.probes, move |directory| {
-                directory.remove_marker(&mark);
-                Ok(())
-            })
-            .await;
+        let removed = self.run(&self.probes, move |directory| {
+            directory.remove_marker(&mark);
+            Ok(())
+        });
+        let _ = removed.await;
     }
 
     /// Returns whether another process has removed or replaced a key file since the last call. Only
     /// covers files that this server has read.
     pub async fn has_external_removals(&self) -> bool {
-        self.run(&self.probes, |directory| {
+        let lost = self.run(&self.probes, |directory| {
             Ok(directory.has_external_removals())
-        })
-        .await
-        .unwrap_or(false)
+        });
+        lost.await.unwrap_or(false)
     }
 
     async fn run<T: Send + 'static>(

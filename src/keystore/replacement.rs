@@ -220,7 +220,7 @@ pub async fn ensure_same_or_complete(
             Ok(false) | Err(_) => {}
         }
 
-        let names = Vec::from_iter(all_names(current).await?);
+        let names = all_names(current).await?.into_iter().collect::<Vec<_>>();
         let is_lost = |key: &KeyComparison| {
             matches!(key, KeyComparison::Differs | KeyComparison::OnlyInOld(_))
         };

@@ -103,10 +103,9 @@ pub async fn check_reachable(
 
     if is_proxy_error(answer.status) {
         let refused = answer.refused("health check", |_| None);
-        Err(refused.into_store(store))
-    } else {
-        Ok(began.elapsed())
+        return Err(refused.into_store(store));
     }
+    Ok(began.elapsed())
 }
 
 fn is_proxy_error(status: u16) -> bool {

@@ -62,8 +62,10 @@ impl RequiredRootKeys {
             .unwrap_or_default()
             .split(',')
             .filter_map(|text| u64::from_str_radix(text.trim(), 16).ok())
-            .map(|number| RootKeyId(number.to_be_bytes()));
-        self.0.publish(ids.take(REQUIRED_ROOT_KEYS_MAX).collect());
+            .map(|number| RootKeyId(number.to_be_bytes()))
+            .take(REQUIRED_ROOT_KEYS_MAX)
+            .collect();
+        self.0.publish(ids);
     }
 
     /// Returns the IDs from the last response.

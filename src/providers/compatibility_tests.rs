@@ -12,12 +12,15 @@ use keswick_keystore::KeyStore;
 fn values() -> Vec<String> {
     let vectors = include_str!("../crypto/testdata/stored_keys.json");
     let vectors: Vec<serde_json::Value> = serde_json::from_str(vectors).expect("vectors");
-    let valid = vectors.iter().filter(|vector| vector["ok"] == true);
-    let texts = valid.map(|vector| {
-        let text = vector["file_base64"].as_str().expect("a text");
-        String::from_utf8(base64::decode(text.as_bytes()).expect("base64"))
-    });
-    texts.filter_map(Result::ok).collect()
+    vectors
+        .iter()
+        .filter(|vector| vector["ok"] == true)
+        .map(|vector| {
+            let text = vector["file_base64"].as_str().expect("a text");
+            String::from_utf8(base64::decode(text.as_bytes()).expect("base64"))
+        })
+        .filter_map(Result::ok)
+        .collect()
 }
 
 /// Checks that `store` reads what MinIO KES wrote, and writes what MinIO KES would write. `put`

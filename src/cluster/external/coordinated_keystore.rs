@@ -110,8 +110,7 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
         progress: Arc<MigrationProgress>,
         runtime: &Handle,
     ) -> Arc<Self> {
-        let placed = KeyStoreSelector::new(records.clone(), store);
-        let placed = Arc::new(placed);
+        let placed = Arc::new(KeyStoreSelector::new(records.clone(), store));
         let store = Arc::clone(&placed) as Arc<dyn KeyStore>;
         let fronted = Self::start(records, store, Some(placed), shared, runtime);
 
@@ -457,8 +456,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     }
 
     fn is_being_created(&self, name: KeyName<'_>) -> bool {
-        let found = self.claims.find(name.as_str());
-        found.is_some_and(|found| found.sealed().is_some())
+        self.claims
+            .find(name.as_str())
+            .is_some_and(|found| found.sealed().is_some())
     }
 
     async fn delete_claimed(&self, name: KeyName<'_>) -> Result<ChangeOutcome, StoreError> {
@@ -654,8 +654,9 @@ impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
             replica.read_barrier().await.map_err(unavailable)?;
 
             let is_claimed = |state: &State| {
-                let mut claimed = state.claims();
-                claimed.any(|(claimed, _)| claimed.eq_ignore_ascii_case(name.as_str()))
+                state
+                    .claims()
+                    .any(|(claimed, _)| claimed.eq_ignore_ascii_case(name.as_str()))
             };
             Ok(replica.with_state(is_claimed) || !replica.until_key_cache_is_current().await)
         })

@@ -288,14 +288,12 @@ impl ModelHarness {
             self.store.raft.with_state(|state| {
                 let deleted = state.removed_record(of, *id).expect("a deleted key");
                 let sealed = &deleted.key.versions[0].sealed;
-                let version = KeyVersion::decode(
-                    self.store
-                        .seals
-                        .open(state, "key", of, sealed)
-                        .expect("opened")
-                        .expose(),
-                )
-                .expect("a key");
+                let value = self
+                    .store
+                    .seals
+                    .open(state, "key", of, sealed)
+                    .expect("opened");
+                let version = KeyVersion::decode(value.expose()).expect("a key");
                 let sum = version.hmac.expect("an HMAC key").sum(b"text");
                 self.hmacs.get(&uid) == Some(&sum)
             })
@@ -346,11 +344,8 @@ impl ModelHarness {
         self.saved = None;
         seals.replace(&test_samples::seals(&[self.root, self.root - 1]));
         let new = test_samples::root_key(self.root).id();
-        self.propose(
-            raft.with_state(|state| seals.next_root_key_op(state, new))
-                .expect("a root key"),
-        )
-        .expect("begun");
+        let begin = raft.with_state(|state| seals.next_root_key_op(state, new));
+        self.propose(begin.expect("a root key")).expect("begun");
         for batch in rotation::RESEAL_BATCH_FNS {
             let mut start = String::new();
             loop {

@@ -68,7 +68,7 @@ pub(crate) fn restorable_versions(
     name: &str,
     id: RequestId,
 ) -> Vec<(u32, Option<u64>)> {
-    let restorable = state
+    state
         .removed_versions_of(name, id)
         .filter_map(|(number, version)| match version.stage {
             VersionStage::Disabled => Some((number, None)),
@@ -76,6 +76,6 @@ pub(crate) fn restorable_versions(
                 Some((number, Some(until.saturating_sub(state.hours()))))
             }
             VersionStage::Added | VersionStage::Used | VersionStage::Erased => None,
-        });
-    restorable.collect()
+        })
+        .collect()
 }

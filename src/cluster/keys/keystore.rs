@@ -452,7 +452,10 @@ impl<R: Replica> RaftKeyStore<R> {
         if limit <= INLINE_LISTING_MAX {
             Ok(list(&state))
         } else {
-            (self.raft.run_blocking(move || list(&state)).await).map_err(unavailable)
+            self.raft
+                .run_blocking(move || list(&state))
+                .await
+                .map_err(unavailable)
         }
     }
 

@@ -176,13 +176,10 @@ async fn run_clock<R: Replica>(
 
     loop {
         // Wake up exactly at the end of the hour, because every delay would add up.
-        tokio::time::sleep(
-            hour.checked_sub(began.1.elapsed())
-                .filter(|rest| !rest.is_zero())
-                .unwrap_or(hour)
-                .min(hour / 60),
-        )
-        .await;
+        let rest = hour
+            .checked_sub(began.1.elapsed())
+            .filter(|rest| !rest.is_zero());
+        tokio::time::sleep(rest.unwrap_or(hour).min(hour / 60)).await;
         if now() != began.0 {
             began = (now(), Instant::now());
         }
@@ -432,7 +429,7 @@ fn corrected_hour(hour: u32, time: MembersTime) -> u32 {
     let hour_at = |seconds: i64| u32::try_from(seconds / 3600).unwrap_or_default();
     let now = hour_at(time.seconds);
     let earliest = hour_at(time.seconds - USE_REPORT_SECONDS_MAX);
-    if hour < earliest || hour > now && time.has_majority {
+    if hour < earliest || (hour > now && time.has_majority) {
         now
     } else {
         hour

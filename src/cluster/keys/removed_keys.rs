@@ -220,11 +220,10 @@ impl<R: Replica> RaftKeyStore<R> {
         self.check_removed_key_exists(name, id).await?;
         self.raft.with_state(|state| {
             let all = state.named_keys(name).removed;
-            let key = &all
+            let found = all
                 .iter()
-                .find(|removed| removed.key.id() == id && removed.stage.added_to().is_none())
-                .ok_or(StoreError::NotFound)?
-                .key;
+                .find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
+            let key = &found.ok_or(StoreError::NotFound)?.key;
 
             match key.record.latest().filter(|_| key.fits_one_value(&all)) {
                 Some(first) => open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed)
@@ -327,8 +326,8 @@ fn check_both_encrypt(
 
 /// Returns metadata for the removed keys with the given name, most recently removed first.
 pub(crate) fn removed_keys_newest_first(state: &State, name: &str) -> Vec<RemovedKeySummary> {
-    let deleted = state.removed_keys_of(name);
-    let mut found: Vec<RemovedKeySummary> = deleted
+    let mut found: Vec<RemovedKeySummary> = state
+        .removed_keys_of(name)
         .filter_map(|(id, deleted)| describe_removed_key(state, name, id, deleted))
         .collect();
     found.sort_by_key(|deleted| Reverse(deleted.deleted_at));

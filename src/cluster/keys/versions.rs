@@ -154,15 +154,10 @@ impl<R: Replica> RaftKeyStore<R> {
         } = key;
 
         let last_use_of = |number: u32| {
-            Some(last_use(
-                last_uses
-                    .get(
-                        last_uses
-                            .binary_search_by_key(&number, |(used, _)| *used)
-                            .ok()?,
-                    )?
-                    .1,
-            ))
+            let index = last_uses
+                .binary_search_by_key(&number, |(used, _)| *used)
+                .ok()?;
+            Some(last_use(last_uses.get(index)?.1))
         };
 
         let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;

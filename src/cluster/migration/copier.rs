@@ -120,13 +120,12 @@ impl<R: Replica> KeyCopier for ClusterKeyCopier<'_, R> {
         let is_current =
             replica.with_state(State::key_location) == KeyLocation::Migrating(self.migration);
         let copies = replica.is_leader() || self.migration.step == MigrationStep::Complete;
-        if is_current && copies && !self.store.is_closed() {
-            Ok(())
-        } else {
-            Err(cluster_unavailable(
+        if !is_current || !copies || self.store.is_closed() {
+            return Err(cluster_unavailable(
                 "migration finished, or this node is no longer the leader",
-            ))
+            ));
         }
+        Ok(())
     }
 }
 

@@ -252,8 +252,9 @@ async fn compare<R: Replica>(
         .map_err(|error| CutOverError::NotCompared(error.to_string()))?;
 
     let after = replica.with_state(State::clone);
-    let changed = task::spawn_blocking(move || changed_keys(&before, &after)).await;
-    let changed = changed.map_err(|error| CutOverError::NotCompared(error.to_string()))?;
+    let changed = task::spawn_blocking(move || changed_keys(&before, &after))
+        .await
+        .map_err(|error| CutOverError::NotCompared(error.to_string()))?;
     let compared = compare_some(&copy, &progress.copying, changed).await;
 
     // A reload may have replaced the keystore that was compared.

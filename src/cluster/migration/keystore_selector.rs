@@ -136,8 +136,8 @@ impl<R: Replica> KeyStoreSelector<R> {
 
 impl<R: Replica> KeyStore for KeyStoreSelector<R> {
     fn describe(&self) -> StoreDescription {
-        let store = self.authoritative_keystore();
-        store.map_or_else(|_| self.records.describe(), KeyStore::describe)
+        self.authoritative_keystore()
+            .map_or_else(|_| self.records.describe(), KeyStore::describe)
     }
 
     fn properties(&self) -> KeystoreGuarantees {

@@ -177,10 +177,9 @@ impl KeyShareCollector {
 
     /// Drops the shares for root keys that this node already has.
     pub fn drop_spent_shares(&self) {
-        let mut keys = self.keys();
-        keys.iter_mut()
-            .filter(|key| key.whole.is_some())
-            .for_each(|key| key.shares.clear());
+        for key in self.keys().iter_mut().filter(|key| key.whole.is_some()) {
+            key.shares.clear();
+        }
     }
 
     /// Returns the IDs of the root keys that still need shares.
@@ -208,8 +207,7 @@ impl KeyShareCollector {
     }
 
     fn keys(&self) -> MutexGuard<'_, Vec<SplitKey>> {
-        let keys = self.0.keys.lock();
-        keys.unwrap_or_else(PoisonError::into_inner)
+        self.0.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

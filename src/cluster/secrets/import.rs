@@ -113,13 +113,12 @@ impl<R: Replica> SecretStore<R> {
             }],
         };
 
-        if op.size_hint() <= IMPORT_BYTES_MAX {
-            Ok(op)
-        } else {
-            Err(SecretError::Limit(
+        if op.size_hint() > IMPORT_BYTES_MAX {
+            return Err(SecretError::Limit(
                 "all versions together exceed the 1 MB of one import".to_owned(),
-            ))
+            ));
         }
+        Ok(op)
     }
 
     /// Checks that a client gets the same from each version of the secret `name` and of the source.

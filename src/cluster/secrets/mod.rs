@@ -142,17 +142,14 @@ impl<R: Replica> SecretStore<R> {
             return Err(awaits_merge().into());
         }
 
-        self.0
-            .raft
-            .duplicate_cluster_error()
-            .map_or(Ok(()), |error| Err(error.into()))
+        let duplicate = self.0.raft.duplicate_cluster_error();
+        duplicate.map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Returns the error for something that the current `state` lacks.
     fn absence(&self, state: &State) -> SecretError {
-        self.check_complete(state)
-            .err()
-            .unwrap_or(SecretError::Absent)
+        let doubt = self.check_complete(state).err();
+        doubt.unwrap_or(SecretError::Absent)
     }
 }
 

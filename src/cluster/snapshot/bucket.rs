@@ -71,8 +71,9 @@ pub fn read_object<T>(
     runtime: &Handle,
     consume: impl FnOnce(&mut dyn Read) -> T,
 ) -> io::Result<(T, ObjectEncryption)> {
-    let opened = runtime.block_on(ObjectReader::open(bucket, name));
-    let reader = opened.map_err(io::Error::other)?;
+    let reader = runtime
+        .block_on(ObjectReader::open(bucket, name))
+        .map_err(io::Error::other)?;
     let mut input = BlockingReader {
         reader: reader.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such object"))?,
         runtime,
@@ -98,11 +99,12 @@ struct BlockingReader<'a> {
 impl Read for BlockingReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.part.position() == self.part.get_ref().len() as u64 {
-            let part = self.runtime.block_on(self.reader.next_part());
-            self.part = Cursor::new(
-                part.inspect_err(|error| self.failure = Some(error.clone()))
-                    .map_err(io::Error::other)?,
-            );
+            let part = self
+                .runtime
+                .block_on(self.reader.next_part())
+                .inspect_err(|error| self.failure = Some(error.clone()))
+                .map_err(io::Error::other)?;
+            self.part = Cursor::new(part);
         }
 
         self.part.read(buffer)

@@ -305,12 +305,11 @@ impl RestoreCoordinator {
 
             let counts = state.counts();
             if state.restore_in_progress().is_some() || counts == RecordCounts::default() {
-                Ok(None)
-            } else {
-                UnusedClientsKey::find(state, &self.seals)
-                    .map(Some)
-                    .ok_or(RestoreError::NotEmpty(counts))
+                return Ok(None);
             }
+            UnusedClientsKey::find(state, &self.seals)
+                .map(Some)
+                .ok_or(RestoreError::NotEmpty(counts))
         })
     }
 

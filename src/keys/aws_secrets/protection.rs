@@ -45,14 +45,13 @@ impl Keys {
             },
         };
 
-        if is_allowed {
-            Ok(())
-        } else {
-            Err(KeyError::refused(format!(
+        if !is_allowed {
+            return Err(KeyError::refused(format!(
                 "the name '{name}' is reserved for a record of 'kes identity aws --replace', which \
                  cannot be changed"
-            )))
+            )));
         }
+        Ok(())
     }
 
     async fn has_record_after(&self, clients_key: &str, number: u32) -> Result<bool, KeyError> {

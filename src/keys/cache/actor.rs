@@ -158,12 +158,10 @@ impl KeyCacheActor {
         let cache = self.cache.clone();
         let runtime = self.cache.gateway().runtime();
         let work = task::spawn_blocking_on(runtime, move || cache.drop_unused());
-        context.spawn(
-            work.into_actor(self)
-                .map(|_done, actor: &mut Self, _context| {
-                    actor.is_sweeping_unused = false;
-                }),
-        );
+        let work = work.into_actor(self);
+        context.spawn(work.map(|_done, actor: &mut Self, _context| {
+            actor.is_sweeping_unused = false;
+        }));
     }
 
     /// Frees the cached keys of a replaced keystore. The cache has already stopped serving them.

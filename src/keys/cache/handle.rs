@@ -356,8 +356,10 @@ impl KeyCache {
 
     fn offline_until(&self) -> MutexGuard<'_, Option<Instant>> {
         // Poisoning is harmless, because the value is always replaced as a whole.
-        let until = self.shared.offline_until.lock();
-        until.unwrap_or_else(PoisonError::into_inner)
+        self.shared
+            .offline_until
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the gateway from which keys are loaded.

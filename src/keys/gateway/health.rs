@@ -317,19 +317,15 @@ impl CallCounters {
 
     /// Returns the statistics for each operation and outcome that has occurred at least once.
     pub(super) fn view(&self) -> Vec<CallStatistics> {
-        let cells = OPERATIONS
-            .iter()
-            .zip(&self.cells)
-            .flat_map(|((_, operation), row)| {
-                OUTCOMES
-                    .iter()
-                    .zip(row)
-                    .map(move |((_, outcome), cell)| CallStatistics {
-                        operation,
-                        outcome,
-                        times: cell.view(),
-                    })
-            });
+        let rows = OPERATIONS.iter().zip(&self.cells);
+        let cells = rows.flat_map(|((_, operation), row)| {
+            let row = OUTCOMES.iter().zip(row);
+            row.map(move |((_, outcome), cell)| CallStatistics {
+                operation,
+                outcome,
+                times: cell.view(),
+            })
+        });
         cells.filter(|count| count.times.count() > 0).collect()
     }
 }

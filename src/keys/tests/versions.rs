@@ -28,12 +28,8 @@ async fn a_rotated_key_decrypts_everything_and_its_hmacs_stay() {
             let told = bench.recorder.event().await;
             assert_eq!(told, format!("{event}, /v1/key/rotate/key, root"));
         }
-        ciphertexts.push(
-            bench
-                .encrypt("key", b"text", b"context")
-                .await
-                .expect("encrypted"),
-        );
+        let sealed = bench.encrypt("key", b"text", b"context").await;
+        ciphertexts.push(sealed.expect("encrypted"));
         let (_, sealed) = bench.generate("key", b"context").await.expect("a key");
         assert_eq!(version_of(&sealed), version);
         assert_eq!(bench.hmac("key", b"root").await, Ok(sum));

@@ -65,10 +65,9 @@ impl KesStore {
 
         let data_key = parse_response(&answer, response::parse_data_key)?;
         if data_key.plaintext.expose().is_empty() || data_key.ciphertext.is_empty() {
-            Err(incomplete_response_error())
-        } else {
-            Ok(data_key)
+            return Err(incomplete_response_error());
         }
+        Ok(data_key)
     }
 
     /// Encrypts `plaintext` and binds the ciphertext to `context`.
@@ -90,10 +89,9 @@ impl KesStore {
 
         let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
         if ciphertext.is_empty() {
-            Err(incomplete_response_error())
-        } else {
-            Ok(ciphertext)
+            return Err(incomplete_response_error());
         }
+        Ok(ciphertext)
     }
 
     /// Decrypts a ciphertext that the central server produced for the same `context`.
@@ -136,10 +134,9 @@ impl KesStore {
 
         let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
         if ciphertext.is_empty() {
-            Err(incomplete_response_error())
-        } else {
-            Ok(ciphertext)
+            return Err(incomplete_response_error());
         }
+        Ok(ciphertext)
     }
 
     /// Signs with the key `name`.

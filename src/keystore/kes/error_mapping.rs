@@ -162,8 +162,9 @@ pub(super) fn message(answer: &RemoteResponse) -> String {
 }
 
 fn content_type(answer: &RemoteResponse) -> &str {
-    let value = answer.headers.get(CONTENT_TYPE);
-    value
+    answer
+        .headers
+        .get(CONTENT_TYPE)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default()
 }

@@ -150,8 +150,7 @@ impl KesStore {
     /// Returns the address of each checked server, with a message unless its latest check passed.
     pub fn server_states(&self) -> BTreeMap<String, Option<String>> {
         let latest = &self.results().latest;
-        let states = self
-            .shared
+        self.shared
             .client
             .addresses()
             .iter()
@@ -165,8 +164,9 @@ impl KesStore {
                     None => Some(format!("{server} has not responded yet")),
                 };
                 (server, problem)
-            });
-        states.filter(|_| self.checks_each_server()).collect()
+            })
+            .filter(|_| self.checks_each_server())
+            .collect()
     }
 
     /// Returns a message for each central server that has not passed its latest check.

@@ -353,8 +353,8 @@ async fn a_key_of_the_central_server_wraps_secrets() {
     assert_eq!(key.wrap(b"plain").await.expect("wrapped"), b"cipher");
     let unwrapped = key.unwrap(b"cipher").await.expect("unwrapped");
     assert_eq!(unwrapped.expose(), b"plain");
-    let refused = KesWrappingKey::new(&config, "absent")
-        .unwrap_or_else(|error| panic!("{error}"))
+    let absent = KesWrappingKey::new(&config, "absent").unwrap_or_else(|error| panic!("{error}"));
+    let refused = absent
         .unwrap(b"cipher")
         .await
         .map(|_| ())

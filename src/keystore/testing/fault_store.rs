@@ -162,12 +162,8 @@ impl FaultStore {
     pub async fn until_called(&self, count: usize) {
         let mut started = self.started.subscribe();
         let reached = started.wait_for(|started| *started >= count);
-        drop(
-            tokio::time::timeout(Duration::from_secs(20), reached)
-                .await
-                .expect("called in time")
-                .expect("a live sender"),
-        );
+        let reached = tokio::time::timeout(Duration::from_secs(20), reached).await;
+        drop(reached.expect("called in time").expect("a live sender"));
     }
 
     /// Returns the number of calls of all operations.

@@ -42,11 +42,12 @@ impl MemoryBucket {
     ) -> BucketFuture<'static, T> {
         let mut content = self.content();
         let fails = content.failing.iter().any(|text| request.starts_with(text));
-        Box::pin(std::future::ready(if fails {
+        let result = if fails {
             Err(RemoteError::Malformed(format!("failed to {request}")))
         } else {
             Ok(execute(&mut content))
-        }))
+        };
+        Box::pin(std::future::ready(result))
     }
 }
 

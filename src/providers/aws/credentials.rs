@@ -36,12 +36,11 @@ impl Credentials {
             &self.0.session_token,
         ];
         if parts.iter().any(|part| part.expose().contains('\n')) {
-            Err(RemoteError::Unusable(
+            return Err(RemoteError::Unusable(
                 "the credentials contain a line break".to_owned(),
-            ))
-        } else {
-            Ok(self)
+            ));
         }
+        Ok(self)
     }
 
     /// Converts to the SDK's credentials type, which is also wiped on drop and redacted in output.
@@ -87,9 +86,10 @@ impl AwsAuthenticator {
             .await;
         *lookup = None;
 
-        Ok(to_session_token(&found.map_err(|_| {
+        let found = found.map_err(|_| {
             RemoteError::Unusable("failed to start the lookup of AWS credentials".to_owned())
-        })??))
+        })?;
+        Ok(to_session_token(&found?))
     }
 }
 

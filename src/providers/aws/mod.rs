@@ -206,13 +206,12 @@ impl AwsStore {
         outcome: StoreError,
         looks: bool,
     ) -> Result<CreateOutcome, StoreError> {
-        if looks {
-            resolve_uncertain_create(value.expose(), outcome, self.value(name))
-                .await
-                .map(|()| CreateOutcome::Done)
-        } else {
-            Err(outcome)
+        if !looks {
+            return Err(outcome);
         }
+        resolve_uncertain_create(value.expose(), outcome, self.value(name))
+            .await
+            .map(|()| CreateOutcome::Done)
     }
 }
 

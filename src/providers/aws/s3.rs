@@ -101,8 +101,8 @@ impl S3Bucket {
                 // A busy store must not open the circuit breaker, because `send` waits for it.
                 failure_of: |_| None,
                 ..ClientSettings::new(STORE, vec![self.endpoint.clone()])
-            });
-            let client = client.map_err(|error| RemoteError::Unusable(error.to_string()))?;
+            })
+            .map_err(|error| RemoteError::Unusable(error.to_string()))?;
 
             let log_in = AwsAuthenticator::new(settings.credentials.as_ref(), &settings.region);
             Ok::<_, RemoteError>((client, Session::new(STORE, log_in)))

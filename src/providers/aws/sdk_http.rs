@@ -56,12 +56,11 @@ impl HttpConnector for Connector {
         let connector = self.clone();
         HttpConnectorFuture::new(async move {
             let answer = connector.exchange(request).await;
-            connector.client.latest.store(Some(Arc::new(
-                answer
-                    .as_ref()
-                    .map(|response| response.status().as_u16())
-                    .map_err(Clone::clone),
-            )));
+            let status = answer.as_ref().map(|response| response.status().as_u16());
+            connector
+                .client
+                .latest
+                .store(Some(Arc::new(status.map_err(Clone::clone))));
 
             answer.map_err(|error| match error {
                 RemoteError::TimedOut { .. } => ConnectorError::timeout(error.into()),

@@ -55,12 +55,11 @@ pub(super) fn sign(
         .map_err(|error| unusable(&error))?
         .into_parts();
 
-    let headers: Result<Vec<_>, _> = instructions
+    instructions
         .headers()
         .map(|(name, value)| {
-            let name = HeaderName::from_bytes(name.as_bytes());
-            name.map(|name| (name, value.to_owned()))
+            HeaderName::from_bytes(name.as_bytes()).map(|name| (name, value.to_owned()))
         })
-        .collect();
-    headers.map_err(|error| unusable(&error))
+        .collect::<Result<_, _>>()
+        .map_err(|error| unusable(&error))
 }

@@ -86,11 +86,8 @@ impl Api {
             listing.items.extend(page.value);
             listing.at = date(&answer);
 
-            let Some(next) = page
-                .next
-                .filter(|next| !next.is_empty())
-                .filter(|_| !listing.has_keys(enough))
-            else {
+            let next = page.next.filter(|next| !next.is_empty());
+            let Some(next) = next.filter(|_| !listing.has_keys(enough)) else {
                 return Ok(Some(listing));
             };
             let next = self.path_of_link(&next)?;

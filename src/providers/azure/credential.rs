@@ -130,12 +130,10 @@ impl Credential {
 
         let source = match environment.identity_service.clone() {
             Some((url, header)) => ManagedTokenSource::Service { url, header },
-            None => ManagedTokenSource::Metadata(
-                environment
-                    .metadata_host
-                    .clone()
-                    .unwrap_or_else(|| METADATA_HOST.to_owned()),
-            ),
+            None => {
+                let host = environment.metadata_host.clone();
+                ManagedTokenSource::Metadata(host.unwrap_or_else(|| METADATA_HOST.to_owned()))
+            }
         };
         Ok(Self::Managed { client_id, source })
     }

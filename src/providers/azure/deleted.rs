@@ -39,11 +39,11 @@ impl Api {
         let Some(listing) = self.listing(versions_path(name), usize::MAX).await? else {
             return Ok(());
         };
-        let Some(latest) = listing
+        let latest = listing
             .items
             .into_iter()
-            .max_by_key(|item| item.attributes.created)
-        else {
+            .max_by_key(|item| item.attributes.created);
+        let Some(latest) = latest else {
             return Ok(());
         };
 

@@ -166,12 +166,11 @@ impl AzureStore {
 /// Rejects key names that Key Vault doesn't allow.
 fn ensure_name(name: KeyName<'_>) -> Result<(), StoreError> {
     if name.as_str().contains('_') {
-        Err(StoreError::InvalidName {
+        return Err(StoreError::InvalidName {
             store: INVALID_NAME_PREFIX,
-        })
-    } else {
-        Ok(())
+        });
     }
+    Ok(())
 }
 
 impl RemoteStore for AzureStore {

@@ -109,13 +109,12 @@ impl AzureWrappingKey {
         let version = found.key.kid.rsplit('/').next().unwrap_or_default();
         let is_version =
             version != self.key && version.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if is_version && !version.is_empty() {
-            Ok(version.to_owned())
-        } else {
-            Err(failed(
+        if !is_version || version.is_empty() {
+            return Err(failed(
                 "the response of the vault names no version of the key",
-            ))
+            ));
         }
+        Ok(version.to_owned())
     }
 
     async fn run_key_operation(
@@ -168,12 +167,11 @@ impl WrappingKey for AzureWrappingKey {
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
             let unknown = || failed("Key Vault has not wrapped this");
-            let (version, wrapped) = wrapped.split_at(
-                wrapped
-                    .iter()
-                    .position(|byte| *byte == SEPARATOR)
-                    .ok_or_else(unknown)?,
-            );
+            let separator = wrapped
+                .iter()
+                .position(|byte| *byte == SEPARATOR)
+                .ok_or_else(unknown)?;
+            let (version, wrapped) = wrapped.split_at(separator);
             let version = std::str::from_utf8(version).map_err(|_| unknown())?;
 
             self.run_key_operation(version, "unwrapkey", &wrapped[1..])

@@ -70,12 +70,9 @@ impl EntrustAuthenticator {
 /// Returns the remaining lifetime of a token. Zero if `expires_at` is missing, invalid or before
 /// `now`.
 fn lifetime(expires_at: Option<&str>, now: Timestamp) -> Duration {
-    Duration::from_secs(
-        expires_at
-            .and_then(Timestamp::parse_rfc3339)
-            .and_then(|at| u64::try_from(at.seconds - now.seconds).ok())
-            .unwrap_or_default(),
-    )
+    let expires_at = expires_at.and_then(Timestamp::parse_rfc3339);
+    let seconds = expires_at.and_then(|at| u64::try_from(at.seconds - now.seconds).ok());
+    Duration::from_secs(seconds.unwrap_or_default())
 }
 
 impl Authenticator for EntrustAuthenticator {

@@ -22,8 +22,8 @@ async fn stored_values_match_minio_kes() {
     let store = control.open().await;
     let put = |key: &str, value: &str| control.put(key, value.as_bytes());
     let stored = |key: &str| {
-        String::from_utf8(base64::decode(control.state().secrets[key].as_bytes()).expect("base64"))
-            .expect("a text")
+        let bytes = base64::decode(control.state().secrets[key].as_bytes());
+        String::from_utf8(bytes.expect("base64")).expect("a text")
     };
     compatibility_tests::check(&store, put, stored).await;
     assert_eq!(store.describe().kind, "Entrust KeyControl");

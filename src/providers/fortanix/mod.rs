@@ -171,14 +171,13 @@ impl RemoteStore for FortanixStore {
 
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let exported = self.export(name).await?;
-        if exported.enabled {
-            rest::decode_base64_value(STORE, &exported.value)
-        } else {
-            Err(StoreError::Failed {
+        if !exported.enabled {
+            return Err(StoreError::Failed {
                 store: STORE,
                 source: format!("the object of the key '{name}' is disabled").into(),
-            })
+            });
         }
+        rest::decode_base64_value(STORE, &exported.value)
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {

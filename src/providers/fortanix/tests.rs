@@ -21,10 +21,8 @@ async fn stored_values_match_minio_kes() {
     let put = |key: &str, value: &str| sdkms.put(key, value.as_bytes());
     let stored = |key: &str| {
         let object = sdkms.state().objects[key].clone();
-        String::from_utf8(
-            base64::decode(object["value"].as_str().expect("a text").as_bytes()).expect("base64"),
-        )
-        .expect("a text")
+        let bytes = base64::decode(object["value"].as_str().expect("a text").as_bytes());
+        String::from_utf8(bytes.expect("base64")).expect("a text")
     };
     compatibility_tests::check(&store, put, stored).await;
 }

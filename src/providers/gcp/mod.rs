@@ -312,14 +312,11 @@ impl RemoteStore for GcpStore {
 
     async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
         let path = format!("{}?secretId={name}", self.secrets());
-        let answer = self
-            .call(
-                Request::new(Method::POST, path)
-                    .retry_policy(RetryPolicy::Always)
-                    .json(&wire::new_secret(&self.locations))
-                    .map_err(|error| error.into_store(STORE))?,
-            )
-            .await?;
+        let request = Request::new(Method::POST, path)
+            .retry_policy(RetryPolicy::Always)
+            .json(&wire::new_secret(&self.locations))
+            .map_err(|error| error.into_store(STORE))?;
+        let answer = self.call(request).await?;
 
         match (answer.status, status(&answer)) {
             (200, _) => self.complete(name, &value, true).await,

@@ -127,13 +127,12 @@ impl KeySecureStore {
         }
 
         let page: Secrets = answer.json().map_err(|error| error.into_store(STORE))?;
-        if page.skip == skip {
-            Ok(page)
-        } else {
-            Err(failed(
+        if page.skip != skip {
+            return Err(failed(
                 "a page of the listing starts at an unexpected offset",
-            ))
+            ));
         }
+        Ok(page)
     }
 
     /// Lists all names, or `enough` of them. Returns `None` if secrets were deleted during the

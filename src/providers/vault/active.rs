@@ -119,11 +119,10 @@ impl ActiveNode<'_> {
 
         let here = self.health(configured).await?;
         let there = self.health(&address).await?;
-        if here.cluster_id == there.cluster_id {
-            Ok(address)
-        } else {
-            Err(unusable("leads to a different Vault from this server"))
+        if here.cluster_id != there.cluster_id {
+            return Err(unusable("leads to a different Vault from this server"));
         }
+        Ok(address)
     }
 
     /// Checks that the configured address doesn't lead to a standby that may serve stale data.

@@ -136,11 +136,8 @@ mod tests {
     async fn a_listing_fails_if_a_later_page_fails_or_the_pages_do_not_end() {
         let failing = all_entries(usize::MAX, identity, |query| {
             let is_first = query == FIRST_PAGE;
-            ready(
-                is_first
-                    .then(|| limited_page(&query))
-                    .ok_or(RemoteError::Overloaded),
-            )
+            let page = is_first.then(|| limited_page(&query));
+            ready(page.ok_or(RemoteError::Overloaded))
         });
         assert!(matches!(failing.await, Err(RemoteError::Overloaded)));
 

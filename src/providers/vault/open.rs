@@ -47,7 +47,8 @@ impl VaultStore {
         let transit = match &config.transit {
             None => None,
             Some(transit) => {
-                Some(TransitKeyPaths::new(transit).ok_or_else(|| parent_segment_error("transit"))?)
+                let transit = TransitKeyPaths::new(transit);
+                Some(transit.ok_or_else(|| parent_segment_error("transit"))?)
             }
         };
 

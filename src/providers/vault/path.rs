@@ -130,14 +130,8 @@ impl Layout {
     fn path(&self, kind: Option<&str>, name: Option<KeyName<'_>>) -> String {
         let engine = self.engine.iter().map(String::as_str);
         let prefix = self.prefix.iter().map(String::as_str);
-        Request::path_of(
-            ["v1"]
-                .into_iter()
-                .chain(engine)
-                .chain(kind)
-                .chain(prefix)
-                .chain(name.map(KeyName::as_str)),
-        )
+        let path = ["v1"].into_iter().chain(engine).chain(kind).chain(prefix);
+        Request::path_of(path.chain(name.map(KeyName::as_str)))
     }
 }
 

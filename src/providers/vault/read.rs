@@ -82,14 +82,13 @@ impl VaultStore {
     /// Checks that responses still come from the expected Vault cluster. A different cluster would
     /// ignore the request's freshness requirement.
     fn check_cluster(&self, cluster: Option<String>) -> Result<(), StoreError> {
-        if cluster.is_none() || self.api.progress.cluster() == cluster {
-            Ok(())
-        } else {
-            Err(StoreError::Unavailable {
+        if cluster.is_some() && self.api.progress.cluster() != cluster {
+            return Err(StoreError::Unavailable {
                 store: STORE,
                 source: "the endpoint now leads to a different Vault".into(),
-            })
+            });
         }
+        Ok(())
     }
 
     /// Reads the authoritative state of the key: queries the active node, and verifies that the

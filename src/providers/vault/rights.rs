@@ -61,15 +61,13 @@ impl VaultStore {
         let CapabilitiesResponse(granted) =
             reply.data.unwrap_or(CapabilitiesResponse(BTreeMap::new()));
 
-        Ok(needed
-            .iter()
-            .filter_map(|(path, needed)| {
-                let granted = granted.get(path).map(Vec::as_slice).unwrap_or_default();
-                let missing = missing(needed, granted).join(", ");
-                (!missing.is_empty())
-                    .then(|| format!("the token's policies lack '{missing}' on '{path}'"))
-            })
-            .collect())
+        let warnings = needed.iter().filter_map(|(path, needed)| {
+            let granted = granted.get(path).map(Vec::as_slice).unwrap_or_default();
+            let missing = missing(needed, granted).join(", ");
+            (!missing.is_empty())
+                .then(|| format!("the token's policies lack '{missing}' on '{path}'"))
+        });
+        Ok(warnings.collect())
     }
 }
 

@@ -152,11 +152,10 @@ impl VaultStore {
     ) -> Result<(), StoreError> {
         let looks = earlier || error.may_have_been_done();
         let outcome = error.into_store(STORE);
-        if looks {
-            resolve_uncertain_create(text.as_bytes(), outcome, self.stored_text(name)).await
-        } else {
-            Err(outcome)
+        if !looks {
+            return Err(outcome);
         }
+        resolve_uncertain_create(text.as_bytes(), outcome, self.stored_text(name)).await
     }
 
     /// Creates a key in K/V version 1. Reads the entry first, because the write would overwrite it.

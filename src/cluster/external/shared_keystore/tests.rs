@@ -67,25 +67,21 @@ impl MemberProber for FakePeers {
     ) -> Option<Vec<(String, KeystoreProbeResult)>> {
         let others = self.nodes().clone().into_iter();
         // Reverse the order, because real responses aren't sorted by name either.
-        let asked =
-            others
-                .rev()
-                .filter(|(name, _)| *name != self.own)
-                .map(async |(name, fellow)| {
-                    let answer = match fellow {
-                        FakePeer::Node(node) => node.respond_to_probe(probe.clone()).await,
-                        FakePeer::Older => KeystoreProbeResult::Unknown,
-                        FakePeer::Away => KeystoreProbeResult::Away,
-                        FakePeer::Hanging(time) => {
-                            tokio::time::timeout(time, std::future::pending())
-                                .await
-                                .unwrap_or(KeystoreProbeResult::Away)
-                        }
-                        FakePeer::Busy(times, _) if take_one(&times) => KeystoreProbeResult::Away,
-                        FakePeer::Busy(_, node) => node.respond_to_probe(probe.clone()).await,
-                    };
-                    (name, answer)
-                });
+        let others = others.rev().filter(|(name, _)| *name != self.own);
+        let asked = others.map(async |(name, fellow)| {
+            let answer = match fellow {
+                FakePeer::Node(node) => node.respond_to_probe(probe.clone()).await,
+                FakePeer::Older => KeystoreProbeResult::Unknown,
+                FakePeer::Away => KeystoreProbeResult::Away,
+                FakePeer::Hanging(time) => {
+                    let response = tokio::time::timeout(time, std::future::pending()).await;
+                    response.unwrap_or(KeystoreProbeResult::Away)
+                }
+                FakePeer::Busy(times, _) if take_one(&times) => KeystoreProbeResult::Away,
+                FakePeer::Busy(_, node) => node.respond_to_probe(probe.clone()).await,
+            };
+            (name, answer)
+        });
         Some(join_all(asked).await)
     }
 

@@ -511,11 +511,8 @@ fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> StepResult {
         return result;
     }
     let encrypting = key.encrypting();
-    let Some(stage) = key
-        .versions
-        .get_mut(number - 1)
-        .filter(|stage| **stage != KeyVersionStage::LeftOut)
-    else {
+    let known = key.versions.get_mut(number - 1);
+    let Some(stage) = known.filter(|stage| **stage != KeyVersionStage::LeftOut) else {
         return StepResult::NotFound;
     };
     *stage = match (change, *stage) {

@@ -232,11 +232,8 @@ async fn no_plaintext_key_is_on_the_disk() {
     let mut has_name = false;
     while let Some(path) = files.pop() {
         if path.is_dir() {
-            files.extend(
-                std::fs::read_dir(&path)
-                    .expect("a directory")
-                    .map(|entry| entry.expect("an entry").path()),
-            );
+            let entries = std::fs::read_dir(&path).expect("a directory");
+            files.extend(entries.map(|entry| entry.expect("an entry").path()));
             continue;
         }
         let content = std::fs::read(&path).expect("a file");

@@ -96,8 +96,9 @@ impl Node {
         let mut ops: Vec<Op> = self
             .state
             .policies()
-            .map(|(name, _)| name.to_owned())
-            .map(|name| Op::DeletePolicy { name })
+            .map(|(name, _)| Op::DeletePolicy {
+                name: name.to_owned(),
+            })
             .collect();
         ops.push(Op::BeginRestore {
             restore_id: self.requests + 1000,

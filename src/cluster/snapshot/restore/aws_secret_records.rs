@@ -52,7 +52,6 @@ fn is_same_key(
     // A migration changes the ID of a key, but nothing changes its HMAC key.
     let hmac_key =
         |state, key| decode_first_version(seals, state, name, key).map(|first| first?.hmac);
-    Ok(hmac_key(snapshot, key)?
-        .zip(hmac_key(cluster, own)?)
-        .is_some_and(|(key, own)| key.bytes() == own.bytes()))
+    let keys = hmac_key(snapshot, key)?.zip(hmac_key(cluster, own)?);
+    Ok(keys.is_some_and(|(key, own)| key.bytes() == own.bytes()))
 }

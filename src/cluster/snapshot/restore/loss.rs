@@ -40,11 +40,12 @@ pub(crate) fn loss_since(
     for name in names.filter(|name| old.named_keys(name) != new.named_keys(name)) {
         let plan = plan(old, &new, seals, name)?;
         if plan.has_unknown_material {
-            return Ok(Some(if new.remembers_deletions_since(old) {
+            let loss = if new.remembers_deletions_since(old) {
                 Loss::Keys
             } else {
                 Loss::Undecided
-            }));
+            };
+            return Ok(Some(loss));
         }
 
         let is_needed = [old, &new].iter().any(|state| {

@@ -131,7 +131,7 @@ impl RestoreCoordinator {
         // Clear these lists, so that the final report shows only the changes that succeeded.
         let mut names = std::mem::take(&mut merged.missing);
         names.append(&mut merged.removed);
-        let mut names = Vec::from_iter(names);
+        let mut names: Vec<_> = names.into_iter().collect();
 
         for _ in 0..MERGE_ROUNDS + SEAL_ATTEMPTS_MAX {
             if names.is_empty() {
@@ -171,11 +171,11 @@ impl RestoreCoordinator {
 
         let cluster = self.raft.local().state();
         let seals = Arc::clone(&self.seals);
-        let compared = self.blocking(move || {
+        self.blocking(move || {
             let merged = compare(&snapshot, &cluster, &seals).map_err(OpenSnapshotError::Seal)?;
             Ok((snapshot, merged))
-        });
-        compared.await
+        })
+        .await
     }
 
     /// Checks that this node has all of the cluster's keys, so that a local miss can be trusted.

@@ -56,15 +56,13 @@ impl SnapshotStorage for SnapshotBucket {
     }
 
     fn list(&self, prefix: &str) -> io::Result<Vec<StoredFile>> {
-        Ok(self
-            .run(list_snapshots(&*self.bucket, prefix))?
-            .into_iter()
-            .map(|(object, state)| StoredFile {
-                name: object.name,
-                bytes: object.bytes,
-                state,
-            })
-            .collect())
+        let objects = self.run(list_snapshots(&*self.bucket, prefix))?.into_iter();
+        let files = objects.map(|(object, state)| StoredFile {
+            name: object.name,
+            bytes: object.bytes,
+            state,
+        });
+        Ok(files.collect())
     }
 
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError> {

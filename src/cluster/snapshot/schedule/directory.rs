@@ -114,8 +114,9 @@ impl SnapshotStorage for SnapshotDirectory {
 
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError> {
         let temporary = format!(".kes-{:016x}.tmp", self.node);
-        let written = self.write_verified(&temporary, state, seals);
-        let renamed = written.and_then(|()| Ok(self.rename(&temporary, name)?));
+        let renamed = self
+            .write_verified(&temporary, state, seals)
+            .and_then(|()| Ok(self.rename(&temporary, name)?));
         // Ignore the error of the removal: the next attempt removes the file.
         renamed.inspect_err(|_| drop(self.remove(&temporary)))
     }

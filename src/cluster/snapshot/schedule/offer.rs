@@ -325,12 +325,11 @@ impl Source {
                 ..
             } => {
                 if *start != offset || rest.is_empty() {
-                    let part = runtime.block_on(bucket.get(name, offset));
-                    *rest = part
+                    let part = runtime
+                        .block_on(bucket.get(name, offset))
                         .map_err(io::Error::other)?
-                        .ok_or(io::ErrorKind::NotFound)?
-                        .bytes
-                        .into();
+                        .ok_or(io::ErrorKind::NotFound)?;
+                    *rest = part.bytes.into();
                 }
 
                 let chunk = rest.split_to(rest.len().min(CHUNK_BYTES_MAX));

@@ -79,10 +79,6 @@ fn latest_of_other_clusters(
 
     let mut files = latest.into_values().collect::<Vec<_>>();
     files.sort_unstable();
-    Ok(files
-        .into_iter()
-        .rev()
-        .take(OTHER_CLUSTERS_MAX)
-        .map(|(_, name)| name)
-        .collect())
+    let newest = files.into_iter().rev().take(OTHER_CLUSTERS_MAX);
+    Ok(newest.map(|(_, name)| name).collect())
 }

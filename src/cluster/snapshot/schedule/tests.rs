@@ -259,7 +259,7 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
             site.create(&names[names.len() - 1]);
             if rng.bool() {
                 let name = names.swap_remove(rng.usize(..names.len()));
-                site.apply(if rng.bool() {
+                let deletion = if rng.bool() {
                     Op::DeleteKey { name }
                 } else {
                     Op::RemoveKey {
@@ -267,7 +267,8 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
                         deleted_at: Timestamp::ZERO,
                         hours: 720,
                     }
-                });
+                };
+                site.apply(deletion);
             }
             let (away, is_stopped) = (rng.bool().then(|| rng.usize(..3)), rng.bool());
             site.run_all_except(away.filter(|_| is_stopped));

@@ -259,12 +259,12 @@ impl LiveMigration {
             Ok(()) => {
                 // Mark the new keystore first, because the old keystore's marker records whether
                 // that succeeded.
-                let successor =
-                    if mark_moved(&*self.to, &*self.from, SuccessorStatus::Perhaps).await {
-                        SuccessorStatus::Either
-                    } else {
-                        SuccessorStatus::Perhaps
-                    };
+                let is_marked = mark_moved(&*self.to, &*self.from, SuccessorStatus::Perhaps).await;
+                let successor = if is_marked {
+                    SuccessorStatus::Either
+                } else {
+                    SuccessorStatus::Perhaps
+                };
                 mark_moved(&*self.from, &*self.to, successor).await;
             }
             Err(error) => tracing::warn!(

@@ -162,8 +162,8 @@ impl InspectedStore {
         self.recognize_minio(&response.body, &owner);
 
         // A page that continues where it began would be listed forever.
-        let page = version_page(&response.body);
-        page.filter(|page| page.next.is_none() || page.next.as_ref() != start)
+        version_page(&response.body)
+            .filter(|page| page.next.is_none() || page.next.as_ref() != start)
             .ok_or_else(|| Gap::malformed("is not a listing of versions"))
     }
 
@@ -216,16 +216,11 @@ fn version_page(body: &[u8]) -> Option<VersionPage> {
 
     let is_encoded = field(body, ROOT, "EncodingType").is_some_and(|kind| kind == "url");
     let decode = |name: &str| {
-        if is_encoded {
-            Some(
-                percent_decode_str(&name.replace('+', " "))
-                    .decode_utf8()
-                    .ok()?
-                    .into_owned(),
-            )
-        } else {
-            Some(name.to_owned())
+        if !is_encoded {
+            return Some(name.to_owned());
         }
+        let name = name.replace('+', " ");
+        Some(percent_decode_str(&name).decode_utf8().ok()?.into_owned())
     };
 
     let mut document = Document::try_from(body).ok()?;

@@ -271,8 +271,8 @@ fn http_client(
         attempt_timeout: REQUEST_TIMEOUT,
         request_timeout: REQUEST_TIMEOUT,
         ..ClientSettings::new("object store", vec![endpoint.clone()])
-    });
-    let client = client.map_err(|error| RemoteError::Unusable(error.to_string()))?;
+    })
+    .map_err(|error| RemoteError::Unusable(error.to_string()))?;
     Ok((client, endpoint))
 }
 

@@ -142,10 +142,10 @@ impl InspectedStore {
                 Err(Gap::malformed("has no content"))
             }
             200 | 206 => reading_of(&response, version).map(Some),
-            _ => Ok(self
-                .state_after_error(bucket, version, &response)
-                .await?
-                .map(ObjectReading::from)),
+            _ => {
+                let state = self.state_after_error(bucket, version, &response);
+                Ok(state.await?.map(ObjectReading::from))
+            }
         }
     }
 

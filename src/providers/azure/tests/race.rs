@@ -18,11 +18,8 @@ use crate::limits::AZURE_CREATE_SETTLE_TIME;
 async fn open_with_real_create_delay(vault: &FakeVault) -> Arc<AzureStore> {
     let mut circumstances = vault.internal_settings();
     circumstances.settles = AZURE_CREATE_SETTLE_TIME;
-    Arc::new(
-        AzureStore::open_with_settings(vault.config(), circumstances)
-            .await
-            .unwrap_or_else(|error| panic!("{error}")),
-    )
+    let opened = AzureStore::open_with_settings(vault.config(), circumstances).await;
+    Arc::new(opened.unwrap_or_else(|error| panic!("{error}")))
 }
 
 /// Both servers create and read each name concurrently. Exactly one create succeeds, and no read

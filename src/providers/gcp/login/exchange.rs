@@ -83,11 +83,10 @@ impl ExternalAccount {
     ) -> Result<Self, CredentialsError> {
         let source = file.credential_source;
         let member = match source.format {
-            Some(format) if format.kind == "json" => Some(
-                format
-                    .subject_token_field_name
-                    .unwrap_or_else(|| "access_token".to_owned()),
-            ),
+            Some(format) if format.kind == "json" => {
+                let name = format.subject_token_field_name;
+                Some(name.unwrap_or_else(|| "access_token".to_owned()))
+            }
             _ => None,
         };
 

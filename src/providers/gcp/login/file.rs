@@ -53,12 +53,13 @@ fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), Cred
         "service_account" => {
             let file: ServiceAccountFile = json(bytes)?;
             let key = file.private_key.0.expose();
-            Source::ServiceAccount(ServiceAccountSigner::with_key(
+            let account = ServiceAccountSigner::with_key(
                 &file.client_email,
                 &file.private_key_id,
                 key,
                 scopes,
-            )?)
+            );
+            Source::ServiceAccount(account?)
         }
         "authorized_user" => {
             let file: UserFile = json(bytes)?;

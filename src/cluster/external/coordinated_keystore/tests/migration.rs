@@ -217,10 +217,8 @@ async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() 
         .list_deleted("", None, 10)
         .await
         .expect("removed keys");
-    assert_eq!(
-        removed.iter().map(|key| &*key.name).collect::<Vec<_>>(),
-        keys
-    );
+    let names: Vec<_> = removed.iter().map(|key| &*key.name).collect();
+    assert_eq!(names, keys);
     let change = async |at: usize, change: fn(Deleted) -> Change| {
         let command = KeyCommand::new(name(keys[at]), change(Deleted::Key(removed[at].id)));
         store.change(&command).await

@@ -144,12 +144,8 @@ impl Node {
         let mut committed = self.cluster.committed.subscribe();
         loop {
             let applied = self.applied.borrow().outcomes.len();
-            drop(
-                committed
-                    .wait_for(|committed| *committed > applied)
-                    .await
-                    .expect("a cluster"),
-            );
+            let more = committed.wait_for(|committed| *committed > applied).await;
+            drop(more.expect("a cluster"));
             self.cluster.random.pause(self.cluster.delay).await;
             while self.lags.load(Ordering::Acquire) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -177,12 +173,8 @@ impl Node {
 
     async fn until_applied(&self, index: usize) {
         let mut applied = self.applied.subscribe();
-        drop(
-            applied
-                .wait_for(|applied| applied.outcomes.len() >= index)
-                .await
-                .expect("a node"),
-        );
+        let reached = applied.wait_for(|applied| applied.outcomes.len() >= index);
+        drop(reached.await.expect("a node"));
     }
 
     /// Commits `op` directly, without a quorum, and returns its outcome once this node has applied

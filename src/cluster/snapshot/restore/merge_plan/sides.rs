@@ -65,12 +65,11 @@ impl Entry {
 
     /// Iterates over the versions after the first, in ascending order.
     pub(super) fn later_versions(&self) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> {
-        let later = self
-            .key
+        self.key
             .versions
             .iter()
-            .filter(|(number, _)| *number > FIRST_VERSION);
-        later.map(|(number, version)| (*number, version))
+            .filter(|(number, _)| *number > FIRST_VERSION)
+            .map(|(number, version)| (*number, version))
     }
 
     pub(super) fn is_first_version_erased(&self) -> bool {

@@ -188,34 +188,31 @@ impl TestCluster {
     /// Returns all keys of `name`, decrypted and with their deadlines zeroed, because cluster
     /// clocks differ.
     fn comparable(&self, name: &str) -> Vec<(WholeKey, Option<RemovedStage>)> {
-        let entries = Entry::all(self.state.named_keys(name)).into_iter();
-        let entries = entries.map(|Entry { mut key, removal }| {
-            for (number, sealed) in key.material_mut() {
-                *sealed = Sealed::from(
-                    open_version(&seals(), &self.state, name, number, sealed)
-                        .expect("a value")
-                        .expose()
-                        .to_vec(),
-                );
-            }
-            for (_, version) in &mut key.versions {
-                if let VersionStage::Removed { until } = &mut version.stage {
-                    *until = 0;
+        Entry::all(self.state.named_keys(name))
+            .into_iter()
+            .map(|Entry { mut key, removal }| {
+                for (number, sealed) in key.material_mut() {
+                    let value = open_version(&seals(), &self.state, name, number, sealed);
+                    *sealed = Sealed::from(value.expect("a value").expose().to_vec());
                 }
-            }
-            key.settings
-                .schedule
-                .iter_mut()
-                .for_each(|one| one.next = 0);
-            let stage = removal.map(|(_, stage)| match stage {
-                RemovedStage::Kept { .. } => RemovedStage::Kept { until: 0 },
-                added @ (RemovedStage::Added { .. } | RemovedStage::AddedWithHmacOf { .. }) => {
-                    added
+                for (_, version) in &mut key.versions {
+                    if let VersionStage::Removed { until } = &mut version.stage {
+                        *until = 0;
+                    }
                 }
-            });
-            (key, stage)
-        });
-        entries.collect()
+                key.settings
+                    .schedule
+                    .iter_mut()
+                    .for_each(|one| one.next = 0);
+                let stage = removal.map(|(_, stage)| match stage {
+                    RemovedStage::Kept { .. } => RemovedStage::Kept { until: 0 },
+                    added @ (RemovedStage::Added { .. } | RemovedStage::AddedWithHmacOf { .. }) => {
+                        added
+                    }
+                });
+                (key, stage)
+            })
+            .collect()
     }
 
     fn plan(&self, snapshot: &Self, name: &str) -> Plan {
