@@ -6,6 +6,7 @@ use std::time::Duration;
 use keswick_base::tasks::detached::DetachedWork;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_wire::diagnosis::SnapshotFile;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::retention::SnapshotFileError;
@@ -19,8 +20,10 @@ type TimedListing = (Result<Vec<SnapshotFile>, SnapshotFileError>, Duration);
 /// Runs operations in one directory or bucket.
 #[derive(Default)]
 pub(super) struct FileOperations {
-    /// Description of the directory or bucket. A running operation holds a second reference.
-    place: Arc<String>,
+    /// Description of the directory or bucket.
+    place: String,
+    /// Lock that the thread of an operation holds until it ends, even after its time limit.
+    running: Arc<Mutex<()>>,
     /// A listing of this cluster's files that has exceeded its time limit.
     late_listing: Option<(ClusterId, DetachedWork<TimedListing>)>,
     /// Time that the last finished listing has taken.
@@ -30,9 +33,9 @@ pub(super) struct FileOperations {
 impl FileOperations {
     /// Sets the directory or bucket. An operation that hangs elsewhere doesn't block it.
     pub(super) fn set_place(&mut self, place: String) {
-        if *self.place != place {
+        if self.place != place {
             *self = Self {
-                place: Arc::new(place),
+                place,
                 ..Self::default()
             };
         }
@@ -86,23 +89,23 @@ impl FileOperations {
         files
     }
 
+    /// Starts `work` on its own thread. Fails if an earlier operation is still running.
     fn start<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<DetachedWork<T>, SnapshotFileError> {
-        if Arc::strong_count(&self.place) > 1 {
+        let Ok(guard) = Arc::clone(&self.running).try_lock_owned() else {
             return Err(self.timed_out());
-        }
+        };
 
-        let place = Arc::clone(&self.place);
         Ok(DetachedWork::start("snapshots", move || {
-            let _in_use = place;
+            let _guard = guard;
             work()
         }))
     }
 
     fn timed_out(&self) -> SnapshotFileError {
-        SnapshotFileError::TimedOut(self.place.to_string())
+        SnapshotFileError::TimedOut(self.place.clone())
     }
 }
 
