@@ -1,6 +1,8 @@
 //! Compares a node's data from before a takeover with the cluster. Either side may have the newer
 //! change, so only the operator can decide about a difference that is not a missing key.
 
+mod wording;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::BufReader;
@@ -10,18 +12,69 @@ use keswick_base::stored_name::StoredName;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_state_machine::{State, VersionStage, WholeKey};
 use keswick_wire::diagnosis::FormerSnapshot;
+use keswick_wire::transit::kv::VersionStatus;
 
-use super::MergeConflict;
 use super::merge::compare;
+use super::{MergeConflict, MergeReport};
 use crate::root_key::seals::RecordSealer;
 use crate::secrets::status_of;
 use crate::snapshot::open::{OpenSnapshotError, OpenedSnapshot};
 
-/// Maximum number of differences that are described for one file.
-const DIFFERENCES_MAX: usize = 200;
+/// A difference between the old data and the cluster that a merge leaves as it is.
+enum Difference<'a> {
+    /// An identity has different policies, or a policy on one side only.
+    Identity(&'a str, Sides<Option<&'a str>>),
+    /// A policy has different rules, or exists on one side only.
+    Policy(&'a str, Sides<Option<Rules<'a>>>),
+    /// The key or the secret with this stored name differs.
+    Key(String, KeyDifference),
+}
 
-/// Maximum number of characters of a value in the description of a difference.
-const VALUE_CHARS_MAX: usize = 300;
+enum KeyDifference {
+    /// A merge could not add the key, because it conflicts with the cluster's key.
+    Conflict,
+    RemovedInCluster,
+    VersionsRemovedInCluster,
+    RemovedInOldData,
+    /// Both sides use the key, with different values of the same property.
+    Property(Sides<KeyProperty>),
+}
+
+/// A value in the old data, and its counterpart in the cluster.
+struct Sides<T> {
+    old: T,
+    cluster: T,
+}
+
+/// The rules of a policy, regardless of their order.
+#[derive(PartialEq)]
+struct Rules<'a> {
+    allow: BTreeSet<&'a str>,
+    deny: BTreeSet<&'a str>,
+}
+
+/// A property of a key or a secret, with its value.
+#[derive(PartialEq)]
+enum KeyProperty {
+    IsDisabled(bool),
+    Aliases(BTreeSet<String>),
+    IsProtected(bool),
+    Description(String),
+    /// Hours between automatic rotations, or `None` without a schedule.
+    Rotation(Option<u32>),
+    Tags(BTreeMap<String, String>),
+    KeyVersion(u32, KeyVersionStatus),
+    SecretVersion(u32, VersionStatus),
+}
+
+/// The stage of a key's version, without the details that may differ between equal copies.
+#[derive(PartialEq)]
+enum KeyVersionStatus {
+    Enabled,
+    Disabled,
+    Removed,
+    Erased,
+}
 
 /// Compares the snapshot `file` with the state of the `cluster`. Blocks.
 pub fn compare_former_snapshot(
@@ -52,8 +105,7 @@ fn compare_file(
     let old = old.state();
 
     let mut found = FormerSnapshot::default();
-    let lines = &mut found.differences;
-    describe(&access_rules(old), &access_rules(cluster), lines);
+    let mut differences = access_differences(old, cluster);
 
     if !cluster.keys_elsewhere() {
         let report = compare(old, cluster, seals)?;
@@ -63,173 +115,173 @@ fn compare_file(
             .difference(&report.missing)
             .filter(|_| cluster.awaits_merge());
         found.missing = report.missing.len() + removed.count();
-
-        if report
-            .reasons
-            .iter()
-            .any(|reason| *reason != MergeConflict::OtherAwsSecrets)
-        {
-            found.conflicts = report.conflicts.len();
-            lines.extend(
-                report
-                    .conflicts
-                    .iter()
-                    .map(|name| format!("{}: conflicts with the cluster", subject(name))),
-            );
-        }
-
-        lines.extend(
-            report
-                .deleted
-                .iter()
-                // `describe_key` names the deleted versions of a current secret.
-                .filter(|name| StoredName::decode(name).is_key() || cluster.key(name).is_none())
-                .map(|name| match cluster.key(name) {
-                    Some(_) => {
-                        subject(name) + ": the old data has versions that the cluster has removed"
-                    }
-                    None => subject(name) + ": in use in the old data, removed in the cluster",
-                }),
-        );
-
         found.differing_secrets = report
             .deleted
             .union(&report.conflicts)
             .filter(|name| StoredName::decode(name).is_secret())
             .count();
 
+        let has_key_conflicts = report
+            .reasons
+            .iter()
+            .any(|reason| *reason != MergeConflict::OtherAwsSecrets);
+        if has_key_conflicts {
+            found.conflicts = report.conflicts.len();
+            for name in &report.conflicts {
+                differences.push(Difference::Key(name.clone(), KeyDifference::Conflict));
+            }
+        }
+
+        differences.extend(removals_in_cluster(&report, cluster));
         for name in cluster.key_names() {
-            describe_key(name, old, cluster, lines);
+            for difference in current_key_differences(name, old, cluster) {
+                differences.push(Difference::Key(name.to_owned(), difference));
+            }
         }
     }
 
-    if let Some(more @ 1..) = lines.len().checked_sub(DIFFERENCES_MAX) {
-        lines.truncate(DIFFERENCES_MAX);
-        lines.push(format!("and {more} more"));
-    }
+    found.differences = wording::describe_all(&differences);
     Ok(found)
 }
 
-/// Returns the words for the key or the secret with the stored `name`.
-fn subject(name: &str) -> String {
-    match StoredName::decode(name) {
-        StoredName::Key(name) => format!("key {name}"),
-        StoredName::Secret(path) => format!("KV secret {path}"),
-    }
+/// Returns the differences of the identities and of the policies.
+fn access_differences<'a>(old: &'a State, cluster: &'a State) -> Vec<Difference<'a>> {
+    let identities = differing_values(policies_by_identity(old), policies_by_identity(cluster))
+        .map(|(identity, policies)| Difference::Identity(identity, policies));
+    let policies = differing_values(rules_by_policy(old), rules_by_policy(cluster))
+        .map(|(name, rules)| Difference::Policy(name, rules));
+    identities.chain(policies).collect()
 }
 
-/// Descriptions of values, by their subjects.
-type Properties = BTreeMap<String, String>;
-
-/// Adds a line for each subject whose values differ.
-fn describe(old: &Properties, cluster: &Properties, lines: &mut Vec<String>) {
-    for subject in old.keys().chain(cluster.keys()).collect::<BTreeSet<_>>() {
-        let [old, own] =
-            [old, cluster].map(|side| side.get(subject).map_or("absent", String::as_str));
-        if old != own {
-            lines.push(format!(
-                "{subject}: {old:.VALUE_CHARS_MAX$} in the old data, {own:.VALUE_CHARS_MAX$} in \
-                 the cluster"
-            ));
-        }
-    }
+fn policies_by_identity(state: &State) -> BTreeMap<&str, &str> {
+    state
+        .identities()
+        .map(|(identity, record)| (identity, record.policy.as_str()))
+        .collect()
 }
 
-fn access_rules(state: &State) -> Properties {
-    let policies = state.policies().map(|(name, policy)| {
-        let [allow, deny] = [&policy.allow, &policy.deny].map(BTreeSet::from_iter);
-        (
-            format!("policy {name}"),
-            format!("allows {allow:?} and denies {deny:?}"),
-        )
-    });
-
-    let identities = state.identities().map(|(identity, record)| {
-        (
-            format!("identity {identity}"),
-            format!("has the policy {}", record.policy),
-        )
-    });
-
-    policies.chain(identities).collect()
+fn rules_by_policy(state: &State) -> BTreeMap<&str, Rules<'_>> {
+    state
+        .policies()
+        .map(|(name, policy)| {
+            let allow = policy.allow.iter().map(String::as_str).collect();
+            let deny = policy.deny.iter().map(String::as_str).collect();
+            (name, Rules { allow, deny })
+        })
+        .collect()
 }
 
-/// Adds the differences of the key that the cluster uses under `name`, if there is one.
-fn describe_key(name: &str, old: &State, cluster: &State, lines: &mut Vec<String>) {
-    let Some(own) = cluster.named_keys(name).current else {
-        return;
+/// Returns the names whose values differ, in ascending order. `None` means that a side lacks the
+/// name.
+fn differing_values<'a, T: PartialEq>(
+    mut old: BTreeMap<&'a str, T>,
+    mut cluster: BTreeMap<&'a str, T>,
+) -> impl Iterator<Item = (&'a str, Sides<Option<T>>)> {
+    let names: BTreeSet<&str> = old.keys().chain(cluster.keys()).copied().collect();
+    names.into_iter().filter_map(move |name| {
+        let (old, cluster) = (old.remove(name), cluster.remove(name));
+        (old != cluster).then_some((name, Sides { old, cluster }))
+    })
+}
+
+/// Returns the keys, secrets and versions of keys that the old data uses and the cluster has
+/// removed.
+fn removals_in_cluster(report: &MergeReport, cluster: &State) -> Vec<Difference<'static>> {
+    report
+        .deleted
+        .iter()
+        .filter_map(|name| {
+            let difference = match cluster.key(name) {
+                None => KeyDifference::RemovedInCluster,
+                Some(_) if StoredName::decode(name).is_key() => {
+                    KeyDifference::VersionsRemovedInCluster
+                }
+                // `current_key_differences` lists each deleted version of a current secret.
+                Some(_) => return None,
+            };
+            Some(Difference::Key(name.clone(), difference))
+        })
+        .collect()
+}
+
+/// Returns the differences of the key that the cluster uses under `name`, if there is one.
+fn current_key_differences(name: &str, old: &State, cluster: &State) -> Vec<KeyDifference> {
+    let Some(cluster_key) = cluster.named_keys(name).current else {
+        return Vec::new();
     };
 
-    let former = old.named_keys(name);
-    let id = own.record.request_id;
-    if let Some(key) = former.current {
-        // A version that only one side has is either added by a merge, or is newer than the old
-        // data.
-        let numbers = key
-            .versions
-            .iter()
-            .map(|(number, _)| *number)
-            .filter(|number| own.version(*number).is_some())
-            .chain([FIRST_VERSION])
-            .collect::<BTreeSet<_>>();
-        describe(
-            &key_properties(name, &key, &numbers),
-            &key_properties(name, &own, &numbers),
-            lines,
-        );
-    } else if old.has_deleted(id)
-        || former
+    let old_keys = old.named_keys(name);
+    if let Some(old_key) = &old_keys.current {
+        let versions = common_versions(old_key, &cluster_key);
+        return key_properties(name, old_key, &versions)
+            .into_iter()
+            .zip(key_properties(name, &cluster_key, &versions))
+            .filter(|(old, cluster)| old != cluster)
+            .map(|(old, cluster)| KeyDifference::Property(Sides { old, cluster }))
+            .collect();
+    }
+
+    let id = cluster_key.record.request_id;
+    let was_removed = old.has_deleted(id)
+        || old_keys
             .removed
             .iter()
-            .any(|removed| removed.key.record.request_id == id)
-    {
-        lines.push(subject(name) + ": removed in the old data, in use in the cluster");
+            .any(|removed| removed.key.record.request_id == id);
+    if was_removed {
+        vec![KeyDifference::RemovedInOldData]
+    } else {
+        Vec::new()
     }
 }
 
-fn key_properties(name: &str, key: &WholeKey, versions: &BTreeSet<u32>) -> Properties {
-    let attributes = key.attributes.clone().unwrap_or_default();
-    let state = if key.settings.is_disabled {
-        "disabled"
-    } else {
-        "enabled"
-    };
-    let protection = if attributes.is_protected { "on" } else { "off" };
+/// Returns the numbers of the versions that both keys have. A version that only one side has is
+/// either added by a merge, or is newer than the old data.
+fn common_versions(old: &WholeKey, cluster: &WholeKey) -> Vec<u32> {
+    let mut numbers: Vec<u32> = old
+        .versions
+        .iter()
+        .map(|(number, _)| *number)
+        .filter(|number| cluster.version(*number).is_some())
+        .chain([FIRST_VERSION])
+        .collect();
+    // The report lists the properties of a key in alphabetical order, including its versions.
+    numbers.sort_by_cached_key(u32::to_string);
+    numbers.dedup();
+    numbers
+}
 
-    let own = [
-        ("", state.to_owned()),
-        (
-            ", rotation",
-            key.settings
-                .schedule
-                .map_or("manual".to_owned(), |schedule| {
-                    format!("every {}h", schedule.every)
-                }),
-        ),
-        (", deletion protection", protection.to_owned()),
-        (", aliases", format!("{:?}", attributes.aliases)),
-        (", tags", format!("{:?}", attributes.tags)),
-        (", description", format!("{:?}", attributes.description)),
+/// Returns the properties of `key` and of its `versions`, in the same order for every key.
+fn key_properties(name: &str, key: &WholeKey, versions: &[u32]) -> Vec<KeyProperty> {
+    let attributes = key.attributes.clone().unwrap_or_default();
+    let mut properties = vec![
+        KeyProperty::IsDisabled(key.settings.is_disabled),
+        KeyProperty::Aliases(attributes.aliases),
+        KeyProperty::IsProtected(attributes.is_protected),
+        KeyProperty::Description(attributes.description),
+        KeyProperty::Rotation(key.settings.schedule.map(|schedule| schedule.every)),
+        KeyProperty::Tags(attributes.tags),
     ];
 
-    let versions = versions.iter().map(|number| {
-        let stage = match key.version(*number).map(|version| version.stage) {
-            stage if StoredName::decode(name).is_secret() => {
-                status_of(stage.unwrap_or(VersionStage::Used)).as_str()
-            }
-            None | Some(VersionStage::Added | VersionStage::Used) => "enabled",
-            Some(VersionStage::Disabled) => "disabled",
-            Some(VersionStage::Removed { .. }) => "removed",
-            Some(VersionStage::Erased) => "erased",
-        };
-        (
-            format!("{}, version {number}", subject(name)),
-            stage.to_owned(),
-        )
-    });
+    let is_secret = StoredName::decode(name).is_secret();
+    properties.extend(versions.iter().map(|&number| {
+        // The first version has no record while it is enabled.
+        let stage = key
+            .version(number)
+            .map_or(VersionStage::Used, |version| version.stage);
+        if is_secret {
+            KeyProperty::SecretVersion(number, status_of(stage))
+        } else {
+            KeyProperty::KeyVersion(number, key_version_status(stage))
+        }
+    }));
+    properties
+}
 
-    own.into_iter()
-        .map(|(part, value)| (subject(name) + part, value))
-        .chain(versions)
-        .collect()
+fn key_version_status(stage: VersionStage) -> KeyVersionStatus {
+    match stage {
+        VersionStage::Added | VersionStage::Used => KeyVersionStatus::Enabled,
+        VersionStage::Disabled => KeyVersionStatus::Disabled,
+        VersionStage::Removed { .. } => KeyVersionStatus::Removed,
+        VersionStage::Erased => KeyVersionStatus::Erased,
+    }
 }
