@@ -25,7 +25,8 @@ mod snapshot;
 #[cfg(test)]
 mod test_samples;
 
-pub use admin::{ClusterAdmin, ClusterStatusView, Health};
+pub use admin::ClusterAdmin;
+pub use admin::status::{ClusterStatusView, Health};
 pub use error::KeyLocationMismatch;
 pub use external::coordinated_keystore::CoordinatedKeyStore;
 pub use external::shared_keystore::{NotShared, SharedKeyStore};

@@ -14,7 +14,10 @@
 //! * All nodes drop a key from their caches when a claim on its name is released.
 
 mod copies;
+mod create;
+mod delete;
 mod deletions;
+mod read;
 mod removed_keys;
 mod spellings;
 mod takeover;
@@ -24,16 +27,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::effects::untracked;
-use keswick_base::limits::{DELETION_POLL_INTERVAL, KEY_COPY_CONCURRENCY, LIVE_COPY_TIMEOUT};
+use keswick_base::limits::KEY_COPY_CONCURRENCY;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::task;
 use keswick_http_client::CircuitView;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
-use keswick_keystore::migration::conflict::is_refusal;
-use keswick_keystore::remote::WasDeleted;
 use keswick_keystore::versions::{DeletedPage, StoredKey};
 use keswick_keystore::{
     Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError,
@@ -41,14 +41,14 @@ use keswick_keystore::{
 };
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
 use keswick_state_machine::{
-    AliasTarget, ClaimRecord, KeyLocation, PendingKeyChange, Rejection, Sealed, State,
+    AliasTarget, ClaimRecord, KeyLocation, PendingKeyChange, Rejection, State,
 };
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use self::deletions::{Deletions, track_deletions};
-use crate::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};
+use crate::error::{KeyLocationMismatch, cluster_unavailable, propose_error, unavailable};
 use crate::external::claims::{Claims, HeldClaim, timeout_error};
 use crate::external::pending_claims::finish_abandoned_claims;
 use crate::external::shared_keystore::SharedKeyStore;
@@ -56,7 +56,7 @@ use crate::keys::keystore::RaftKeyStore;
 use crate::migration::MigrationProgress;
 use crate::migration::copier::copy_keys;
 use crate::migration::keystore_selector::{ActiveKeyStores, KeyStoreSelector};
-use crate::migration::pair::{KeyCreationOutcome, MigrationPair, MigrationSide};
+use crate::migration::pair::{MigrationPair, MigrationSide};
 use crate::migration::roll_back::roll_back_on_request;
 use crate::replica::Replica;
 use crate::root_key::seals::RecordSealer;
@@ -66,20 +66,12 @@ use crate::root_key::seals::RecordSealer;
 /// `STORE_CALL_TIMEOUT`.
 const CLAIM_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// How long a create waits for a deletion that this node has not seen. Such a deletion may take
-/// weeks, and an edge server waits only 5 s for the response.
-const FOREIGN_DELETION_WAIT_MAX: Duration = Duration::from_secs(3);
-
 /// Timeout for releasing a key name lock after a completed change. After a timeout, another node
 /// releases the lock.
 const CLAIM_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Record type label used when encrypting the key value stored in a claim (key name lock).
 pub(crate) const CLAIM_KIND: &str = "claim";
-
-/// Maximum number of attempts to lock a name for a new key. An attempt fails if the root key is
-/// rotated after the key value was encrypted.
-const SEAL_ATTEMPTS_MAX: usize = 3;
 
 /// An external keystore whose changes are serialized by the cluster.
 pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
@@ -223,164 +215,10 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.active_keystores().map(ActiveKeyStores::pair)
     }
 
-    /// Reads a key from the keystore.
-    ///
-    /// A keystore replica may still return a deleted key. The read therefore goes to the primary if
-    /// the key may have been deleted recently, or if the caller needs a definitive result
-    /// (`is_settling`).
-    async fn read(&self, name: KeyName<'_>, is_settling: bool) -> Result<SecretBytes, StoreError> {
-        let find = |state: &State| self.deletions.was_deleted(state, name.as_str());
-        let was_deleted = self.claims.replica().with_state(find);
-        if was_deleted == WasDeleted::Yes {
-            return self.store.get_newest(name).await;
-        }
-
-        let found = self.store.get(name).await?;
-        if was_deleted == WasDeleted::No && !is_settling {
-            return Ok(found);
-        }
-
-        match self.store.get_newest(name).await {
-            // Use the replica's result, so that keys that were not deleted stay usable while the
-            // primary is down.
-            Err(StoreError::Unavailable { .. } | StoreError::Unreachable { .. }) => Ok(found),
-            answer => answer,
-        }
-    }
-
     /// Returns the wrapper that verifies that all nodes use the same external keystore. Returns
     /// `None` if key migration is not configured.
     pub(crate) fn shared_keystore(&self) -> Option<&SharedKeyStore> {
         self.shared.as_deref()
-    }
-
-    async fn create_claimed(
-        &self,
-        name: KeyName<'_>,
-        value: SecretBytes,
-    ) -> Result<(), StoreError> {
-        self.check_key_location()?;
-
-        let deadline = Instant::now() + CLAIM_WAIT_MAX;
-        let find = |state: &State| self.deletions.was_deleted(state, name.as_str());
-        let deletion_deadline = match self.claims.replica().with_state(find) {
-            WasDeleted::Yes => deadline,
-            _ => Instant::now() + FOREIGN_DELETION_WAIT_MAX,
-        };
-
-        loop {
-            // Read first, to avoid locking the name if the key exists or the keystore is
-            // unreachable.
-            match self.read(name, true).await {
-                Err(StoreError::NotFound) => {}
-                Ok(_) => return Err(StoreError::Exists),
-                // The keystore is still deleting an earlier key with this name. Wait before locking
-                // the name, or the lock would expire too soon.
-                Err(StoreError::Deleted {
-                    frees_itself: true, ..
-                }) if Instant::now() < deletion_deadline => {
-                    tokio::time::sleep(DELETION_POLL_INTERVAL).await;
-                    continue;
-                }
-                Err(error) => return Err(error),
-            }
-
-            self.wait_until_other_spellings_unclaimed(name, deadline)
-                .await?;
-            let claim = with_deadline(deadline, self.claim_creation(name, &value)).await?;
-            if let Some(claim) = self
-                .extend_claim_to_all_spellings(name, claim, deadline)
-                .await?
-            {
-                return self.create_as_holder(&claim, name, &value).await;
-            }
-
-            // Another request is creating or deleting the key. Wait for it and try again.
-            self.wait_until_unclaimed(name, deadline).await?;
-            if Instant::now() >= deadline {
-                return Err(timeout_error());
-            }
-        }
-    }
-
-    async fn create_as_holder(
-        &self,
-        claim: &HeldClaim,
-        name: KeyName<'_>,
-        value: &SecretBytes,
-    ) -> Result<(), StoreError> {
-        let written = match self.write(claim, name, value).await {
-            Ok(written) => written,
-            Err(error) => {
-                // Release the lock only if the keystore definitely rejected the write. After any
-                // other error, the write may still succeed.
-                if is_refusal(&error) {
-                    self.release_best_effort(claim).await;
-                }
-                return Err(error);
-            }
-        };
-
-        self.release_best_effort(claim).await;
-        match written {
-            KeyCreationOutcome::Value => Ok(()),
-            KeyCreationOutcome::Other => Err(StoreError::Exists),
-        }
-    }
-
-    async fn claim_creation(
-        &self,
-        name: KeyName<'_>,
-        value: &SecretBytes,
-    ) -> Result<Option<HeldClaim>, StoreError> {
-        for _ in 0..SEAL_ATTEMPTS_MAX {
-            let sealed = self.claims.replica().with_state(|state| {
-                self.seals
-                    .seal(state, CLAIM_KIND, name.as_str(), value.expose())
-            });
-            let change = PendingKeyChange::Create(Sealed::from(sealed.map_err(failed)?));
-
-            match self
-                .claims
-                .try_claim(name.as_str(), claim_record(change))
-                .await
-            {
-                // Retry, because the root key was rotated before the proposal was applied.
-                Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
-                made => return made.map_err(claim_error),
-            }
-        }
-
-        Err(unavailable(ClusterError::TimedOut))
-    }
-
-    /// Stores the key, unless one with this name already exists.
-    async fn write(
-        &self,
-        claim: &HeldClaim,
-        name: KeyName<'_>,
-        value: &SecretBytes,
-    ) -> Result<KeyCreationOutcome, StoreError> {
-        match self.active_keystores_for_holder(claim)? {
-            ActiveKeyStores::One(side) => side.write(claim, name, value).await,
-            ActiveKeyStores::Both { pair, .. } => pair.create(claim, name, value).await,
-        }
-    }
-
-    /// Checks that the keystore responds before a deletion of `name` begins or is given up. Both
-    /// end with all nodes dropping the key from their caches, which have the only usable copies
-    /// during an outage.
-    async fn check_reachable(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        // Read the source of a migration directly, because other reads fall back to the target.
-        let pair = self.migration_pair()?;
-        let store = pair.map_or(&*self.store, |pair| pair.from.store());
-
-        match store.get(name).await {
-            Err(error @ (StoreError::Unreachable { .. } | StoreError::Unavailable { .. })) => {
-                Err(error)
-            }
-            _ => Ok(()),
-        }
     }
 
     async fn claim(
@@ -392,130 +230,6 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             .try_claim(name.as_str(), claim_record(change))
             .await
             .map_err(claim_error)
-    }
-
-    async fn load(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
-        self.check_key_location()?;
-
-        let answer = match self.read(name, false).await {
-            // `NotFound` would be correct, because the creation is not acknowledged yet. But the
-            // key is about to exist, so wait for it.
-            Err(
-                StoreError::NotFound
-                | StoreError::Deleted {
-                    frees_itself: true, ..
-                },
-            ) if self.is_being_created(name) => {
-                self.wait_until_unclaimed(name, Instant::now() + CLAIM_WAIT_MAX)
-                    .await?;
-                self.read(name, false).await
-            }
-            answer => answer,
-        };
-
-        if answer.is_ok() {
-            self.copy_unlisted(name).await;
-        }
-
-        // Check again: the keys may have moved during the read, and the result stays cached for a
-        // long time.
-        self.check_key_location()?;
-        answer
-    }
-
-    /// Copies a key that was just read to the migration target. The source's listing may omit the
-    /// key for hours.
-    ///
-    /// If the copy fails, the next read tries again. Other nodes release any leftover lock.
-    async fn copy_unlisted(&self, name: KeyName<'_>) {
-        let Ok(Some(pair)) = self.migration_pair() else {
-            return;
-        };
-
-        // A case-insensitive source lists only one spelling of each name, but clients may use
-        // others.
-        let has_spellings = pair.from.store().properties().ignores_case
-            && !pair.to.store().properties().ignores_case;
-        if pair.from.store().properties().listing_lag.is_zero() && !has_spellings {
-            return;
-        }
-
-        // Skip the copy if too many are in flight. The leader copies the key once it is listed, or
-        // the next read does.
-        let Ok(_turn) = self.copies.try_acquire() else {
-            return;
-        };
-
-        let copied = async {
-            let found = pair.to.store().get(name).await;
-            if let Err(StoreError::NotFound | StoreError::Deleted { .. }) = found {
-                drop(self.copy(name).await);
-            }
-        };
-        drop(tokio::time::timeout(LIVE_COPY_TIMEOUT, copied).await);
-    }
-
-    fn is_being_created(&self, name: KeyName<'_>) -> bool {
-        self.claims
-            .find(name.as_str())
-            .is_some_and(|found| found.sealed().is_some())
-    }
-
-    async fn delete_claimed(&self, name: KeyName<'_>) -> Result<ChangeOutcome, StoreError> {
-        self.check_key_location()?;
-        let deadline = Instant::now() + CLAIM_WAIT_MAX;
-        self.check_reachable(name).await?;
-
-        loop {
-            self.wait_until_other_spellings_unclaimed(name, deadline)
-                .await?;
-            // The claim alone deletes nothing, because no other node finishes a deletion.
-            let claim = untracked(self.claim(name, PendingKeyChange::Delete));
-            let claim = with_deadline(deadline, claim).await?;
-            if let Some(claim) = self
-                .extend_claim_to_all_spellings(name, claim, deadline)
-                .await?
-            {
-                let deleted = self.delete_as_holder(&claim, name, deadline).await;
-                if deleted.is_ok() {
-                    self.delete_other_copies(name).await;
-                }
-                return deleted;
-            }
-
-            self.wait_until_unclaimed(name, deadline).await?;
-            if Instant::now() >= deadline {
-                return Err(timeout_error());
-            }
-        }
-    }
-
-    async fn delete_as_holder(
-        &self,
-        claim: &HeldClaim,
-        name: KeyName<'_>,
-        deadline: Instant,
-    ) -> Result<ChangeOutcome, StoreError> {
-        let deleted = match self.active_keystores_for_holder(claim)? {
-            ActiveKeyStores::One(side) => side.delete(claim, name).await,
-            ActiveKeyStores::Both { pair, .. } => pair.delete(claim, name).await,
-        };
-
-        match deleted {
-            Ok(_) | Err(StoreError::NotFound) => {
-                // Wait until the lock is released, because only then do other nodes drop the key
-                // from their caches.
-                let deadline = deadline.max(Instant::now() + CLAIM_RELEASE_TIMEOUT);
-                if !with_deadline(deadline, self.claims.release(claim)).await? {
-                    self.wait_until_unclaimed(name, deadline).await?;
-                }
-            }
-            Err(ref error) if is_refusal(error) => self.release_best_effort(claim).await,
-            // Keep the lock, because the keystore may still carry out the deletion.
-            Err(_) => {}
-        }
-
-        deleted
     }
 
     /// Releases a key name lock after a completed change. If this fails, another node releases the

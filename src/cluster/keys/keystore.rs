@@ -4,20 +4,16 @@
 //! reads. It reports a key as missing only after a read barrier, which waits until this node has
 //! applied everything that the leader has committed.
 //!
-//! The layers below this file and `cluster::keys::versions` never see a plaintext key: not in the
-//! log, in Raft snapshots, on disk or between nodes.
+//! The layers below `cluster::keys` never see a plaintext key: not in the log, in Raft snapshots,
+//! on disk or between nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{KEEP_DELETED_HOURS, KEY_VERSIONS_MAX};
-use keswick_base::name::{KeyName, is_metadata_entry};
+use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_base::stored_name::AFTER_SECRET_NAMES;
-use keswick_crypto::aws_secret_record::{Salts, parse_name};
-use keswick_crypto::key_version::KeyVersion;
-use keswick_crypto::signing::SigningKeyVersion;
 use keswick_http_client::CircuitView;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
@@ -27,22 +23,21 @@ use keswick_keystore::{
     Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError,
     StoreFuture, VersionedStore,
 };
-use keswick_raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
+use keswick_raft::{ClusterError, ProposeError, RaftHandle, request_id};
 use keswick_state_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
 use keswick_state_machine::{
-    AliasTarget, KeyEdit, KeyKind, KeyLocation, KeyRecord, Op, Outcome, Proposal, Rejection,
-    RequestId, Sealed, SealedVersion, SettingChange, State, VersionChange,
+    AliasTarget, KeyLocation, Op, Rejection, RequestId, SettingChange, State, VersionChange,
 };
 use tokio::time::Instant;
 
 use crate::error::{
-    KeyLocationMismatch, awaits_merge, cluster_unavailable, failed, propose_error, unavailable,
+    KeyLocationMismatch, awaits_merge, cluster_unavailable, propose_error, unavailable,
 };
 use crate::external::claims::timeout_error;
 use crate::keys::limit::key_limit_error;
 use crate::keys::memory::check_memory_for_new_key;
-use crate::replica::{Replica, check_name_level};
-use crate::root_key::seals::{RecordSealer, SealError};
+use crate::replica::Replica;
+use crate::root_key::seals::RecordSealer;
 
 /// Record type label used when encrypting keys.
 pub(crate) const KEY_KIND: &str = "key";
@@ -50,9 +45,6 @@ pub(crate) const KEY_KIND: &str = "key";
 /// Maximum number of attempts to propose an encrypted record. An attempt fails if the root key is
 /// rotated after the record was encrypted.
 pub(crate) const SEAL_ATTEMPTS_MAX: usize = 3;
-
-/// Largest listing that is cheaper than a change of threads. The server's own lookups are smaller.
-const INLINE_LISTING_MAX: usize = 32;
 
 /// The replicated keystore. Clones share their state.
 #[derive(Clone)]
@@ -276,110 +268,6 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    /// Encrypts `value` and proposes the operation that `create` builds. The same log entry applies
-    /// `edit` to the new key.
-    pub(crate) async fn create_sealed(
-        &self,
-        name: &str,
-        value: &SecretBytes,
-        create: impl Fn(String, KeyRecord) -> Result<Op, StoreError>,
-        edit: Option<&KeyEdit>,
-    ) -> Result<(), StoreError> {
-        check_name_level(&self.raft, name)
-            .await
-            .map_err(propose_error)?;
-
-        let request_id = request_id().map_err(propose_error)?;
-        let rotate_every = match self.rules.rotate_every {
-            // A rotation changes the public key of a signing key, so it must be requested for that
-            // key.
-            1.. if is_aws_secret_record(name, value)
-                || SigningKeyVersion::decode(value.expose()).is_ok() =>
-            {
-                0
-            }
-            hours => hours,
-        };
-
-        for _ in 0..SEAL_ATTEMPTS_MAX {
-            self.until_bootstrapped().await?;
-            self.raft
-                .with_state(|state| self.check_key_location(state))?;
-
-            let sealed = self
-                .raft
-                .with_state(|state| self.seals.seal(state, KEY_KIND, name, value.expose()));
-            let record = KeyRecord {
-                request_id,
-                versions: vec![SealedVersion {
-                    version: 1,
-                    sealed: Sealed::from(sealed.map_err(failed)?),
-                }],
-                created_at: Timestamp::now(),
-                kind: KeyKind::Encryption,
-            };
-
-            let op = create(name.to_owned(), record)?;
-            match self
-                .create_with_settings(request_id, op, rotate_every, edit)
-                .await
-            {
-                Ok(Outcome::Created | Outcome::Done) => return Ok(()),
-                // Retry, because the root key was rotated before the proposal was applied.
-                Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
-                Ok(other) => return Err(propose_error(ProposeError::unexpected(&other))),
-                Err(error) => return Err(self.change_error(error)),
-            }
-        }
-
-        Err(unavailable(ClusterError::TimedOut))
-    }
-
-    /// Proposes the creation of a key. The same log entry schedules a rotation `every` so many
-    /// hours, unless that is 0, and applies `edit`.
-    async fn create_with_settings(
-        &self,
-        request_id: RequestId,
-        op: Op,
-        every: u32,
-        edit: Option<&KeyEdit>,
-    ) -> Result<Outcome, ProposeError> {
-        let has_schedule = every > 0 && self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL;
-        let (Some(name), true) = (
-            op.key_created_by(request_id),
-            has_schedule || edit.is_some(),
-        ) else {
-            return self.raft.propose(request_id, op).await;
-        };
-
-        let schedule = has_schedule.then(|| Op::ChangeSetting {
-            name: name.to_owned(),
-            key: request_id,
-            change: SettingChange::RotateEvery(every),
-        });
-        let edit = edit.map(|edit| Op::EditKey {
-            name: name.to_owned(),
-            key: request_id,
-            edit: edit.clone(),
-        });
-        let mut proposals = vec![Proposal { request_id, op }];
-        proposals.extend(new_proposals(schedule.into_iter().chain(edit))?);
-
-        let outcomes = self.raft.propose_batch_with_ids(proposals).await?;
-        // Another request has used up the space for attributes since the caller checked it.
-        if outcomes.contains(&Outcome::Rejected(Rejection::TooManyAttributes)) {
-            return Err(ProposeError::Rejected(Rejection::TooManyAttributes));
-        }
-
-        match outcomes.into_iter().next() {
-            Some(Outcome::Rejected(rejection)) => Err(ProposeError::Rejected(rejection)),
-            Some(outcome) => Ok(outcome),
-            None => Err(ProposeError::InvalidResponse(
-                "an outcome is missing".to_owned(),
-            )),
-        }
-    }
-
     /// Returns the longest `cluster.keep_deleted` of all members, in hours. A wrong setting on one
     /// member then loses no key.
     pub(crate) fn configured_retention(&self) -> u32 {
@@ -403,87 +291,6 @@ impl<R: Replica> RaftKeyStore<R> {
         Err(unavailable(ClusterError::NotMember))
     }
 
-    /// Reads a key from this node's local state, decrypting it with `open`. If the key is missing
-    /// or `is_enough` rejects it, catches up with the leader and reads again.
-    pub(crate) async fn load<T>(
-        &self,
-        open: impl Fn(&State) -> Result<Option<T>, SealError>,
-        is_enough: impl Fn(&T) -> bool,
-    ) -> Result<T, StoreError> {
-        // Trust a local hit, unless this node is stale and may have missed the deletion of the key.
-        if !self.raft.is_stale()
-            && let Some(found) = self.read_local(&open)?
-            && is_enough(&found)
-        {
-            return Ok(found);
-        }
-
-        self.raft.read_barrier().await.map_err(unavailable)?;
-        match (self.read_local(open)?, self.raft.duplicate_cluster_error()) {
-            (None, _) if self.raft.with_state(State::awaits_merge) => Err(awaits_merge()),
-            (Some(found), _) => Ok(found),
-            // A second cluster with the same ID exists, and it may have the key.
-            (None, Some(duplicate)) => Err(unavailable(duplicate)),
-            (None, None) => Err(StoreError::NotFound),
-        }
-    }
-
-    /// Reads from the state. Catches up with the leader first if `freshness` demands it, or if this
-    /// node is stale.
-    pub(crate) async fn read_state<T>(
-        &self,
-        freshness: Freshness,
-        read: impl FnOnce(&State) -> T,
-    ) -> Result<T, StoreError> {
-        if freshness == Freshness::Confirmed || self.raft.is_stale() {
-            self.raft.read_barrier().await.map_err(unavailable)?;
-        }
-        self.read_local(|state| Ok(read(state)))
-    }
-
-    /// Catches up with the leader, because clients assume that unlisted keys don't exist, and then
-    /// calls `list`, which returns about `limit` items.
-    pub(crate) async fn list_state<T: Send + 'static>(
-        &self,
-        limit: usize,
-        list: impl FnOnce(&State) -> T + Send + 'static,
-    ) -> Result<T, StoreError> {
-        let state = self.read_state(Freshness::Confirmed, State::clone).await?;
-        if limit <= INLINE_LISTING_MAX {
-            Ok(list(&state))
-        } else {
-            self.raft
-                .run_blocking(move || list(&state))
-                .await
-                .map_err(unavailable)
-        }
-    }
-
-    fn read_local<T>(
-        &self,
-        open: impl FnOnce(&State) -> Result<T, SealError>,
-    ) -> Result<T, StoreError> {
-        self.raft.with_state(|state| {
-            self.check_key_location(state)?;
-            if state.restore_in_progress().is_some() {
-                return Err(unavailable(ClusterError::Restoring));
-            }
-            open(state).map_err(failed)
-        })
-    }
-
-    pub(crate) fn open_first_version(
-        &self,
-        state: &State,
-        name: &str,
-    ) -> Result<Option<SecretBytes>, SealError> {
-        let Some(version) = state.key(name).and_then(KeyRecord::latest) else {
-            return Ok(None);
-        };
-        let opened = self.seals.open(state, KEY_KIND, name, &version.sealed)?;
-        Ok(Some(opened))
-    }
-
     pub(crate) async fn remove(&self, op: Op) -> Result<(), StoreError> {
         self.until_bootstrapped().await?;
         self.raft
@@ -496,7 +303,7 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    fn change_error(&self, error: ProposeError) -> StoreError {
+    pub(super) fn change_error(&self, error: ProposeError) -> StoreError {
         match (self.role, error) {
             // Another node has taken over the key name lock and released it.
             (Role::Migrating, ProposeError::Rejected(Rejection::Changed)) => timeout_error(),
@@ -504,38 +311,6 @@ impl<R: Replica> RaftKeyStore<R> {
             (_, error) => propose_error(error),
         }
     }
-
-    async fn page(
-        &self,
-        prefix: &str,
-        start: Option<&str>,
-        limit: usize,
-    ) -> Result<Page, StoreError> {
-        let prefix = prefix.to_owned();
-        let start = start.unwrap_or_default().max(&prefix).to_owned();
-        self.list_state(limit, move |state| {
-            let mut names = state
-                .keys_from(start.as_str().max(AFTER_SECRET_NAMES))
-                .map(|(name, _)| name)
-                .take_while(|name| name.starts_with(&prefix))
-                .filter(|name| !is_metadata_entry(name))
-                .map(str::to_owned);
-            Page {
-                names: names.by_ref().take(limit).collect(),
-                next: names.next(),
-                expired: Vec::new(),
-            }
-        })
-        .await
-    }
-}
-
-/// Returns whether the key only records a change to the secrets of AWS KMS clients, and encrypts
-/// nothing.
-pub(super) fn is_aws_secret_record(name: &str, value: &SecretBytes) -> bool {
-    parse_name(name).is_some()
-        && KeyVersion::decode(value.expose())
-            .is_ok_and(|key| Salts::parse(&key.created_by).is_some())
 }
 
 impl<R: Replica> KeyStore for RaftKeyStore<R> {

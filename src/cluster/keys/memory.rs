@@ -9,7 +9,7 @@ use keswick_keystore::{KeyStore, StoreError};
 use keswick_state_machine::State;
 
 use crate::error::unavailable;
-use crate::keys::keystore::is_aws_secret_record;
+use crate::keys::create::is_aws_secret_record;
 use crate::replica::Replica;
 
 /// Describes why the state must not grow, or returns `None` if all members have enough memory.

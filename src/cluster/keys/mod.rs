@@ -2,6 +2,7 @@
 
 pub(crate) mod added_versions;
 pub(crate) mod attributes;
+mod create;
 mod erasure;
 mod essential;
 pub(crate) mod import;
@@ -9,6 +10,7 @@ pub(crate) mod keystore;
 pub(crate) mod limit;
 pub(crate) mod maintenance;
 pub(crate) mod memory;
+mod read;
 pub(crate) mod removed_keys;
 mod signing;
 pub(crate) mod versions;

@@ -2,9 +2,11 @@
 
 mod follower;
 
+use keswick_access::authz::replicated::ReplicatedUpdate;
 use keswick_crypto::at_rest::ClusterId;
-use keswick_state_machine::{Command, Outcome, Proposal, RootKeyInfo};
+use keswick_state_machine::{Command, Outcome, PolicyChanges, Proposal, RootKeyInfo};
 
+use super::updates::update_since;
 use super::*;
 
 fn apply(state: &mut State, request_id: u128, op: Op) {
@@ -153,18 +155,4 @@ fn a_partly_restored_backup_grants_no_rights() {
         },
     );
     assert_eq!(replicated_policies(&state).policies().count(), 1);
-}
-
-#[test]
-fn rejections_map_to_distinct_errors() {
-    let told = |rejection| PolicyChangeError::from(ProposeError::Rejected(rejection)).to_string();
-    assert_eq!(told(Rejection::PolicyNotFound), "policy does not exist");
-    assert_eq!(told(Rejection::TooLarge), "policy is too large");
-    assert_eq!(
-        told(Rejection::RestoreInProgress),
-        "a snapshot is being restored"
-    );
-    let not_found = PolicyChangeError::from(ProposeError::Rejected(Rejection::NotFound));
-    let named = replace_not_found(not_found, PolicyChangeError::IdentityNotFound);
-    assert_eq!(named.to_string(), "identity does not exist");
 }

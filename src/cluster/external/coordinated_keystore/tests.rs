@@ -13,7 +13,7 @@ use keswick_base::tasks::task;
 use keswick_crypto::key_version::{KeyVersion, encoded_test_key};
 use keswick_keystore::migration::conflict::Conflict;
 use keswick_keystore::testing::contract;
-use keswick_state_machine::{Op, Outcome};
+use keswick_state_machine::{Op, Outcome, Sealed};
 use proptest::prelude::*;
 use tokio::task::JoinHandle;
 

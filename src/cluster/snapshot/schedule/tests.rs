@@ -6,14 +6,18 @@ use std::path::Path;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use keswick_base::clock::Timestamp;
 use keswick_base::limits::CLUSTER_RESPONSES_MAX;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::bucket::ObjectEncryption;
 use keswick_keystore::testing::memory_bucket::MemoryBucket;
 use keswick_state_machine::level::supported;
 use keswick_state_machine::{KeyEdit, KeyKind, KeyRecord, Op, SealedVersion};
+use keswick_storage::NodeId;
+use keswick_wire::diagnosis::SnapshotState;
 use tempfile::TempDir;
 
+use super::turns::EARLY_FILES_MAX_WITHOUT_KEYS;
 use super::*;
 use crate::keys::versions::seal_version;
 use crate::snapshot::open::read_snapshot;

@@ -1,0 +1,92 @@
+//! Deletes a key from the external keystore, while this node holds the claim (lock) on its name.
+
+use keswick_base::effects::untracked;
+use keswick_base::name::KeyName;
+use keswick_keystore::StoreError;
+use keswick_keystore::command::ChangeOutcome;
+use keswick_keystore::migration::conflict::is_refusal;
+use keswick_state_machine::PendingKeyChange;
+use tokio::time::Instant;
+
+use super::{CLAIM_RELEASE_TIMEOUT, CLAIM_WAIT_MAX, CoordinatedKeyStore, with_deadline};
+use crate::external::claims::{HeldClaim, timeout_error};
+use crate::migration::keystore_selector::ActiveKeyStores;
+use crate::replica::Replica;
+
+impl<R: Replica> CoordinatedKeyStore<R> {
+    pub(super) async fn delete_claimed(
+        &self,
+        name: KeyName<'_>,
+    ) -> Result<ChangeOutcome, StoreError> {
+        self.check_key_location()?;
+        let deadline = Instant::now() + CLAIM_WAIT_MAX;
+        self.check_reachable(name).await?;
+
+        loop {
+            self.wait_until_other_spellings_unclaimed(name, deadline)
+                .await?;
+            // The claim alone deletes nothing, because no other node finishes a deletion.
+            let claim = untracked(self.claim(name, PendingKeyChange::Delete));
+            let claim = with_deadline(deadline, claim).await?;
+            if let Some(claim) = self
+                .extend_claim_to_all_spellings(name, claim, deadline)
+                .await?
+            {
+                let deleted = self.delete_as_holder(&claim, name, deadline).await;
+                if deleted.is_ok() {
+                    self.delete_other_copies(name).await;
+                }
+                return deleted;
+            }
+
+            self.wait_until_unclaimed(name, deadline).await?;
+            if Instant::now() >= deadline {
+                return Err(timeout_error());
+            }
+        }
+    }
+
+    async fn delete_as_holder(
+        &self,
+        claim: &HeldClaim,
+        name: KeyName<'_>,
+        deadline: Instant,
+    ) -> Result<ChangeOutcome, StoreError> {
+        let deleted = match self.active_keystores_for_holder(claim)? {
+            ActiveKeyStores::One(side) => side.delete(claim, name).await,
+            ActiveKeyStores::Both { pair, .. } => pair.delete(claim, name).await,
+        };
+
+        match deleted {
+            Ok(_) | Err(StoreError::NotFound) => {
+                // Wait until the lock is released, because only then do other nodes drop the key
+                // from their caches.
+                let deadline = deadline.max(Instant::now() + CLAIM_RELEASE_TIMEOUT);
+                if !with_deadline(deadline, self.claims.release(claim)).await? {
+                    self.wait_until_unclaimed(name, deadline).await?;
+                }
+            }
+            Err(ref error) if is_refusal(error) => self.release_best_effort(claim).await,
+            // Keep the lock, because the keystore may still carry out the deletion.
+            Err(_) => {}
+        }
+
+        deleted
+    }
+
+    /// Checks that the keystore responds before a deletion of `name` begins or is given up. Both
+    /// end with all nodes dropping the key from their caches, which have the only usable copies
+    /// during an outage.
+    pub(super) async fn check_reachable(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        // Read the source of a migration directly, because other reads fall back to the target.
+        let pair = self.migration_pair()?;
+        let store = pair.map_or(&*self.store, |pair| pair.from.store());
+
+        match store.get(name).await {
+            Err(error @ (StoreError::Unreachable { .. } | StoreError::Unavailable { .. })) => {
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
+}

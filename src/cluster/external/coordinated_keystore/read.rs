@@ -1,0 +1,111 @@
+//! Reads a key from the external keystore, taking into account that another node may be creating
+//! the key or may just have deleted it.
+
+use keswick_base::limits::LIVE_COPY_TIMEOUT;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::StoreError;
+use keswick_keystore::remote::WasDeleted;
+use keswick_state_machine::State;
+use tokio::time::Instant;
+
+use super::{CLAIM_WAIT_MAX, CoordinatedKeyStore};
+use crate::replica::Replica;
+
+impl<R: Replica> CoordinatedKeyStore<R> {
+    pub(super) async fn load(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        self.check_key_location()?;
+
+        let answer = match self.read(name, false).await {
+            // `NotFound` would be correct, because the creation is not acknowledged yet. But the
+            // key is about to exist, so wait for it.
+            Err(
+                StoreError::NotFound
+                | StoreError::Deleted {
+                    frees_itself: true, ..
+                },
+            ) if self.is_being_created(name) => {
+                self.wait_until_unclaimed(name, Instant::now() + CLAIM_WAIT_MAX)
+                    .await?;
+                self.read(name, false).await
+            }
+            answer => answer,
+        };
+
+        if answer.is_ok() {
+            self.copy_unlisted(name).await;
+        }
+
+        // Check again: the keys may have moved during the read, and the result stays cached for a
+        // long time.
+        self.check_key_location()?;
+        answer
+    }
+
+    /// Reads a key from the keystore.
+    ///
+    /// A keystore replica may still return a deleted key. The read therefore goes to the primary if
+    /// the key may have been deleted recently, or if the caller needs a definitive result
+    /// (`is_settling`).
+    pub(super) async fn read(
+        &self,
+        name: KeyName<'_>,
+        is_settling: bool,
+    ) -> Result<SecretBytes, StoreError> {
+        let find = |state: &State| self.deletions.was_deleted(state, name.as_str());
+        let was_deleted = self.claims.replica().with_state(find);
+        if was_deleted == WasDeleted::Yes {
+            return self.store.get_newest(name).await;
+        }
+
+        let found = self.store.get(name).await?;
+        if was_deleted == WasDeleted::No && !is_settling {
+            return Ok(found);
+        }
+
+        match self.store.get_newest(name).await {
+            // Use the replica's result, so that keys that were not deleted stay usable while the
+            // primary is down.
+            Err(StoreError::Unavailable { .. } | StoreError::Unreachable { .. }) => Ok(found),
+            answer => answer,
+        }
+    }
+
+    fn is_being_created(&self, name: KeyName<'_>) -> bool {
+        self.claims
+            .find(name.as_str())
+            .is_some_and(|found| found.sealed().is_some())
+    }
+
+    /// Copies a key that was just read to the migration target. The source's listing may omit the
+    /// key for hours.
+    ///
+    /// If the copy fails, the next read tries again. Other nodes release any leftover lock.
+    async fn copy_unlisted(&self, name: KeyName<'_>) {
+        let Ok(Some(pair)) = self.migration_pair() else {
+            return;
+        };
+
+        // A case-insensitive source lists only one spelling of each name, but clients may use
+        // others.
+        let has_spellings = pair.from.store().properties().ignores_case
+            && !pair.to.store().properties().ignores_case;
+        if pair.from.store().properties().listing_lag.is_zero() && !has_spellings {
+            return;
+        }
+
+        // Skip the copy if too many are in flight. The leader copies the key once it is listed, or
+        // the next read does.
+        let Ok(_turn) = self.copies.try_acquire() else {
+            return;
+        };
+
+        let copied = async {
+            let found = pair.to.store().get(name).await;
+            if let Err(StoreError::NotFound | StoreError::Deleted { .. }) = found {
+                drop(self.copy(name).await);
+            }
+        };
+        drop(tokio::time::timeout(LIVE_COPY_TIMEOUT, copied).await);
+    }
+}

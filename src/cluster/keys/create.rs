@@ -1,0 +1,132 @@
+//! Creates a key in the cluster: encrypts it with the root key, and proposes it with its settings.
+
+use keswick_base::clock::Timestamp;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::aws_secret_record::{Salts, parse_name};
+use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::signing::SigningKeyVersion;
+use keswick_keystore::StoreError;
+use keswick_raft::{ClusterError, ProposeError, new_proposals, request_id};
+use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
+use keswick_state_machine::{
+    KeyEdit, KeyKind, KeyRecord, Op, Outcome, Proposal, Rejection, RequestId, Sealed,
+    SealedVersion, SettingChange, State,
+};
+
+use crate::error::{failed, propose_error, unavailable};
+use crate::keys::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
+use crate::replica::{Replica, check_name_level};
+
+impl<R: Replica> RaftKeyStore<R> {
+    /// Encrypts `value` and proposes the operation that `create` builds. The same log entry applies
+    /// `edit` to the new key.
+    pub(crate) async fn create_sealed(
+        &self,
+        name: &str,
+        value: &SecretBytes,
+        create: impl Fn(String, KeyRecord) -> Result<Op, StoreError>,
+        edit: Option<&KeyEdit>,
+    ) -> Result<(), StoreError> {
+        check_name_level(&self.raft, name)
+            .await
+            .map_err(propose_error)?;
+
+        let request_id = request_id().map_err(propose_error)?;
+        let rotate_every = match self.rules.rotate_every {
+            // A rotation changes the public key of a signing key, so it must be requested for that
+            // key.
+            1.. if is_aws_secret_record(name, value)
+                || SigningKeyVersion::decode(value.expose()).is_ok() =>
+            {
+                0
+            }
+            hours => hours,
+        };
+
+        for _ in 0..SEAL_ATTEMPTS_MAX {
+            self.until_bootstrapped().await?;
+            self.raft
+                .with_state(|state| self.check_key_location(state))?;
+
+            let sealed = self
+                .raft
+                .with_state(|state| self.seals.seal(state, KEY_KIND, name, value.expose()));
+            let record = KeyRecord {
+                request_id,
+                versions: vec![SealedVersion {
+                    version: 1,
+                    sealed: Sealed::from(sealed.map_err(failed)?),
+                }],
+                created_at: Timestamp::now(),
+                kind: KeyKind::Encryption,
+            };
+
+            let op = create(name.to_owned(), record)?;
+            match self
+                .create_with_settings(request_id, op, rotate_every, edit)
+                .await
+            {
+                Ok(Outcome::Created | Outcome::Done) => return Ok(()),
+                // Retry, because the root key was rotated before the proposal was applied.
+                Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
+                Ok(other) => return Err(propose_error(ProposeError::unexpected(&other))),
+                Err(error) => return Err(self.change_error(error)),
+            }
+        }
+
+        Err(unavailable(ClusterError::TimedOut))
+    }
+
+    /// Proposes the creation of a key. The same log entry schedules a rotation `every` so many
+    /// hours, unless that is 0, and applies `edit`.
+    async fn create_with_settings(
+        &self,
+        request_id: RequestId,
+        op: Op,
+        every: u32,
+        edit: Option<&KeyEdit>,
+    ) -> Result<Outcome, ProposeError> {
+        let has_schedule = every > 0 && self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL;
+        let (Some(name), true) = (
+            op.key_created_by(request_id),
+            has_schedule || edit.is_some(),
+        ) else {
+            return self.raft.propose(request_id, op).await;
+        };
+
+        let schedule = has_schedule.then(|| Op::ChangeSetting {
+            name: name.to_owned(),
+            key: request_id,
+            change: SettingChange::RotateEvery(every),
+        });
+        let edit = edit.map(|edit| Op::EditKey {
+            name: name.to_owned(),
+            key: request_id,
+            edit: edit.clone(),
+        });
+        let mut proposals = vec![Proposal { request_id, op }];
+        proposals.extend(new_proposals(schedule.into_iter().chain(edit))?);
+
+        let outcomes = self.raft.propose_batch_with_ids(proposals).await?;
+        // Another request has used up the space for attributes since the caller checked it.
+        if outcomes.contains(&Outcome::Rejected(Rejection::TooManyAttributes)) {
+            return Err(ProposeError::Rejected(Rejection::TooManyAttributes));
+        }
+
+        match outcomes.into_iter().next() {
+            Some(Outcome::Rejected(rejection)) => Err(ProposeError::Rejected(rejection)),
+            Some(outcome) => Ok(outcome),
+            None => Err(ProposeError::InvalidResponse(
+                "an outcome is missing".to_owned(),
+            )),
+        }
+    }
+}
+
+/// Returns whether the key only records a change to the secrets of AWS KMS clients, and encrypts
+/// nothing.
+pub(super) fn is_aws_secret_record(name: &str, value: &SecretBytes) -> bool {
+    parse_name(name).is_some()
+        && KeyVersion::decode(value.expose())
+            .is_ok_and(|key| Salts::parse(&key.created_by).is_some())
+}

@@ -1,0 +1,77 @@
+//! Tracks whether this node enforces the latest revision of the cluster's policies.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use keswick_access::authz::ClusterPolicySource;
+use keswick_base::identity::Identity;
+use keswick_raft::{ClusterError, RaftHandle};
+use keswick_state_machine::State;
+use tokio::sync::watch;
+
+/// Timeout for a committed policy change to take effect on this node.
+const POLICIES_IN_FORCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Tracks which policy revision this node currently enforces. Clones share their state.
+#[derive(Clone)]
+pub struct EnforcedRevisionTracker {
+    pub(super) raft: RaftHandle,
+    revision: watch::Receiver<u64>,
+}
+
+impl EnforcedRevisionTracker {
+    /// Creates the tracker. The `revision` channel must report each [`replicated_update`] once it
+    /// has taken effect.
+    ///
+    /// [`replicated_update`]: super::replicated_update
+    pub fn new(raft: RaftHandle, revision: watch::Receiver<u64>) -> Self {
+        Self { raft, revision }
+    }
+
+    /// Waits until every policy change that was committed before this call is in force.
+    pub(super) async fn catch_up(&self) -> Result<(), ClusterError> {
+        self.raft.reads().read_barrier().await?;
+        self.until_applied().await
+    }
+
+    /// Waits until every policy change that this node has applied is in force.
+    pub(super) async fn until_applied(&self) -> Result<(), ClusterError> {
+        let (_, changes) = self.raft.local().state_of_policies();
+        let applied = changes.revision();
+
+        let mut revision = self.revision.clone();
+        let reached = revision.wait_for(|in_force| *in_force >= applied);
+        match tokio::time::timeout(POLICIES_IN_FORCE_TIMEOUT, reached).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(ClusterError::SHUTTING_DOWN),
+            Err(_elapsed) => Err(ClusterError::TimedOut),
+        }
+    }
+}
+
+impl ClusterPolicySource for EnforcedRevisionTracker {
+    fn is_outdated(&self) -> bool {
+        self.raft.reads().is_stale()
+    }
+
+    fn allows_without_quorum(&self, identity: &Identity, policy: &str) -> bool {
+        self.raft.without_quorum().state().is_some_and(|state| {
+            let (_, applied) = self.raft.local().state_of_policies();
+            *self.revision.borrow() >= applied.revision()
+                && state.keeps_rights(identity.as_str(), policy)
+        })
+    }
+
+    fn is_member(&self) -> bool {
+        let recovery = self.raft.recovery();
+        !recovery.is_removed() && !recovery.is_excluded()
+    }
+
+    fn catch_up(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            // Replicated policies are not enforced while a snapshot is being restored.
+            let is_restoring = |state: &State| state.restore_in_progress().is_some();
+            Self::catch_up(self).await.is_ok() && !self.raft.local().with_state(is_restoring)
+        })
+    }
+}

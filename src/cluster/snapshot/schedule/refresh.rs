@@ -1,0 +1,232 @@
+//! Lists the snapshot files, reads the newest one, and publishes the results to the other members,
+//! to backup jobs, and for metrics and `kes diagnose`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::limits::HUNG_DISK_TIME;
+use keswick_crypto::at_rest::ClusterId;
+use keswick_raft::SnapshotStatus;
+use keswick_storage::NodeId;
+use keswick_wire::diagnosis::{ScheduledSnapshots, SnapshotFile, SnapshotState};
+use tokio::runtime::Handle;
+
+use super::node::SnapshotNode;
+use super::offer::{NewestFile, Offer};
+use super::retention::{
+    ClusterSnapshots, FileKind, LatestFile, newest_verified, plausible_time, sole_root_key,
+};
+use super::{
+    FILE_OPERATION_TIMEOUT, SnapshotDestination, SnapshotSchedule, SnapshotScheduler, pause,
+};
+
+/// Longest time for which the listing of a bucket is reused. Object stores charge for each listing.
+const BUCKET_LISTING_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// Maximum number of files in a node's report.
+const LISTED_FILES_MAX: usize = 200;
+
+impl<N: SnapshotNode> SnapshotScheduler<N> {
+    /// Lists the files, queries the other members, and publishes the results. Returns the members'
+    /// announcements.
+    pub(super) async fn refresh(
+        &mut self,
+        schedule: &SnapshotSchedule,
+        snapshots: &ClusterSnapshots,
+    ) -> Vec<(NodeId, SnapshotStatus)> {
+        let files = self.list(schedule, snapshots).await;
+        let now = self.node.now();
+        let correction = self.clock_correction;
+        let is_readable_again =
+            std::mem::replace(&mut self.is_unreadable, files.is_none()) && files.is_some();
+        let mut files = files.unwrap_or_default();
+
+        let newest = newest_verified(&files, now + correction).cloned();
+        let former_root_key = self.root_key;
+        self.update_coverage(newest.as_ref().map(|file| (snapshots, file)))
+            .await;
+
+        // The former root key may be lost, so a rotation makes a file due.
+        let regular = files
+            .iter()
+            .filter(|file| FileKind::of(file) == FileKind::Regular);
+        let mut latest = newest_verified(regular, now + correction)
+            .filter(|_| !self.is_covered_file_outdated)
+            .and_then(|file| Some(plausible_time(file, now + correction)? - correction));
+
+        // A file that can't be restored is no backup, and must not postpone the next one.
+        if self.is_covered_file_unusable
+            && let Some(file) = files
+                .iter_mut()
+                .find(|file| Some(&**file) == newest.as_ref())
+        {
+            file.state = SnapshotState::NotReadBack;
+            latest = None;
+        }
+
+        let newest_usable = newest
+            .filter(|_| !self.is_covered_file_outdated && !self.is_covered_file_unusable)
+            .filter(|file| plausible_time(file, now + correction).is_some());
+        let usable_since = newest_usable.as_ref().map(|file| file.time - correction);
+        self.end_failures(&files, usable_since, is_readable_again);
+        self.offer(schedule, snapshots.cluster, &files, newest_usable);
+
+        self.status = SnapshotStatus {
+            interval_seconds: schedule.interval.as_secs(),
+            latest,
+            checked_at: now,
+            ..self.status
+        };
+        self.announce(!self.is_pausing(schedule) && !self.is_cut_off, false);
+
+        let more_files = files.len().saturating_sub(LISTED_FILES_MAX);
+        let with_lost_keys = files
+            .iter()
+            .filter(|file| file.state == SnapshotState::LostKeys);
+        let unverified = files
+            .iter()
+            .filter(|file| file.state == SnapshotState::Unverified);
+
+        let others = self.node.others().await;
+        self.overview.publish(Some(ScheduledSnapshots {
+            interval: self.status.interval_seconds,
+            latest: self
+                .youngest_age(&others)
+                .map(|age| now.saturating_sub_unsigned(age)),
+            since: (**self.overview.load())
+                .as_ref()
+                .filter(|_| !self.is_unused && self.root_key == former_root_key)
+                .map_or(now, |known| known.since),
+            directory: match &schedule.destination {
+                SnapshotDestination::Directory(path) => path.display().to_string(),
+                SnapshotDestination::Bucket(bucket) => bucket.url().to_owned(),
+            },
+            error: self.failure.as_ref().map(|(_, message)| message.clone()),
+            cleanup_error: self
+                .cleanup_failure
+                .as_ref()
+                .map(|failure| failure.message.clone()),
+            files_are_unknown: self.is_unreadable || self.unlisted_file.is_some(),
+            cluster_id: Some(snapshots.cluster.to_string()),
+            files_with_lost_keys: with_lost_keys.count(),
+            unverified_files: unverified.clone().count(),
+            unverified_bytes: unverified.map(|file| file.bytes).sum(),
+            files: files.into_iter().take(LISTED_FILES_MAX).collect(),
+            more_files,
+            bucket_encryption: self.bucket_encryption.clone(),
+            predecessor: self.predecessor.clone().unwrap_or_default().found,
+        }));
+
+        others
+    }
+
+    /// Lists the files, newest first, or reuses a recent listing of a bucket. Returns `None` after
+    /// a recorded failure.
+    async fn list(
+        &mut self,
+        schedule: &SnapshotSchedule,
+        snapshots: &ClusterSnapshots,
+    ) -> Option<Vec<SnapshotFile>> {
+        let (age_max, limit) = match schedule.destination {
+            SnapshotDestination::Directory(_) => (Duration::ZERO, HUNG_DISK_TIME),
+            SnapshotDestination::Bucket(_) => (
+                (schedule.interval / 10).min(BUCKET_LISTING_AGE_MAX),
+                FILE_OPERATION_TIMEOUT,
+            ),
+        };
+
+        let snapshots = snapshots.clone();
+        let now = self.node.now();
+        let is_recent = |(at, _): &(i64, _)| now.abs_diff(*at) < age_max.as_secs();
+        if !self.listing.as_ref().is_some_and(is_recent) {
+            let cluster = snapshots.cluster;
+            let files = self
+                .operations
+                .list(cluster, limit, move || snapshots.list())
+                .await
+                .inspect_err(|error| self.record_failure(error))
+                .ok();
+            self.listing = files.map(|files| (now, files));
+        }
+
+        self.listing.as_ref().map(|(_, files)| files.clone())
+    }
+
+    /// Offers the listed `files` to backup jobs. `newest` is the one whose keys `coverage` has.
+    fn offer(
+        &self,
+        schedule: &SnapshotSchedule,
+        cluster: ClusterId,
+        files: &[SnapshotFile],
+        newest: Option<SnapshotFile>,
+    ) {
+        let newest = newest.map(|file| {
+            let as_of = self
+                .last_written
+                .filter(|(time, _)| *time == file.time)
+                .map(|(_, as_of)| as_of);
+            Arc::new(NewestFile::new(file, self.coverage.scheduled(), as_of))
+        });
+
+        self.offered.publish(Offer {
+            destination: schedule.destination.clone(),
+            runtime: Handle::current(),
+            cluster,
+            files: files.to_vec(),
+            newest,
+            error: self.failure.as_ref().map(|(_, message)| message.clone()),
+            lag_max: pause::lag_max(self.write_duration),
+        });
+    }
+
+    /// Reads the keys of the `newest` file, unless they are known. A file that can't be restored
+    /// counts as empty.
+    pub(super) async fn update_coverage(
+        &mut self,
+        newest: Option<(&ClusterSnapshots, &SnapshotFile)>,
+    ) {
+        let path_and_size =
+            newest.map(|(snapshots, file)| (snapshots.storage.path_of(&file.name), file.bytes));
+        let root_key = sole_root_key(&self.node.local_state());
+        if std::mem::replace(&mut self.root_key, root_key) == root_key
+            && self.covered_file == path_and_size
+        {
+            return;
+        }
+
+        let latest = match newest {
+            Some((snapshots, file)) => {
+                let snapshots = snapshots.clone();
+                let name = file.name.clone();
+                let seals = Arc::clone(&self.seals);
+                let state = self.node.local_state();
+                self.run_file_operation(FILE_OPERATION_TIMEOUT, move || {
+                    Ok(snapshots.inspect_latest(&name, &state, &seals))
+                })
+                .await
+            }
+            None => Some(LatestFile::default()),
+        };
+
+        self.covered_file = path_and_size.filter(|_| latest.is_some());
+        let LatestFile {
+            keys,
+            encryption,
+            root_key: needed,
+        } = latest.unwrap_or_default();
+
+        self.is_covered_file_outdated = root_key.is_some() && needed != root_key;
+        self.is_covered_file_unusable = newest.is_some() && keys.is_none();
+        self.coverage.set_scheduled(
+            keys.filter(|_| !self.is_covered_file_outdated)
+                .unwrap_or_default(),
+        );
+
+        if let Some(encryption) = &encryption
+            && self.bucket_encryption.as_ref() != Some(encryption)
+        {
+            tracing::warn!("{encryption}");
+        }
+        self.bucket_encryption = encryption;
+    }
+}
