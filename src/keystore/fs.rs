@@ -386,6 +386,7 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let store = FsStore::open(root.path()).expect("a store");
         let name = KeyName::parse("key").expect("a name");
+
         let busy = occupy(&store.files.reads).await;
         // Running operations also count toward the queue limit.
         let in_progress = u32::try_from(FILE_OPERATIONS_MAX).expect("a small number");
@@ -395,15 +396,18 @@ mod tests {
             .places
             .try_acquire_many(in_progress)
             .expect("nobody waits");
+
         let mut waiting = Vec::new();
         for _ in 0..FILE_OPERATIONS_WAITING_MAX {
             let mut get = store.get(name);
             assert!(!contract::is_ready(&mut get).await);
             waiting.push(get);
         }
+
         let refused = store.get(name).await.err().expect("refused");
         assert!(matches!(refused, StoreError::Overloaded { .. }));
         assert_eq!(refused.to_string(), "fs: too many concurrent operations");
+
         // A cancelled operation frees its place in the queue, and the remaining operations
         // complete.
         drop(waiting.pop());

@@ -342,17 +342,21 @@ mod tests {
         let refused = async |next: &[(&str, &str)], predefined: &[KeyName<'_>]| {
             check(next, predefined).await.expect_err("refused")
         };
+
         for predefined in [&[][..], &[name("a")], &[name("new")]] {
             check(&keys, predefined).await.expect("the same");
             refused(&[], predefined).await;
             refused(&[("a", "9"), ("x", "1")], predefined).await;
         }
+
         let text = refused(&[], &[]).await;
         assert_eq!(text, "is empty, and the keystore in use has keys");
+
         // A single missing or different key is tolerated, unless it is a predefined key.
         check(&keys[1..], &[]).await.expect("nearly the same");
         let text = refused(&keys[1..], &[name("a")]).await;
         assert_eq!(text, "does not have the key 'a' of the keystore in use");
+
         let other = [("a", "1"), ("b", "9")];
         check(&other, &[name("a")]).await.expect("the same a");
         let text = refused(&other, &[name("a"), name("b")]).await;
@@ -369,9 +373,11 @@ mod tests {
             .map(|name| (name.as_str(), "1"))
             .collect::<Vec<_>>();
         let current: Arc<dyn KeyStore> = Arc::new(store(&keys).await);
+
         ensure_same_or_complete(&*current, &current)
             .await
             .expect("the same keystore");
+
         let copy: Arc<dyn KeyStore> = Arc::new(store(&keys).await);
         let check = async || {
             ensure_same_or_complete(&*current, &copy)
@@ -379,11 +385,13 @@ mod tests {
                 .map_err(|error| error.problem.to_string())
         };
         check().await.expect("a complete copy");
+
         copy.delete(name("k29")).await.expect("deleted");
         assert_eq!(
             check().await.expect_err("refused"),
             "does not have the key 'k29' of the keystore in use"
         );
+
         copy.create(name("k29"), encoded_test_key("2"))
             .await
             .expect("created");

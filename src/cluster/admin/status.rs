@@ -296,6 +296,7 @@ mod tests {
             members: (1..=5).map(member).collect(),
             failure: None,
         };
+
         let answer = |id, clean_epoch| ReportedMemberStatus {
             id,
             is_disk_full: false,
@@ -307,6 +308,7 @@ mod tests {
             rejects_leader: false,
             other_copies: OtherCopies::default(),
         };
+
         // Node 5 doesn't respond, and node 4 runs an older release.
         let reachable = [answer(2, Some(3)), answer(3, Some(2)), answer(4, None)];
         let named = |own, epoch| members_with_old_records(&view, &reachable, own, epoch, 0);

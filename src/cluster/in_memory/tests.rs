@@ -112,11 +112,14 @@ fn a_key_that_could_not_be_restored_is_not_deleted() {
             ..RULES
         };
         let store = RaftKeyStore::new(replica, Arc::new(seals)).with_rules(rules);
+
         let absent = change(&store, "a", Change::DeleteRestorably);
         assert!(matches!(absent, Err(StoreError::NotFound)), "{absent:?}");
+
         expect_ready(store.create(name("a"), value())).expect("created");
         let deleted = change(&store, "a", Change::DeleteRestorably);
         let is_left = expect_ready(store.get(name("a"))).is_ok();
+
         match (deleted, expected) {
             (Ok(changed), Ok(expected)) => {
                 assert_eq!((changed.kept_hours, is_left), (expected, false));

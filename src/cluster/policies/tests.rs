@@ -79,13 +79,16 @@ fn records_become_policies() {
             assignment: assignment(),
         },
     );
+
     let replicated = replicated_policies(&state);
     let app = replicated.policy("app").expect("a policy");
     assert!(app.policy.allows("/v1/key/create/x") && !app.policy.allows("/v1/key/delete/x"));
     assert!(app.origin.is_replicated && app.origin.created_by.as_str() == "root");
+
     let amy = replicated.assignment(&"amy".into()).expect("an assignment");
     assert_eq!(amy.policy.as_ref(), "app");
     assert_eq!(amy.origin.created_by.as_str(), "carol");
+
     assert_eq!(replicated.policies().count(), 1);
     assert_eq!(replicated.assignments().count(), 1);
 }
@@ -99,6 +102,7 @@ fn assignees_are_counted_and_the_first_few_are_listed() {
     }
     let told = |state: &State| AssignedIdentities::of("app", state).to_string();
     assert!(AssignedIdentities::of("app", &state).is_empty());
+
     for number in 0..12_u128 {
         let assign = |policy: &str, identity| Op::AssignIdentity {
             identity,
@@ -118,6 +122,7 @@ fn assignees_are_counted_and_the_first_few_are_listed() {
             assert_eq!(told(&state), "2 identities: id-00, id-01");
         }
     }
+
     let text = told(&state);
     assert!(text.starts_with("12 identities: id-00, "), "{text}");
     assert!(text.ends_with(", id-09 and 2 more"), "{text}");
@@ -145,6 +150,7 @@ fn a_partly_restored_backup_grants_no_rights() {
         },
     );
     assert_eq!(replicated_policies(&state).policies().count(), 0);
+
     let digest = state.content_digest();
     apply(
         &mut state,

@@ -251,12 +251,14 @@ mod tests {
             required: 3,
             is_repeated: false,
         };
+
         assert_eq!(holders.add_share(shares[4].clone()), Ok(entered(1)));
         let repeated = UnsealProgress {
             is_repeated: true,
             ..entered(1)
         };
         assert_eq!(holders.add_share(shares[4].clone()), Ok(repeated));
+
         assert_eq!(
             holders.add_share(former[0].clone()),
             Err(UnusableShare::Unknown {
@@ -264,6 +266,7 @@ mod tests {
                 number: 1
             })
         );
+
         let refused = holders
             .add_share(others[0].clone())
             .expect_err("another key");
@@ -276,6 +279,7 @@ mod tests {
                 key.id()
             )
         );
+
         assert_eq!(holders.add_share(shares[0].clone()), Ok(entered(2)));
         let opened = task::spawn({
             let (holders, id) = (holders.clone(), key.id());
@@ -288,17 +292,21 @@ mod tests {
             key.id()
         );
         assert_eq!(holders.sealed().to_string(), told);
+
         assert_eq!(holders.add_share(shares[2].clone()), Ok(entered(3)));
         assert_eq!(opened.await.expect("opened").expose(), key.expose());
         assert_eq!(holders.add_share(shares[1].clone()), Ok(entered(3)));
         assert_eq!(holders.sealed().to_string(), "server is starting");
+
         // The shares are kept for nodes that are still sealed.
         let kept = holders.shares(key.id());
         let kept: Vec<u8> = kept.iter().map(KeyShare::number).collect();
         assert_eq!(kept, [5, 1, 3, 2]);
+
         holders.drop_spent_shares();
         assert!(!holders.has_spent_shares() && holders.shares(key.id()).is_empty());
         assert!(holders.key(key.id()).is_some());
+
         holders.retain(|_| false);
         assert!(holders.add_share(shares[1].clone()).is_err());
     }

@@ -286,6 +286,7 @@ mod tests {
         let store = MemoryStore::new();
         let name = KeyName::parse("clients").expect("a name");
         let client = "c".repeat(64);
+
         for (created_by, is_trusted) in [
             ("admin", true),
             ("disabled", true),
@@ -298,12 +299,14 @@ mod tests {
             let warning = clients_key_warning(&store, &creator("admin")).await;
             assert_eq!(warning.is_none(), is_trusted, "{created_by}: {warning:?}");
             assert!(warning.is_none_or(|warning| warning.contains("Keep the key")));
+
             let unused = KeyCreationSettings {
                 has_aws_clients: false,
                 ..creator("admin")
             };
             assert_eq!(clients_key_warning(&store, &unused).await, None);
             store.delete(name).await.expect("deleted");
+
             // There is no warning after a server has recreated the key.
             ensure_keys(&store, &[name], &creator(&client))
                 .await

@@ -52,6 +52,7 @@ async fn a_damaged_record_stops_aws_logins_until_the_next_replacement() {
         .create(name("key--aws-secrets-1"), damaged)
         .await
         .expect("created");
+
     let server = restart(&store);
     let (status, message) = valid_secrets(&server).await.expect_err("unknown");
     assert!(
@@ -66,6 +67,7 @@ async fn a_damaged_record_stops_aws_logins_until_the_next_replacement() {
             .0,
         409
     );
+
     replace(&server, 3600).await;
     let repaired = valid_secrets(&server).await.expect("secrets");
     assert!(repaired.len() == 1 && repaired != original);

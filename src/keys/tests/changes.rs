@@ -23,16 +23,20 @@ async fn a_key_is_created_once_and_described_as_it_is_stored() {
         created_by: "root".to_owned(),
         ..KeyDescription::default()
     };
+
     // The first description comes from the keystore, the second from the cache.
     for misses in [1, 1] {
         assert_eq!(bench.describe("key").await.as_ref(), Ok(&expected));
         assert_eq!(bench.cache.misses(), misses);
     }
+
     let again = bench.create("key").await;
     assert_eq!(again, Err(refused(400, "key already exists")));
     assert!(stored(&store, "key").await.key.bytes() == key.key.bytes());
+
     let absent = bench.describe("none").await;
     assert_eq!(absent, Err(refused(404, "key does not exist")));
+
     assert!(!bench.recorder.has_event(), "only of what was changed");
     assert_eq!(bench.uses("key"), None, "a look is no use");
     let requests = [

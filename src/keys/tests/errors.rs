@@ -66,6 +66,7 @@ fn errors_are_returned_and_logged_as_documented() {
         answering: 1,
         missing: vec!["node2".to_owned(), "node3".to_owned()],
     };
+
     let cases: Vec<Case> = vec![
         (
             Refusal::NotAllowed.into(),
@@ -231,6 +232,7 @@ fn errors_are_returned_and_logged_as_documented() {
             None,
         ),
     ];
+
     for (error, status, text, cause, rejection) in cases {
         assert_eq!(client_response(&error), refused(status, text), "{error:?}");
         assert_eq!(error.status(), status, "{error:?}");
@@ -238,6 +240,7 @@ fn errors_are_returned_and_logged_as_documented() {
         assert_eq!(error.rejection(), rejection, "{error:?}");
         assert_eq!(error.cause().as_deref(), cause, "{error:?}");
     }
+
     let several = Refusal::NotAuthenticated(AuthenticationError::SeveralCertificates);
     let error = KeyError::from(several);
     let text = "tls: received more than one client certificate";
@@ -252,6 +255,7 @@ async fn a_repeated_failure_cause_is_logged_once() {
     let peer = peer("root");
     let request = bench.receive::<Encrypt>(&peer, "key");
     let away = || store(StoreCall::Get, unavailable("vault"));
+
     let told = capture_log_lines(|_| {
         for error in [
             KeyError::NoHmacKey,
@@ -265,6 +269,7 @@ async fn a_repeated_failure_cause_is_logged_once() {
             bench.keys.log_failure(&request, &error);
         }
     });
+
     let causes = [
         "damaged",
         "damaged",

@@ -18,20 +18,24 @@ async fn policies_match_the_path_of_operation_and_name() {
         .encrypt_as("app", "key-1", b"", b"")
         .await
         .expect("encrypted");
+
     let denied = refused(403, NOT_ALLOWED);
     let other_key = bench.encrypt_as("app", "other", b"", b"").await;
     assert_eq!(other_key, Err(denied.clone()));
     let unknown = bench.encrypt_as("nobody", "key-1", b"", b"").await;
     assert_eq!(unknown, Err(denied.clone()));
+
     let create =
         async |permission: Permission<'_, Create>| bench.keys.change(permission, Create).await;
     assert_eq!(
         bench.send_request("app", "key-2", create).await,
         Err(denied)
     );
+
     let anonymous = bench.encrypt_as("", "key-1", b"", b"").await;
     let text = "tls: client certificate is required";
     assert_eq!(anonymous, Err(refused(400, text)));
+
     let requests = [
         "/v1/key/create/key-1 key-1 root allowed 200 sent",
         "/v1/key/encrypt/key-1 key-1 app allowed 200 sent",
@@ -56,11 +60,13 @@ async fn a_permission_is_for_the_operation_that_was_allowed_and_no_other() {
     let mut request = bench.receive::<Encrypt>(&peer, "key");
     let not_allowed = Err(refused(403, NOT_ALLOWED));
     assert_eq!(permitted::<Encrypt>(&request), not_allowed, "not decided");
+
     bench
         .guard
         .check(&mut request, Access::Identified)
         .expect("identified");
     assert_eq!(permitted::<Encrypt>(&request), not_allowed, "not by policy");
+
     bench
         .guard
         .check(&mut request, Access::Authorized)
@@ -78,6 +84,7 @@ async fn a_permission_is_for_the_operation_that_was_allowed_and_no_other() {
     ] {
         assert_eq!(other, not_allowed);
     }
+
     drop(request);
     let requests = ["/v1/key/encrypt/key key root failed 499 lost"];
     assert_eq!(bench.recorder.requests().await, requests);

@@ -20,6 +20,7 @@ async fn a_rotated_key_decrypts_everything_and_its_hmacs_stay() {
     bench.create("key").await.expect("created");
     bench.recorder.event().await;
     let sum = bench.hmac("key", b"root").await.expect("a sum");
+
     let mut ciphertexts = Vec::new();
     for version in 1..4 {
         if version > 1 {
@@ -28,16 +29,19 @@ async fn a_rotated_key_decrypts_everything_and_its_hmacs_stay() {
             let told = bench.recorder.event().await;
             assert_eq!(told, format!("{event}, /v1/key/rotate/key, root"));
         }
+
         let sealed = bench.encrypt("key", b"text", b"context").await;
         ciphertexts.push(sealed.expect("encrypted"));
         let (_, sealed) = bench.generate("key", b"context").await.expect("a key");
         assert_eq!(version_of(&sealed), version);
         assert_eq!(bench.hmac("key", b"root").await, Ok(sum));
     }
+
     for (version, ciphertext) in (1..).zip(&ciphertexts) {
         assert_eq!(version_of(ciphertext), version);
         let opened = bench.decrypt("key", ciphertext, b"context").await;
         assert_eq!(opened.as_deref(), Ok(&b"text"[..]));
+
         let rewrapped = bench
             .rewrap("key", ciphertext, b"context")
             .await
@@ -45,10 +49,12 @@ async fn a_rotated_key_decrypts_everything_and_its_hmacs_stay() {
         assert_eq!(version_of(&rewrapped), 3);
         let opened = bench.decrypt("key", &rewrapped, b"context").await;
         assert_eq!(opened.as_deref(), Ok(&b"text"[..]));
+
         let other = bench.rewrap("key", ciphertext, b"other").await;
         let text = "decryption failed: ciphertext is not authentic";
         assert_eq!(other, Err(refused(400, text)));
     }
+
     assert_eq!(
         bench.rotate("none").await,
         Err(refused(404, "key does not exist"))

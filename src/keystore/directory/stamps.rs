@@ -137,12 +137,15 @@ mod tests {
         ours.create("b", b"1").expect("created");
         ours.get("a").expect("read");
         assert!(!ours.has_external_removals() && !ours.has_external_removals());
+
         // Changes to new keys, and to keys that this server never read, are not reported.
         theirs.create("c", b"1").expect("created");
         theirs.delete("b").expect("deleted");
         assert!(!ours.has_external_removals());
+
         theirs.delete("a").expect("deleted");
         assert!(ours.has_external_removals() && !ours.has_external_removals());
+
         // The file is replaced between two checks.
         theirs.create("a", b"2").expect("created");
         ours.get("a").expect("read");
@@ -150,6 +153,7 @@ mod tests {
         theirs.delete("a").expect("deleted");
         theirs.create("a", b"3").expect("created");
         assert!(ours.has_external_removals());
+
         // This server's own deletions are not reported.
         ours.get("a").expect("read");
         ours.delete("a").expect("deleted");

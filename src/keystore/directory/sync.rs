@@ -157,6 +157,7 @@ mod tests {
             ended.store(number, Ordering::SeqCst);
             Ok(())
         };
+
         std::thread::scope(|scope| {
             for _ in 0..8 {
                 scope.spawn(|| {
@@ -168,6 +169,7 @@ mod tests {
                 });
             }
         });
+
         assert_eq!(syncs.completed(), started.load(Ordering::SeqCst));
         assert!(syncs.failure().is_none());
     }

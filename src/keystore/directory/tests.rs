@@ -89,6 +89,7 @@ fn unrelated_files_are_neither_listed_nor_served() {
         std::fs::write(directory.path.join(foreign), b"foreign").expect("a file");
     }
     std::fs::create_dir(directory.path.join("folder")).expect("a directory");
+
     assert_eq!(names(&directory), ["key"]);
     for result in [
         directory.get("README.md").map(drop),
@@ -96,6 +97,7 @@ fn unrelated_files_are_neither_listed_nor_served() {
     ] {
         assert!(matches!(result, Err(StoreError::NotFound)));
     }
+
     for name in [temporary.as_str(), "", "a/b", "..", "a\\b"] {
         for result in [
             directory.get(name).map(drop),
@@ -216,6 +218,7 @@ fn a_replaced_directory_is_not_treated_as_an_empty_keystore() {
     let (root, directory) = directory();
     directory.create("key", b"value").expect("created");
     let aside = replace(&root, &directory);
+
     for _ in 0..2 {
         assert!(is_unreachable(directory.get("none")));
         assert!(is_unreachable(directory.get("key")));
@@ -231,6 +234,7 @@ fn a_replaced_directory_is_not_treated_as_an_empty_keystore() {
         );
         assert_eq!(std::fs::read(aside.join("key")).expect("kept"), b"value");
         assert!(!aside.join("new").exists());
+
         // For the second iteration, put a key with the same name into the new directory.
         if !directory.path.join("key").exists() {
             assert_eq!(files(&directory), 0);
@@ -238,8 +242,10 @@ fn a_replaced_directory_is_not_treated_as_an_empty_keystore() {
         }
     }
     assert_eq!(files(&directory), 1);
+
     let reopened = Directory::open(&directory.path, "fs").expect("a store");
     assert_eq!(reopened.get("key").expect("a key").expose(), b"other");
+
     std::fs::remove_dir_all(&directory.path).expect("removed");
     std::fs::rename(&aside, &directory.path).expect("renamed");
     assert_eq!(directory.get("key").expect("a key").expose(), b"value");
@@ -338,10 +344,12 @@ fn operations_fail_if_their_result_cannot_be_made_durable() {
             it.get("none").map(drop)
         }),
     ];
+
     for (who, operation) in operations {
         let (_root, mut directory) = directory();
         directory.create("key", b"value").expect("created");
         break_syncs(&mut directory);
+
         assert_eq!(
             directory.get("key").expect("a key").expose(),
             b"value",
@@ -357,13 +365,16 @@ fn after_a_failed_sync_operations_fail_until_the_keystore_is_reopened() {
     let (_root, mut directory) = directory();
     directory.create("old", b"value").expect("created");
     break_syncs(&mut directory);
+
     let error = directory.create("key", b"value").expect_err("not durable");
     assert!(matches!(error, StoreError::Unreachable { .. }));
     assert!(error.to_string().contains("failed to sync directory"));
+
     // The file is complete, and its second link marks it as not durable.
     let path = directory.path.join("key");
     assert_eq!(std::fs::read(&path).expect("a file"), b"value");
     assert_eq!(std::fs::metadata(&path).expect("a file").nlink(), 2);
+
     // Make fsync work again. A successful fsync doesn't prove that the changes before the failed
     // one are durable.
     directory.opened = File::open(&directory.path).expect("a directory");
@@ -375,6 +386,7 @@ fn after_a_failed_sync_operations_fail_until_the_keystore_is_reopened() {
     assert!(is_unreachable(directory.list("", None, 1)));
     assert!(is_unreachable(directory.status()));
     assert_eq!(files(&directory), 3, "nothing was changed meanwhile");
+
     let reopened = Directory::open(&directory.path, "fs").expect("a store");
     assert_eq!(names(&reopened), ["key", "old"]);
     assert_eq!(reopened.get("key").expect("a key").expose(), b"value");

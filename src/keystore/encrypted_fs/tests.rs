@@ -86,6 +86,7 @@ async fn a_modified_or_renamed_file_fails_to_decrypt() {
         forged[at] ^= 1;
         forgeries.push(forged);
     }
+
     for forged in forgeries {
         std::fs::write(&file, &forged).expect("a file");
         let read = store.get(name("key")).await;
@@ -94,6 +95,7 @@ async fn a_modified_or_renamed_file_fails_to_decrypt() {
             "{forged:?}"
         );
     }
+
     std::fs::write(path.join("renamed"), &content).expect("a file");
     let read = store.get(name("renamed")).await.err().expect("refused");
     let text = format!(
@@ -103,6 +105,7 @@ async fn a_modified_or_renamed_file_fails_to_decrypt() {
         path.display()
     );
     assert_eq!(read.to_string(), text);
+
     std::fs::write(&file, &content).expect("a file");
     let value = store.get(name("key")).await.expect("a value");
     assert_eq!(value.expose(), b"value");
@@ -118,6 +121,7 @@ fn errors_name_the_invalid_setting() {
             .expect("refused")
             .to_string()
     };
+
     let missing = root.path().join("none");
     assert_eq!(
         refused(&missing, "AES256"),
@@ -127,11 +131,13 @@ fn errors_name_the_invalid_setting() {
         path.is_dir(),
         "the directory is created before the key is read"
     );
+
     assert_eq!(
         refused(&master_key_path, "aes256"),
         "crypto: secret key type 'aes256' is not supported; set \
          'keystore.encryptedfs.masterKeyCipher' to AES256 or ChaCha20"
     );
+
     let key = [7; 32];
     let hex = ": the content is hexadecimal; convert it with 'xxd -r -p'";
     for (file, hint) in [

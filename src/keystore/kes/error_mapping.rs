@@ -230,11 +230,13 @@ mod tests {
             classify_response(&json_response(400, "key does already exist")),
             "exists"
         );
+
         let forged = keswick_wire::error::DECRYPT_FAILED;
         assert_eq!(
             classify_response(&json_response(400, forged)),
             format!("400 {forged}")
         );
+
         for (status, text) in [
             (409, "key does not support HMAC"),
             (403, KEY_DISABLED),

@@ -162,6 +162,7 @@ async fn a_failure_or_a_denial_is_tried_at_the_next_server_but_a_result_is_final
         let store = open(&pki, &[&first, &second]).await;
         let response = FakeResponse::json(status, &json!({ "message": message }));
         first.inject(&Fault::Answer(response), 10);
+
         for _ in 0..3 {
             assert_eq!(
                 store.decrypt("key", b"", b"").await.is_err(),
@@ -169,6 +170,7 @@ async fn a_failure_or_a_denial_is_tried_at_the_next_server_but_a_result_is_final
                 "{message}"
             );
         }
+
         let expected = if is_final { (3, 0) } else { (1, 3) };
         assert_eq!(
             (first.count("POST"), second.count("POST")),
@@ -189,11 +191,13 @@ async fn requests_that_need_a_quorum_do_not_stop_the_others() {
     let response = FakeResponse::json(503, &json!({ "message": "cluster has no quorum" }));
     let is_other_key = |request: &FakeRequest| request.path.ends_with("/other");
     server.inject_for(is_other_key, &Fault::Answer(response), 1000);
+
     let failures = (0..CIRCUIT_FAILURES).map(|_| store.decrypt("other", b"", b""));
     for failure in futures_util::future::join_all(failures).await {
         assert!(matches!(failure, Err(StoreError::Unavailable { .. })));
     }
     assert!(create(&store, "other").await.is_err());
+
     let before = second.count("POST");
     store.decrypt("key", b"", b"").await.expect("decrypted");
     assert_eq!(
@@ -201,6 +205,7 @@ async fn requests_that_need_a_quorum_do_not_stop_the_others() {
         before,
         "reads stay at the first server"
     );
+
     // The next change tries another server.
     second.clear_faults();
     create(&store, "other").await.expect("created");
@@ -249,6 +254,7 @@ async fn a_response_that_is_not_from_the_kes_api_is_an_error() {
     let pki = TempCertificateDirectory::generate();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
+
     for odd in [
         FakeResponse::json(200, &json!({})),
         FakeResponse::json(
@@ -272,6 +278,7 @@ async fn a_response_that_is_not_from_the_kes_api_is_an_error() {
             assert!(is_failure, "{odd:?}: {error:?}");
         }
     }
+
     let cut = json!({ "names": ["a", "b"], "continue_at": "c" });
     server.inject(&Fault::Answer(FakeResponse::json(200, &cut)), 1);
     let listed = store.list("", None, 10).await.expect_err("a part of it");
@@ -318,6 +325,7 @@ async fn startup_fails_if_the_server_is_not_ready_or_denies_access() {
         (502, "key store is unavailable", "keystore.kes.endpoint: "),
         (404, "404 page not found", "keystore.kes.endpoint: "),
     ];
+
     for (status, message, expected) in refusals {
         let refusal = FakeResponse::json(status, &json!({ "message": message }));
         server.inject(&Fault::Answer(refusal), 1);
@@ -350,9 +358,11 @@ async fn a_key_of_the_central_server_wraps_secrets() {
     let server = fake(&pki);
     let config = config(&pki, &[&server]);
     let key = KesWrappingKey::new(&config, "key").unwrap_or_else(|error| panic!("{error}"));
+
     assert_eq!(key.wrap(b"plain").await.expect("wrapped"), b"cipher");
     let unwrapped = key.unwrap(b"cipher").await.expect("unwrapped");
     assert_eq!(unwrapped.expose(), b"plain");
+
     let absent = KesWrappingKey::new(&config, "absent").unwrap_or_else(|error| panic!("{error}"));
     let refused = absent
         .unwrap(b"cipher")
@@ -364,6 +374,7 @@ async fn a_key_of_the_central_server_wraps_secrets() {
         refused.contains("key 'absent': key does not exist"),
         "{refused}"
     );
+
     server.inject(&Fault::Answer(FakeResponse::empty(503)), 100);
     let refused = key.unwrap(b"cipher").await.map(|_| ()).expect_err("away");
     assert!(

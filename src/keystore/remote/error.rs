@@ -81,14 +81,17 @@ mod tests {
             let error = error.into_store("vault");
             assert!(matches!(error, StoreError::Unreachable { .. }), "{text}");
         }
+
         for status in [429, 502, 503, 504] {
             let error = refused(status).into_store("vault");
             assert!(matches!(error, StoreError::Unavailable { .. }), "{status}");
         }
+
         for status in [301, 400, 401, 403, 404, 409, 500, 501] {
             let error = refused(status).into_store("vault");
             assert!(matches!(error, StoreError::Failed { .. }), "{status}");
         }
+
         let overloaded = RemoteError::Overloaded.into_store("vault");
         assert!(matches!(
             overloaded,

@@ -172,6 +172,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
     let store = moto.open().await;
     let vectors = include_str!("../../crypto/testdata/stored_keys.json");
     let vectors: Vec<Value> = serde_json::from_str(vectors).expect("vectors");
+
     let mut read = 0;
     for (number, vector) in vectors.iter().enumerate() {
         let stored = vector["file_base64"].as_str().expect("base64");
@@ -182,6 +183,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
         if text.is_empty() {
             continue;
         }
+
         let (own, as_text) = (format!("own-{number}"), format!("text-{number}"));
         let as_binary = format!("binary-{number}");
         let entry = json!({ "Name": as_text, "SecretString": text });
@@ -189,6 +191,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
         let encoded = base64::encode(text.as_bytes());
         let entry = json!({ "Name": as_binary, "SecretBinary": encoded });
         moto.call_secrets_manager("CreateSecret", &entry).await;
+
         for key in [&as_text, &as_binary] {
             let found = store.get(name(key)).await.expect("a value");
             assert!(found.expose() == text.as_bytes(), "{key}");
@@ -200,6 +203,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
             );
             read += usize::from(is_valid);
         }
+
         store
             .create(name(&own), value(&text))
             .await
@@ -213,6 +217,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
             .await;
         assert_eq!(raw["KmsKeyId"], "alias/kes", "{own}");
     }
+
     assert!(read > 10, "{read} keys");
 }
 

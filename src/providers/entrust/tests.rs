@@ -121,6 +121,7 @@ async fn startup_errors_name_the_wrong_setting() {
             .to_string()
     };
     let section = "keystore.entrust.keycontrol";
+
     let text = open(EntrustConfig {
         password: SecretString::new("falsch".to_owned()),
         ..control.config()
@@ -134,12 +135,14 @@ async fn startup_errors_name_the_wrong_setting() {
         text.contains("Invalid username") && !text.contains("falsch"),
         "{text}"
     );
+
     let text = open(EntrustConfig {
         box_id: "other".to_owned(),
         ..control.config()
     })
     .await;
     assert!(text.starts_with(&format!("{section}.box_id: ")), "{text}");
+
     for endpoint in ["nonsense", "http://127.0.0.1:1"] {
         let text = open(EntrustConfig {
             endpoint: endpoint.to_owned(),
@@ -171,6 +174,7 @@ async fn timed_the_session_is_renewed_and_survives_failed_renewals() {
     control.state().token_life = Duration::from_secs(3);
     let store = control.open().await;
     control.put("key", b"value");
+
     let began = Instant::now();
     while control.state().renewals == 0 {
         assert!(began.elapsed() < Duration::from_secs(20), "no renewal");
@@ -180,12 +184,14 @@ async fn timed_the_session_is_renewed_and_survives_failed_renewals() {
         );
     }
     assert_eq!(control.state().log_ins, 1);
+
     control.state().may_renew = false;
     let is_login =
         |request: &keswick_test_services::server::FakeRequest| request.path.contains("/Login/");
     control
         .server
         .inject_for(is_login, &Fault::Answer(FakeResponse::empty(501)), 1);
+
     while control.state().log_ins == 1 {
         assert!(began.elapsed() < Duration::from_secs(40), "no log-in");
         drop(store.get(name("key")).await);

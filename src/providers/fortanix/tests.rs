@@ -145,6 +145,7 @@ async fn startup_errors_name_the_wrong_setting() {
             .expect("refused")
             .to_string()
     };
+
     let text = open(FortanixConfig {
         api_key: SecretString::new("falsch".to_owned()),
         ..sdkms.config()
@@ -158,6 +159,7 @@ async fn startup_errors_name_the_wrong_setting() {
         text.contains("Invalid credentials") && !text.contains("falsch"),
         "{text}"
     );
+
     let other = FakeServer::start(|_| FakeResponse::empty(404));
     for endpoint in [
         other.url(),

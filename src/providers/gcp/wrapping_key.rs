@@ -152,9 +152,11 @@ mod tests {
         let key = |name: &str| {
             GcpWrappingKey::new(&settings, name).unwrap_or_else(|error| panic!("{error}"))
         };
+
         let wrapped = key(KEY).wrap(b"secret").await.expect("wrapped");
         let unwrapped = key(KEY).unwrap(&wrapped).await.expect("unwrapped");
         assert_eq!(unwrapped.expose(), b"secret");
+
         let other = KEY.replace("cryptoKeys/k", "cryptoKeys/other");
         let refused = key(&other)
             .unwrap(&wrapped)
@@ -166,6 +168,7 @@ mod tests {
             refused.contains("INVALID_ARGUMENT: Decryption failed"),
             "{refused}"
         );
+
         for name in ["", "k", "projects/p/locations/l/keyRings/../cryptoKeys/k"] {
             let refused = GcpWrappingKey::new(&settings, name)
                 .err()

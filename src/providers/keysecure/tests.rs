@@ -37,6 +37,7 @@ async fn secrets_and_logins_match_minio_kes() {
     let store = KeySecureStore::open(config)
         .await
         .unwrap_or_else(|error| panic!("{error}"));
+
     fault_checks::create(&store, "key", "CiQKIA==")
         .await
         .expect("created");
@@ -44,6 +45,7 @@ async fn secrets_and_logins_match_minio_kes() {
         manager.state().secrets["key"],
         json!({ "dataType": "seed", "material": "CiQKIA==", "name": "key" })
     );
+
     manager.open().await;
     let log_in = |domain| {
         json!({
@@ -154,6 +156,7 @@ async fn startup_errors_name_the_wrong_setting() {
             .expect("refused")
             .to_string()
     };
+
     let text = open(KeySecureConfig {
         token: SecretString::new("falsch".to_owned()),
         ..manager.config()
@@ -167,6 +170,7 @@ async fn startup_errors_name_the_wrong_setting() {
         text.contains("Invalid credentials") && !text.contains("falsch"),
         "{text}"
     );
+
     let odd = FakeServer::start(|_| {
         FakeResponse::json(
             200,

@@ -73,6 +73,7 @@ async fn only_one_of_two_processes_creates_a_key() {
         Arc::new(bao.open("v2").await),
         Arc::new(bao.open("v2").await),
     ];
+
     // Limit the concurrency, so that requests don't time out on a slow disk.
     let at_once = Arc::new(tokio::sync::Semaphore::new(16));
     let mut tasks = tokio::task::JoinSet::new();
@@ -92,11 +93,13 @@ async fn only_one_of_two_processes_creates_a_key() {
             });
         }
     }
+
     let winners: Vec<_> = tasks.join_all().await.into_iter().flatten().collect();
     assert_eq!(winners.len(), 100);
     for (key, winner) in winners {
         assert_eq!(get(&stores[0], &key).await.expect("a value"), winner);
     }
+
     let all = stores[0]
         .list("race-", None, usize::MAX)
         .await
@@ -111,6 +114,7 @@ async fn stored_keys_are_interchangeable_with_minio_kes() {
     let vectors = include_str!("../../crypto/testdata/stored_keys.json");
     let vectors: Vec<Value> = serde_json::from_str(vectors).expect("vectors");
     let mut read = 0;
+
     for (version, path) in [("v1", "kv1"), ("v2", "kv2/data")] {
         let store = bao.open(version).await;
         for (number, vector) in vectors.iter().enumerate() {
@@ -119,12 +123,14 @@ async fn stored_keys_are_interchangeable_with_minio_kes() {
             let Ok(text) = String::from_utf8(stored) else {
                 continue;
             };
+
             let key = format!("vector-{number}");
             let entry = match version {
                 "v1" => json!({ &key: text }),
                 _ => json!({ "data": { &key: text } }),
             };
             bao.put(&format!("{path}/{key}"), &entry);
+
             let found = store.get(name(&key)).await.expect("a value");
             assert!(found.expose() == text.as_bytes(), "{key}");
             let is_valid = vector["ok"] == true;
@@ -214,6 +220,7 @@ async fn startup_errors_name_the_wrong_setting() {
         },
         other @ VaultAuthMethod::Kubernetes { .. } => other,
     };
+
     let wrong_engine = match bao.login_for("kes") {
         VaultAuthMethod::AppRole {
             namespace,
@@ -228,6 +235,7 @@ async fn startup_errors_name_the_wrong_setting() {
         },
         other @ VaultAuthMethod::Kubernetes { .. } => other,
     };
+
     let mut missing = bao.config("v2", bao.login_for("kes"));
     missing.engine = "none".to_owned();
     let mut other_kind = bao.config("v2", bao.login_for("kes"));
@@ -236,6 +244,7 @@ async fn startup_errors_name_the_wrong_setting() {
     version_1.engine = "kv1".to_owned();
     let mut version_2 = bao.config("v1", bao.login_for("kes"));
     version_2.engine = "kv2".to_owned();
+
     let cases = [
         (
             bao.config("v2", wrong_secret),
@@ -262,6 +271,7 @@ async fn startup_errors_name_the_wrong_setting() {
             "keystore.vault.version: the engine 'kv2' has version v2, not v1",
         ),
     ];
+
     for (config, expected) in cases {
         let error = VaultStore::open(config)
             .await
@@ -290,6 +300,7 @@ async fn timed_tokens_of_every_kind_are_replaced_in_time() {
             json!({ "token_policies": "kes", "token_ttl": "2s", "token_type": "batch" }),
         ),
     ];
+
     for (role, settings) in roles {
         bao.role(role, settings);
         let config = bao.config("v2", bao.login_for(role));
@@ -298,6 +309,7 @@ async fn timed_tokens_of_every_kind_are_replaced_in_time() {
             .create(name(role), value("value"))
             .await
             .expect("created");
+
         let began = Instant::now();
         while began.elapsed() < Duration::from_secs(7) {
             assert_eq!(get(&store, role).await.expect(role), "value");
@@ -319,6 +331,7 @@ async fn namespaces_are_isolated() {
         "team",
         json!({ "token_policies": "team", "token_ttl": "2s" }),
     );
+
     let login = match bao.login_for("team") {
         VaultAuthMethod::AppRole {
             engine, id, secret, ..
@@ -333,6 +346,7 @@ async fn namespaces_are_isolated() {
     let mut config = bao.config("v2", login);
     config.namespace = "team".to_owned();
     let store = VaultStore::open(config).await.expect("open");
+
     let began = Instant::now();
     while store.create(name("key"), value("value")).await.is_err() {
         assert!(
@@ -344,14 +358,17 @@ async fn namespaces_are_isolated() {
         .status()
         .await
         .expect("a status without the namespace");
+
     // Run past the token's lifetime, to check that a token of the root namespace is renewed while
     // requests use another namespace.
     while began.elapsed() < Duration::from_secs(4) {
         assert_eq!(get(&store, "key").await.expect("a value"), "value");
     }
+
     let tokens = bao.tokens();
     store.close().await.expect("closed");
     assert_eq!(bao.tokens(), tokens - 1, "the token is revoked");
+
     let outside = bao.open("v2").await;
     assert!(matches!(
         get(&outside, "key").await,
@@ -376,6 +393,7 @@ async fn a_service_account_of_kubernetes_logs_in() {
             }),
         )
     });
+
     let pki = TempCertificateDirectory::generate();
     let ca = std::fs::read_to_string(pki.path("ca.pem")).expect("a certificate");
     bao.put("sys/auth/kubernetes", &json!({ "type": "kubernetes" }));
@@ -396,6 +414,7 @@ async fn a_service_account_of_kubernetes_logs_in() {
             "token_policies": "kes",
         }),
     );
+
     pki.write("token", &(jwt("kes") + "\n"));
     let login = VaultAuthMethod::Kubernetes {
         engine: "kubernetes".to_owned(),
@@ -403,6 +422,7 @@ async fn a_service_account_of_kubernetes_logs_in() {
         role: "kes".to_owned(),
         token: KubernetesTokenSource::File(pki.path("token")),
     };
+
     let store = VaultStore::open(bao.config("v2", login))
         .await
         .expect("open");
@@ -447,11 +467,13 @@ async fn tls_with_a_client_certificate() {
             client.then(|| (bao.pki.path("client.key"), bao.pki.path("client.pem")));
         VaultStore::open(config).await
     };
+
     let store = with(Some("ca.pem"), true).await.expect("open");
     store
         .create(name("key"), value("value"))
         .await
         .expect("created");
+
     let error = with(None, true)
         .await
         .err()
@@ -461,6 +483,7 @@ async fn tls_with_a_client_certificate() {
         error.contains("keystore.vault.endpoint") && error.contains("UnknownIssuer"),
         "{error}"
     );
+
     assert!(
         with(Some("ca.pem"), false).await.is_err(),
         "without a certificate"

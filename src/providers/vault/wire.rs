@@ -302,6 +302,7 @@ mod tests {
             let health: Health = serde_json::from_str(json).expect("a state");
             health.may_be_behind()
         };
+
         let state = r#""initialized": true, "sealed": false"#;
         for (more, expected) in [
             ("", None),

@@ -155,6 +155,7 @@ mod tests {
         let mut log = Log(State::default(), 0);
         log.apply(bootstrapper);
         let deletions = Deletions::starting_after(&log.0);
+
         let [copied, seen] = [
             ("copied", PendingKeyChange::Copy),
             ("seen", PendingKeyChange::Delete),
@@ -162,13 +163,16 @@ mod tests {
         .map(|(name, change)| (name, log.claim(name, change)));
         deletions.record_up_to(&log.0);
         let earlier = log.0.clone();
+
         for (name, holder) in [copied, seen] {
             log.release(name, holder);
         }
         assert_eq!(deletions.was_deleted(&log.0, "seen"), WasDeleted::Yes);
         assert_eq!(deletions.was_deleted(&log.0, "copied"), WasDeleted::No);
+
         deletions.record_up_to(&earlier);
         assert_eq!(deletions.was_deleted(&log.0, "copied"), WasDeleted::No);
+
         // This node applies both entries at once.
         let holder = log.claim("missed", PendingKeyChange::Delete);
         log.release("missed", holder);

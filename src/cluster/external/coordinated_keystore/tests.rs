@@ -174,6 +174,7 @@ async fn two_nodes_that_race_for_500_names_create_each_once() {
         delay: Duration::from_secs(1),
         fails_one_in: 0,
     });
+
     let mut races = tokio::task::JoinSet::new();
     for number in 0..500_u64 {
         let stores = pair.fronted.clone();
@@ -183,6 +184,7 @@ async fn two_nodes_that_race_for_500_names_create_each_once() {
             let one = stores[0].create(name(&key), one);
             let other = stores[1].create(name(&key), other);
             let (one, other) = futures_util::future::join(one, other).await;
+
             let (won, lost, number) = if one.is_ok() {
                 (one, other, 2 * number)
             } else {
@@ -190,6 +192,7 @@ async fn two_nodes_that_race_for_500_names_create_each_once() {
             };
             won.expect("created");
             assert!(matches!(lost, Err(StoreError::Exists)), "{key}");
+
             for store in stores {
                 let found = store.get(name(&key)).await.expect("a key");
                 assert_eq!(found.expose(), number.to_be_bytes());
@@ -197,6 +200,7 @@ async fn two_nodes_that_race_for_500_names_create_each_once() {
         });
     }
     races.join_all().await;
+
     assert_eq!(pair.store.violations(), [""; 0]);
     assert_eq!(pair.claims(), 0);
 }
@@ -388,6 +392,7 @@ async fn a_node_that_refuses_its_leader_reads_and_changes_nothing() {
     let k = name("k");
     let fronted = &pair.fronted[1];
     fronted.create(k, value(b"v")).await.expect("created");
+
     pair.cluster.refuse_leader(true);
     for refused in [
         fronted.get(k).await.map(drop),
@@ -401,19 +406,23 @@ async fn a_node_that_refuses_its_leader_reads_and_changes_nothing() {
         let error = refused.expect_err("refused");
         assert!(matches!(error, StoreError::Unavailable { .. }), "{error}");
     }
+
     pair.cluster.refuse_leader(false);
     assert!(fronted.get(k).await.is_ok());
+
     // The node starts to reject its leader while a keystore read is in flight.
     let slow = TwoNodeCluster::new(StoreBehavior {
         delay: Duration::from_secs(1),
         ..QUICK
     });
+
     let loaded = {
         let fronted = Arc::clone(&slow.fronted[0]);
         task::spawn(async move { fronted.get(name("absent")).await })
     };
     tokio::task::yield_now().await;
     slow.cluster.refuse_leader(true);
+
     let loaded = loaded.await.expect("no panic");
     assert!(matches!(loaded, Err(StoreError::Unavailable { .. })));
 }

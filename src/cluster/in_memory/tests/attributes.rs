@@ -76,6 +76,7 @@ fn attributes_survive_snapshots_merges_and_removal() {
         ] {
             let mut harness = ModelHarness::with_attributes();
             let before = harness.attributes("a");
+
             for step in [
                 copy,
                 Step::Delete("a"),
@@ -85,6 +86,7 @@ fn attributes_survive_snapshots_merges_and_removal() {
             ] {
                 harness.run(&step);
             }
+
             assert_eq!(harness.attributes(of), before, "{copy:?}");
             harness.assert_target(Some((of, false)));
         }

@@ -29,6 +29,7 @@ fn each_removed_key_is_listed_once_for_every_prefix() {
         expect_ready(store.create(name(of), value())).expect("created");
         expect_ready(store.delete(name(of))).expect("deleted");
     }
+
     for prefix in ["", "a", "a.", "a.8", "b", "c.d"] {
         let page = |start: Option<&str>| {
             expect_ready(store.list_deleted(prefix, start, 1)).expect("listed")
@@ -42,6 +43,7 @@ fn each_removed_key_is_listed_once_for_every_prefix() {
             .map(|key| key.name)
             .collect::<Vec<_>>();
         found.sort();
+
         let expected = names
             .iter()
             .filter(|of| of.starts_with(prefix))

@@ -227,6 +227,7 @@ async fn no_plaintext_key_is_on_the_disk() {
             .expect("created");
         assert_eq!(store.get(name).await.expect("a value").expose(), secret);
     }
+
     let mut files = vec![root.path().to_owned()];
     let mut bytes = 0;
     let mut has_name = false;
@@ -236,6 +237,7 @@ async fn no_plaintext_key_is_on_the_disk() {
             files.extend(entries.map(|entry| entry.expect("an entry").path()));
             continue;
         }
+
         let content = std::fs::read(&path).expect("a file");
         bytes += content.len();
         has_name |= content.windows(6).any(|window| window == b"my-key");
@@ -244,6 +246,7 @@ async fn no_plaintext_key_is_on_the_disk() {
             assert!(!is_there, "{} holds a part of the key", path.display());
         }
     }
+
     assert!(bytes > 0 && has_name, "the search found nothing at all");
 }
 
@@ -252,6 +255,7 @@ async fn no_plaintext_key_is_on_the_disk() {
 async fn exactly_one_concurrent_creation_of_a_name_succeeds() {
     let root = tempfile::tempdir().expect("a directory");
     let store = Arc::new(SingleNodeCluster::open(root.path()));
+
     let creates = (0..200_u8).map(|number| {
         let store = Arc::clone(&store);
         task::spawn(async move {
@@ -268,6 +272,7 @@ async fn exactly_one_concurrent_creation_of_a_name_succeeds() {
         .into_iter()
         .filter_map(|outcome| outcome.expect("a task"))
         .collect();
+
     assert_eq!(created.len(), 1);
     let name = KeyName::parse("contended").expect("a name");
     assert_eq!(
@@ -326,6 +331,7 @@ async fn a_full_disk_rejects_changes_and_serves_reads_until_space_is_freed() {
     let name = KeyName::parse("before").expect("a name");
     let value = || SecretBytes::new(vec![7; 8]);
     store.create(name, value()).await.expect("created");
+
     disk.is_full.store(true, Ordering::SeqCst);
     create_until(&store, "full", |answer| {
         matches!(answer, Err(StoreError::Full { .. }))
@@ -337,10 +343,12 @@ async fn a_full_disk_rejects_changes_and_serves_reads_until_space_is_freed() {
         text.contains("disk of node 'node1' is nearly full"),
         "{text}"
     );
+
     assert_eq!(store.get(name).await.expect("a key").expose(), [7; 8]);
     let absent = KeyName::parse("absent").expect("a name");
     assert!(matches!(store.get(absent).await, Err(StoreError::NotFound)));
     store.status().await.expect("it is a member all the same");
+
     disk.is_full.store(false, Ordering::SeqCst);
     create_until(&store, "room", Result::is_ok).await;
     store.delete(name).await.expect("deleted");
@@ -358,6 +366,7 @@ async fn timed_a_slow_disk_causes_no_timeouts_and_does_not_delay_reads() {
     let name = KeyName::parse("before").expect("a name");
     let value = || SecretBytes::new(vec![7; 8]);
     store.create(name, value()).await.expect("created");
+
     disk.is_slow.store(true, Ordering::SeqCst);
     let creates: Vec<_> = (0..100)
         .map(|number| {
@@ -369,6 +378,7 @@ async fn timed_a_slow_disk_causes_no_timeouts_and_does_not_delay_reads() {
             })
         })
         .collect();
+
     let (mut reads, mut slow_reads) = (0, 0);
     while !creates.iter().all(tokio::task::JoinHandle::is_finished) {
         let asked = Instant::now();
@@ -377,6 +387,7 @@ async fn timed_a_slow_disk_causes_no_timeouts_and_does_not_delay_reads() {
         slow_reads += usize::from(asked.elapsed() > Duration::from_millis(900));
         tokio::task::yield_now().await;
     }
+
     // The creations share fsyncs. With one fsync each, they would take 100 seconds and time out.
     for created in creates {
         created.await.expect("a task").expect("created in time");

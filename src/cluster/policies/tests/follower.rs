@@ -180,6 +180,7 @@ fn incremental_updates_match_a_full_rebuild() {
         let mut configured_identity = "bob";
         let mut set = configured(configured_identity);
         let mut known = None;
+
         for _ in 0..100 {
             let ops = node.random_ops(&mut random);
             node.apply(ops);
@@ -194,6 +195,7 @@ fn incremental_updates_match_a_full_rebuild() {
                 2..10 => continue,
                 _ => {}
             }
+
             let update = update_since(known, &node.state, &node.changes);
             match update {
                 ReplicatedUpdate::Changes(_) => steps += 1,
@@ -209,6 +211,7 @@ fn incremental_updates_match_a_full_rebuild() {
                 set.identities("").eq(anew.identities("")),
                 "seed {seed}: {set:?}"
             );
+
             for identity in IDENTITIES {
                 let assigned = set.assigned_policy(&identity.into());
                 for path in PATHS {

@@ -91,6 +91,7 @@ fn a_truncated_or_modified_backup_is_rejected() {
     };
     let header = 60;
     let chunk = (1 << 20) + 16;
+
     for length in [
         0,
         7,
@@ -106,6 +107,7 @@ fn a_truncated_or_modified_backup_is_rejected() {
             "{length}: {error}"
         );
     }
+
     for place in (0..header).chain([header, header + chunk, content.len() - 1]) {
         let mut flipped = content.clone();
         flipped[place] ^= 0x80;
@@ -116,6 +118,7 @@ fn a_truncated_or_modified_backup_is_rejected() {
         );
         assert!(is_named, "{place}: {error}");
     }
+
     // Swap two chunks, and leave one out.
     let (first, second) = (header..header + chunk, header + chunk..header + 2 * chunk);
     let parts = [

@@ -258,6 +258,7 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
             fastrand::Rng::with_seed(seed),
             Vec::new(),
         );
+
         for step in 0..31 * 24 * 3600 / INTERVAL {
             names.push(format!("key-{step}"));
             site.create(&names[names.len() - 1]);
@@ -274,6 +275,7 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
                 };
                 site.apply(deletion);
             }
+
             let (away, is_stopped) = (rng.bool().then(|| rng.usize(..3)), rng.bool());
             site.run_all_except(away.filter(|_| is_stopped));
             site.world.borrow_mut().cut_off = away;
@@ -296,6 +298,7 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
                 site.world.borrow().state.content_digest()
             );
         }
+
         assert_eq!(site.files("snapshot").len(), KEEP * directories);
         assert_eq!(site.files("lost-keys"), [""; 0].map(PathBuf::from));
     }
@@ -307,6 +310,7 @@ async fn a_file_with_a_lost_key_or_version_is_never_removed() {
         let mut site = Site::new(1);
         site.create("old");
         let old_disk = site.world.borrow().state.clone();
+
         if loses_key {
             site.create("new");
         } else {
@@ -318,10 +322,12 @@ async fn a_file_with_a_lost_key_or_version_is_never_removed() {
             );
         }
         site.pass(INTERVAL).await;
+
         let complete = std::mem::replace(&mut site.world.borrow_mut().state, old_disk);
         for _ in 0..=KEEP {
             site.pass(INTERVAL).await;
         }
+
         assert_eq!(
             site.open(&site.files("lost-keys")[0]).content_digest(),
             complete.content_digest()

@@ -89,20 +89,25 @@ async fn existing_keys_are_copied_and_changes_reach_both_keystores() {
         new,
         migration,
     } = &bench;
+
     put(&**old, "before", "1").await;
     let early = migration.cut_over(&**new).await;
     assert!(matches!(early, Err(CutOverError::Incomplete)), "{early:?}");
+
     put(&**migration, "during", "2").await;
     let again = migration.create(name("during"), value("3")).await;
     assert!(matches!(again, Err(StoreError::Exists)));
     assert!(has(&**old, "during", "2").await && has(&**new, "during", "2").await);
+
     bench.until("").await;
     assert!(has(&**new, "before", "1").await);
+
     migration.delete(name("during")).await.expect("deleted");
     for store in [old, new] {
         let gone = store.get(name("during")).await;
         assert!(matches!(gone, Err(StoreError::NotFound)));
     }
+
     migration.cut_over(&**new).await.expect("cut over");
     put(&**migration, "after", "4").await;
     assert!(has(&**new, "after", "4").await && has(&**migration, "after", "4").await);

@@ -122,6 +122,7 @@ async fn a_missing_permission_is_reported_with_a_hint() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     create(&store, "key", "value").await.expect("created");
+
     let all = [
         "CreateSecret",
         "GetSecretValue",
@@ -145,6 +146,7 @@ async fn a_missing_permission_is_reported_with_a_hint() {
             "{text}"
         );
     }
+
     aws.state().forbidden.clear();
     let disabled = error(400, "DecryptionFailure", "the KMS key is disabled");
     aws.server.inject(&Fault::Answer(disabled), 1);

@@ -48,6 +48,7 @@ async fn an_invalid_endpoint_is_reported() {
         );
         assert!(!text.contains("user"), "{text}");
     }
+
     let mut settings = aws.settings();
     let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = free.local_addr().expect("an address").port();
@@ -87,6 +88,7 @@ async fn wrong_credentials_and_regions_are_reported_without_leaking_secrets() {
         text.starts_with("keystore.aws.secretsmanager.credentials: "),
         "{text}"
     );
+
     let text = problem(with_credentials(
         &aws,
         crate::aws::test_service::ACCESS,
@@ -100,8 +102,10 @@ async fn wrong_credentials_and_regions_are_reported_without_leaking_secrets() {
     );
     assert!(text.contains("InvalidSignatureException"), "{text}");
     assert!(!text.contains("geheim"), "{text}");
+
     let text = problem(with_credentials(&aws, "AKID", "", "")).await;
     assert!(text.contains("must both be set"), "{text}");
+
     let mut settings = aws.settings();
     settings.region = "us-east-1".to_owned();
     let text = problem(settings).await;

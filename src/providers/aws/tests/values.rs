@@ -17,10 +17,12 @@ async fn a_secret_is_named_like_the_key_and_has_the_value_as_its_text() {
     create(&aws.open().await, "my-key", "CiQKIA==")
         .await
         .expect("created");
+
     let mut settings = aws.settings();
     settings.kms_key = "alias/kes".to_owned();
     let store = AwsStore::open(settings).await.expect("open");
     create(&store, "other", "CiQKIA==").await.expect("created");
+
     let creates = aws.state().creates.clone();
     for (create, name, kms_key) in [
         (&creates[0], "my-key", None),

@@ -54,6 +54,7 @@ async fn another_server_completes_a_deletion_unless_the_secret_was_recovered_sin
             .state()
             .tags
             .insert("key".to_owned(), serde_json::json!({ "team": "a" }));
+
         vault.state().may_purge = false;
         vault
             .open()
@@ -62,11 +63,13 @@ async fn another_server_completes_a_deletion_unless_the_secret_was_recovered_sin
             .await
             .expect("deleted");
         assert_eq!(vault.state().tags["key"]["team"], "a");
+
         vault.state().may_purge = true;
         if was_recovered {
             // Another program has deleted the recovered secret a minute later.
             *vault.state().deleted_at.get_mut("key").expect("a time") += 60;
         }
+
         let created = create(&vault.open().await, "key", "new").await;
         assert_eq!(created.is_err(), was_recovered);
         assert_eq!(vault.state().deleted.contains("key"), was_recovered);

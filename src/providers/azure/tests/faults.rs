@@ -28,17 +28,21 @@ async fn no_fault_is_reported_as_a_missing_key() {
         Fault::Truncate,
     ];
     vault.add("there", "1", 1_700_000_000, "value");
+
     for fault in &faults {
         let store = vault.open().await;
         vault.server.inject(fault, 3);
         failure(get(&store, "key").await);
         vault.server.clear_faults();
+
         vault.server.inject(fault, 3);
         failure(store.list("", None, 10).await);
         vault.server.clear_faults();
+
         vault.server.inject(fault, 3);
         failure(create(&store, "key", "value").await);
         vault.server.clear_faults();
+
         // Once the fault is gone, both missing and existing keys are reported correctly.
         assert!(matches!(
             get(&store, "key").await,

@@ -112,6 +112,7 @@ async fn credentials_come_from_the_environment_if_none_are_configured() {
         .await
         .expect("the host's own identity");
     assert!(!last_log_in(&vault).contains("client_id"));
+
     let application = |environment: &mut AzureEnvironment| {
         environment.tenant_id = Some("tenant".to_owned());
         environment.client_id = Some("client".to_owned());
@@ -123,6 +124,7 @@ async fn credentials_come_from_the_environment_if_none_are_configured() {
     .await
     .expect("an application");
     assert!(last_log_in(&vault).starts_with("POST /tenant/oauth2/v2.0/token"));
+
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("token");
     std::fs::write(&file, "assertion\n").expect("written");
@@ -172,6 +174,7 @@ async fn unsupported_login_methods_are_reported() {
             "credentials: AZURE_CLIENT_CERTIFICATE_PATH is set, but",
         ),
     ];
+
     for (variables, expected) in cases {
         let opened = open(&vault, AzureAuthMethod::Ambient, |environment| {
             let found = |name: &str| variables.contains(&name).then(|| "x".to_owned());
@@ -205,6 +208,7 @@ async fn wrong_settings_are_reported_by_name_at_startup() {
         text.contains("AADSTS7000215") && !text.contains("streng"),
         "{text}"
     );
+
     let unknown = AzureAuthMethod::ManagedIdentity {
         client_id: "unknown".to_owned(),
     };
@@ -213,6 +217,7 @@ async fn wrong_settings_are_reported_by_name_at_startup() {
         text.starts_with("keystore.azure.keyvault.managed_identity: "),
         "{text}"
     );
+
     // Credentials must not be sent to an unknown login host that the vault's challenge names.
     let text = open(&vault, vault.config().login, |environment| {
         environment.authority_host = None;
@@ -258,11 +263,13 @@ async fn timed_an_unreachable_vault_does_not_prevent_startup_and_is_found_later(
         endpoint: url.clone(),
         ..vault.config()
     };
+
     let store = AzureStore::open_with_settings(config, vault.internal_settings())
         .await
         .unwrap_or_else(|error| panic!("{error}"));
     let text = failure(get(&store, "key").await);
     assert!(text.contains("unreachable"), "{text}");
+
     // Start a server at the vault's address. The keystore must notice that the address is reachable
     // now.
     let later = FakeServer::start_at(

@@ -31,6 +31,7 @@ async fn one_of_two_concurrent_creates_wins_and_only_its_value_is_served() {
         open_with_real_create_delay(&vault).await,
         open_with_real_create_delay(&vault).await,
     );
+
     let mut races = JoinSet::new();
     for number in 0..100 {
         // Limit the concurrent requests, so that none of them times out on a busy machine.
@@ -46,6 +47,7 @@ async fn one_of_two_concurrent_creates_wins_and_only_its_value_is_served() {
                 get(&*one, &key),
                 get(&*two, &key),
             );
+
             let winner = match (&first, &second) {
                 (Ok(()), Err(StoreError::Exists)) => "one",
                 (Err(StoreError::Exists), Ok(())) => "two",
@@ -64,6 +66,7 @@ async fn one_of_two_concurrent_creates_wins_and_only_its_value_is_served() {
         });
     }
     races.join_all().await;
+
     let state = vault.state();
     let raced = state
         .secrets
@@ -121,6 +124,7 @@ async fn a_recent_version_is_not_served_until_it_is_known_to_be_the_first() {
 async fn a_retried_create_recognizes_its_own_earlier_success() {
     let vault = FakeVault::start();
     let store = vault.open().await;
+
     for (index, (fault, times)) in [
         (Fault::ResetAfter, 1),
         (Fault::ResetAfter, 3),
@@ -139,6 +143,7 @@ async fn a_retried_create_recognizes_its_own_earlier_success() {
             .await
             .unwrap_or_else(|error| panic!("{fault:?}: {error}"));
         vault.server.clear_faults();
+
         assert_eq!(get(&store, &key).await.expect("a value"), "mine");
         assert!(matches!(
             create(&store, &key, "mine").await,

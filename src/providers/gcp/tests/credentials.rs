@@ -82,6 +82,7 @@ async fn a_service_account_signs_its_own_tokens() {
         "private_key": pem,
         "universe_domain": "googleapis.com",
     });
+
     for (pem, scopes) in [
         (pem.clone(), vec![]),
         (pem.replace('\n', "\\n"), vec!["scope-1", "scope-2"]),
@@ -94,6 +95,7 @@ async fn a_service_account_signs_its_own_tokens() {
             settings.scopes = scopes.iter().map(|scope| (*scope).to_owned()).collect();
             let store = GcpStore::open(settings).await.expect("open");
             store.list("", None, 1).await.expect("a listing");
+
             let token = gcp.state().shown.last().cloned().expect("a token");
             let (header, claims) = claims(&token, &key);
             assert_eq!(
@@ -105,6 +107,7 @@ async fn a_service_account_signs_its_own_tokens() {
                 (&claims["iss"], &claims["sub"]),
                 (&json!(email), &json!(email))
             );
+
             let scope = if scopes.is_empty() {
                 "https://www.googleapis.com/auth/cloud-platform".to_owned()
             } else {
@@ -117,6 +120,7 @@ async fn a_service_account_signs_its_own_tokens() {
             assert!((now - 60..now).contains(&time("iat")));
         }
     }
+
     assert!(gcp.state().log_ins.is_empty(), "nobody was asked");
 }
 
@@ -151,6 +155,7 @@ async fn an_incomplete_service_account_is_rejected_with_the_minio_kes_message() 
             "the private key is not a",
         ),
     ];
+
     for (change, expected) in cases {
         let mut account = account(&pem);
         change(&mut account);
@@ -230,6 +235,7 @@ async fn an_external_account_exchanges_its_token() {
         json!({ "url": format!("{url}/token?audience=x"), "headers": { "Metadata": "True" },
                 "format": { "type": "json", "subject_token_field_name": "access_token" } }),
     ];
+
     for source in &sources {
         for impersonates in [false, true] {
             std::fs::write(&subject, r#"{"jwt":"a.b.c"}"#).expect("written");
@@ -245,10 +251,12 @@ async fn an_external_account_exchanges_its_token() {
                 let path = "v1/projects/-/serviceAccounts/kes@x:generateAccessToken";
                 file["service_account_impersonation_url"] = json!(format!("{url}/{path}"));
             }
+
             let store = GcpStore::open(with_file(&gcp, &folder, &file))
                 .await
                 .unwrap_or_else(|error| panic!("{error}"));
             store.list("", None, 1).await.expect("a listing");
+
             let asked = gcp.state().log_ins.clone();
             let exchange = asked
                 .iter()
@@ -261,6 +269,7 @@ async fn an_external_account_exchanges_its_token() {
                 "subject_token=a%2Eb%2Ec"
             };
             assert!(body.contains(expected), "{body}");
+
             let last = asked.last().expect("asked");
             assert_eq!(last.path.ends_with(":generateAccessToken"), impersonates);
             if impersonates {
@@ -269,6 +278,7 @@ async fn an_external_account_exchanges_its_token() {
             }
         }
     }
+
     std::fs::remove_file(&subject).expect("removed");
     let mut file = json!({
         "type": "external_account", "audience": "a", "subject_token_type": "t",
@@ -276,6 +286,7 @@ async fn an_external_account_exchanges_its_token() {
     });
     let text = open_error(with_file(&gcp, &folder, &file)).await;
     assert!(text.contains("subject.json"), "{text}");
+
     file["credential_source"] = json!({ "environment_id": "aws1", "url": "http://x" });
     let text = open_error(with_file(&gcp, &folder, &file)).await;
     assert!(text.contains("only the sources 'file' and 'url'"), "{text}");
@@ -301,6 +312,7 @@ async fn errors_name_an_invalid_credentials_file_without_its_content() {
             "{text}"
         );
     }
+
     let mut settings = gcp.settings();
     settings.ambient.file = Some(PathBuf::from("/nonexistent/file.json"));
     assert!(
@@ -322,6 +334,7 @@ async fn errors_name_rejected_credentials_without_revealing_them() {
         &Fault::Answer(refused),
         1,
     );
+
     let text = open_error(gcp.settings()).await;
     assert!(
         text.starts_with("keystore.gcp.secretmanager.credentials: "),
@@ -331,6 +344,7 @@ async fn errors_name_rejected_credentials_without_revealing_them() {
         text.contains("invalid_grant: Token has been expired"),
         "{text}"
     );
+
     // If no credentials are found, the error names all places that were searched.
     let mut settings = gcp.settings();
     settings.ambient.metadata_host = Some("127.0.0.1:1".to_owned());

@@ -22,10 +22,12 @@ async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
         .create(name("key"), value("value"))
         .await
         .expect("created");
+
     for version in ["1", "2"] {
         bao.root_request("DELETE", "sys/mounts/kv2", &json!(null));
         let mount = json!({ "type": "kv", "options": { "version": version } });
         bao.put("sys/mounts/kv2", &mount);
+
         for text in [
             failure(get(&store, "key").await),
             failure(store.create(name("key"), value("another value")).await),

@@ -22,6 +22,7 @@ async fn a_retried_create_does_not_conflict_with_its_first_attempt() {
         Fault::Reset,
         Fault::Answer(FakeResponse::empty(500)),
     ];
+
     for (round, version) in ["v1", "v2", "v2"].into_iter().enumerate() {
         // In the last round, forbid updates, as policies written for MinIO KES do.
         vault.state().may_update = round < 2;
@@ -30,11 +31,13 @@ async fn a_retried_create_does_not_conflict_with_its_first_attempt() {
             let key = format!("key-{round}-{index}");
             let is_put = |request: &FakeRequest| request.method == "PUT";
             vault.server.inject_for(is_put, fault, 1);
+
             create(&store, &key, "mine")
                 .await
                 .unwrap_or_else(|error| panic!("{fault:?}: {error}"));
             assert_eq!(get(&store, &key).await.expect("a value"), "mine");
             vault.server.clear_faults();
+
             let again = create(&store, &key, "mine").await;
             assert!(
                 matches!(again, Err(StoreError::Exists)),
@@ -106,15 +109,18 @@ async fn no_fault_is_reported_as_a_missing_key() {
         Fault::Reset,
         Fault::Truncate,
     ];
+
     for version in ["v1", "v2"] {
         for fault in &faults {
             let store = vault.open(version).await;
             vault.server.inject(fault, 3);
             failure(get(&store, "key").await);
             vault.server.clear_faults();
+
             vault.server.inject(fault, 3);
             failure(store.list("", None, 10).await);
             vault.server.clear_faults();
+
             // Without the fault, the key is reported as not found.
             let absent = get(&store, "key").await;
             assert!(matches!(absent, Err(StoreError::NotFound)));

@@ -31,6 +31,7 @@ async fn startup_errors_name_the_wrong_setting() {
         change(&mut config);
         config
     };
+
     let cases: [(Change, &str); 9] = [
         (
             |config| config.version = "v3".to_owned(),
@@ -69,6 +70,7 @@ async fn startup_errors_name_the_wrong_setting() {
             "keystore.vault.kubernetes: failed to log in: open /nowhere: no such file",
         ),
     ];
+
     for (change, expected) in cases {
         let error = error(changed(change)).await;
         assert!(error.starts_with(expected), "{error}");

@@ -56,6 +56,7 @@ async fn an_invalid_entry_is_an_error_and_not_a_missing_key() {
         json!({ "key": { "key": "text" } }),
         json!({ "Key": "text" }),
     ];
+
     for (version, mount) in [("v1", "kv"), ("v2", "kv2")] {
         let store = vault.open(version).await;
         for entry in &odd {
@@ -63,6 +64,7 @@ async fn an_invalid_entry_is_an_error_and_not_a_missing_key() {
                 .state()
                 .entries
                 .insert(format!("{mount}/key"), Some(entry.clone()));
+
             let text = failure(store.get(super::name("key")).await);
             assert!(text.contains("'key'"), "{text}");
             assert!(create(&store, "key", "mine").await.is_err(), "{entry}");
@@ -80,10 +82,12 @@ async fn values_are_wrapped_and_stay_readable_after_a_rotation() {
     let config = || with_transit(vault.config("v2"), "wrap");
     let plain = vault.open("v2").await;
     create(&plain, "plain", "value-0").await.expect("created");
+
     let store = VaultStore::open(config()).await.expect("open");
     create(&store, "old", "value-1").await.expect("created");
     vault.state().transit_version = 2;
     create(&store, "new", "value-2").await.expect("created");
+
     let stored = vault.state().entries["kv2/new"].clone().expect("an entry");
     assert!(
         stored["new"]
@@ -94,10 +98,12 @@ async fn values_are_wrapped_and_stay_readable_after_a_rotation() {
     for (key, value) in [("plain", "value-0"), ("old", "value-1"), ("new", "value-2")] {
         assert_eq!(get(&store, key).await.expect(key), value);
     }
+
     // Without transit, or with the wrong transit key, the read fails instead of returning the
     // ciphertext.
     let text = failure(get(&plain, "new").await);
     assert!(text.contains("keystore.vault.transit"), "{text}");
+
     let other = VaultStore::open(with_transit(vault.config("v2"), "other"))
         .await
         .expect("open");

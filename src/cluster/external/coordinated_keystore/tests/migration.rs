@@ -167,6 +167,7 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
         .expect("raised");
     let (store, name) = (&both.stores[0], KeyName::parse("k").expect("a name"));
     store.create(name, value(b"value")).await.expect("created");
+
     begin(&both.nodes[0], false).await;
     let refused = store
         .change(&KeyCommand::new(name, Change::DeleteRestorably))
@@ -175,6 +176,7 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
         matches!(&refused, Err(StoreError::Refused(reason)) if reason.contains("migrated")),
         "{refused:?}"
     );
+
     both.until_complete().await;
     end(&both.nodes[0], true).await;
     let refused = store
@@ -261,27 +263,32 @@ async fn keys_migrate_into_the_cluster_and_back() {
         created.spawn(async move { store.create(name(&key), value(key.as_bytes())).await });
     }
     created.join_all().await;
+
     begin(&both.nodes[1], true).await;
     both.until_complete().await;
     end(&both.nodes[1], true).await;
     until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
+
     // The external keystore is no longer used.
     both.store.set_down(true);
     for store in [leader, follower] {
         let listed = store.list("", None, 1000).await.expect("names").names;
         assert_eq!(listed, names);
     }
+
     leader.delete(name("k000")).await.expect("deleted");
     follower
         .create(name("new"), value(b"new"))
         .await
         .expect("created");
+
     both.store.set_down(false);
     both.store.clear();
     begin(&both.nodes[0], false).await;
     both.until_complete().await;
     end(&both.nodes[0], true).await;
     until(|| place(&both.nodes[1]) == KeyLocation::Elsewhere).await;
+
     assert_eq!(both.nodes[1].with_state(|state| state.counts().keys), 0);
     let gone = follower.get(name("k000")).await;
     assert!(matches!(gone, Err(StoreError::NotFound)));
@@ -302,6 +309,7 @@ async fn keys_created_during_a_migration_survive_a_rollback() {
             .create(name("old"), value(b"old"))
             .await
             .expect("created");
+
         begin(&both.nodes[0], keys_elsewhere).await;
         both.until_complete().await;
         follower
@@ -309,6 +317,7 @@ async fn keys_created_during_a_migration_survive_a_rollback() {
             .await
             .expect("created");
         leader.delete(name("old")).await.expect("deleted");
+
         end(&both.nodes[0], false).await;
         until(|| both.nodes.iter().all(|node| step(node).is_none())).await;
         for store in &both.stores {
@@ -376,15 +385,18 @@ async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() 
             .await
             .expect("created");
     }
+
     begin(&both.nodes[0], true).await;
     until(|| step(&both.nodes[1]) == Some(MigrationStep::Copying)).await;
     for key in ["KEPT", "GONE"] {
         follower.get(name(key)).await.expect("a key");
     }
     leader.delete(name("Gone")).await.expect("deleted");
+
     both.until_complete().await;
     end(&both.nodes[0], true).await;
     until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
+
     for key in ["kept", "KEPT"] {
         let found = leader.get(name(key)).await.expect("a key");
         assert!(found == value(b"kept"));
@@ -413,6 +425,7 @@ async fn a_conflicting_key_in_the_target_is_not_replaced() {
         .create(name("only"), value(b"wrong"))
         .await
         .expect("created");
+
     begin(&both.nodes[0], false).await;
     let deadline = Instant::now() + Duration::from_secs(300);
     while Instant::now() < deadline {
@@ -423,15 +436,18 @@ async fn a_conflicting_key_in_the_target_is_not_replaced() {
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
     assert_eq!(step(&both.nodes[0]), Some(MigrationStep::Copying));
+
     let refused = follower.create(name("only"), value(b"other")).await;
     assert!(refused.is_err());
     assert!(follower.get(name("only")).await.is_err(), "nothing is left");
+
     for key in ["k", "only"] {
         let stored = both.store.get(name(key)).await.expect("a key");
         assert!(stored == value(b"wrong"));
         // An operator removes the conflicting key from the external keystore.
         both.store.delete(name(key)).await.expect("deleted");
     }
+
     both.until_complete().await;
     let stored = both.store.get(name("k")).await.expect("a key");
     assert!(stored == value(b"right"));
@@ -450,9 +466,11 @@ async fn all_keys_are_compared_before_a_cut_over() {
                 .await
                 .expect("created");
         }
+
         begin(&both.nodes[0], into_cluster).await;
         both.until_complete().await;
         until(|| step(&both.nodes[1]) == Some(MigrationStep::Complete)).await;
+
         both.store.allow_recreated_values();
         let replaced = name("replaced");
         both.store.delete(replaced).await.expect("deleted");
@@ -460,6 +478,7 @@ async fn all_keys_are_compared_before_a_cut_over() {
             .create(replaced, value(b"other"))
             .await
             .expect("created");
+
         let refused = both.cut_over(false).await.expect_err("refused");
         assert!(
             matches!(&refused, CutOverError::Differs(names) if *names == ["replaced"]),
@@ -468,6 +487,7 @@ async fn all_keys_are_compared_before_a_cut_over() {
         assert_eq!(step(&both.nodes[0]), Some(MigrationStep::Complete));
         let told = both.progress.copying.get().expect("a report");
         assert!(told.problem.contains("replaced"), "{told:?}");
+
         both.store.delete(replaced).await.expect("deleted");
         both.store
             .create(replaced, value(b"replaced"))
@@ -482,6 +502,7 @@ async fn all_keys_are_compared_before_a_cut_over() {
         } else {
             both.store.delete(name("lost")).await.expect("deleted");
         }
+
         both.cut_over(false).await.expect("cut over");
         let added = into_cluster.then_some("added");
         for key in ["kept", "lost", "replaced"].into_iter().chain(added) {
@@ -525,6 +546,7 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
                 .await
                 .expect("created");
         }
+
         // A conflicting key keeps the migration from completing.
         let obstacle = name("z");
         if !keys_elsewhere {
@@ -533,6 +555,7 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
                 .await
                 .expect("created");
         }
+
         begin(&both.nodes[0], keys_elsewhere).await;
         until(|| step(&both.nodes[0]) == Some(MigrationStep::Copying)).await;
         for (at, key) in (1..).zip(&names) {
@@ -540,10 +563,12 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
             let _ = timeout(at * Duration::from_millis(4), deleted).await;
         }
         until(|| both.nodes[0].with_state(|state| state.counts().claims == 0)).await;
+
         if !keys_elsewhere {
             both.store.delete(obstacle).await.expect("deleted");
         }
         both.until_complete().await;
+
         let [mut kept, mut gone] = [0, 0];
         for key in &names {
             match leader.get(name(key)).await {
@@ -584,9 +609,11 @@ async fn a_missing_version_is_read_from_the_current_key_location() {
         .create(name("k"), value(b"1"))
         .await
         .expect("created");
+
     begin(&both.nodes[0], true).await;
     both.until_complete().await;
     until(|| step(&both.nodes[1]) == Some(MigrationStep::Complete)).await;
+
     both.nodes[1].set_lag(true);
     end(&both.nodes[0], true).await;
     until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
@@ -596,6 +623,7 @@ async fn a_missing_version_is_read_from_the_current_key_location() {
         .expect("raised");
     let rotated = leader.rotate(name("k"), value(b"2")).await;
     assert_eq!(rotated.expect("rotated"), 2);
+
     let lagging = both.nodes[1].clone();
     let caught_up = task::spawn(async move {
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -54,11 +54,13 @@ async fn versions_are_durable_and_are_deleted_with_their_key() {
             .create(name("key"), value("one"))
             .await
             .expect("created");
+
         assert_eq!(rotate(&store, "key", "two").await, 2);
         assert_eq!(rotate(&store, "key", "three").await, 3);
         let absent = store.store.rotate(name("none"), value("x")).await;
         assert!(matches!(absent, Err(StoreError::NotFound)));
     }
+
     let store = SingleNodeCluster::open(root.path());
     let expected = [(2, b"two".to_vec(), true), (3, b"three".to_vec(), true)];
     let key = get_all_versions(&store, "key").await;
@@ -69,10 +71,12 @@ async fn versions_are_durable_and_are_deleted_with_their_key() {
         first == value("one"),
         "who knows no versions gets the first"
     );
+
     // Requesting the unknown version 4 makes the node catch up with the leader, but the version
     // still doesn't exist.
     let key = store.store.get_all(name("key"), 4).await.expect("a key");
     assert!(!key.has_version(4) && key.has_version(3));
+
     store.delete(name("key")).await.expect("deleted");
     store
         .create(name("key"), value("new"))
@@ -90,6 +94,7 @@ async fn concurrent_rotations_create_distinct_versions() {
         .await
         .expect("created");
     rotate(&store, "key", "two").await;
+
     let rotations = (0..8_u8).map(|number| {
         let store = Arc::clone(&store);
         task::spawn(async move {
@@ -108,6 +113,7 @@ async fn concurrent_rotations_create_distinct_versions() {
         .filter_map(|rotated| rotated.expect("a task"))
         .collect();
     rotated.sort();
+
     assert!(!rotated.is_empty());
     let known = texts(&get_all_versions(&store, "key").await);
     assert_eq!(known[1..], rotated);

@@ -260,6 +260,7 @@ fn only_missing_keys_are_created() {
     for name in ["same", "other", "deleted"] {
         snapshot.create(name);
     }
+
     let mut cluster = snapshot.fork();
     snapshot.create("missing");
     for name in ["other", "deleted"].map(str::to_owned) {
@@ -267,6 +268,7 @@ fn only_missing_keys_are_created() {
     }
     cluster.create("other");
     let other = cluster.material("other");
+
     let expected = MergeReport {
         missing: names(&["missing"]),
         deleted: names(&["deleted"]),
@@ -349,6 +351,7 @@ fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
 fn a_key_is_recognized_after_its_first_version_was_erased() {
     let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
     snapshot.create("key");
+
     // A migration gives the key another ID.
     let mut migrated = TestCluster::new(2, KEY_MERGES_LEVEL);
     migrated.create_with(
@@ -357,9 +360,11 @@ fn a_key_is_recognized_after_its_first_version_was_erased() {
     );
     let mut other = TestCluster::new(2, KEY_MERGES_LEVEL);
     other.create("key");
+
     let behind = snapshot.fork();
     snapshot.rotate("key");
     snapshot.withdraw_version("key", 1, 3);
+
     for mut cluster in [behind, migrated] {
         let first = cluster.material("key").remove(0);
         assert_eq!(cluster.merge(&snapshot).missing, names(&["key"]));
@@ -373,6 +378,7 @@ fn a_key_is_recognized_after_its_first_version_was_erased() {
             (names(&["key"]), names(&[]))
         );
     }
+
     assert_eq!(other.compare(&snapshot).conflicts, names(&["key"]));
 }
 
@@ -512,6 +518,7 @@ fn keys_that_need_level_3_are_left_out_below_it() {
     snapshot.set("disabled", SettingChange::Disable);
     snapshot.withdraw_version("first-disabled", 1, 1);
     snapshot.remove("removed");
+
     let mut cluster = TestCluster::new(2, KEY_VERSIONS_LEVEL);
     let expected = MergeReport {
         missing: names(&["rotated"]),
@@ -522,6 +529,7 @@ fn keys_that_need_level_3_are_left_out_below_it() {
     };
     assert_eq!(cluster.merge(&snapshot), expected);
     assert_eq!(cluster.state.key_names(), ["rotated"].into());
+
     cluster.apply(Op::RaiseLevel {
         level: KEY_MERGES_LEVEL,
     });
