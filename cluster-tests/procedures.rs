@@ -63,7 +63,8 @@ fn all_cases(procedures: &[Procedure]) -> Vec<Case<'_>> {
     let mut cases = Vec::new();
     for procedure in procedures {
         for (index, step) in procedure.steps.iter().enumerate() {
-            cases.extend(Mistake::possible_in(step).map(|mistake| Case(procedure, index, mistake)));
+            let mistakes = Mistake::possible_in(step);
+            cases.extend(mistakes.map(|mistake| Case(procedure, index, mistake)));
         }
     }
     cases

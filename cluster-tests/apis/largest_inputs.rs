@@ -122,9 +122,8 @@ impl Client {
             }
             item
         });
-        self.send(path, &items.collect::<Vec<_>>())
-            .await
-            .expect(path)
+        let items: Vec<_> = items.collect();
+        self.send(path, &items).await.expect(path)
     }
 
     async fn check_decryption(&self, path: &str, item: Value, field: &str) {

@@ -30,11 +30,10 @@ impl Fact {
     /// Returns whether the output of `snapshot show` has this change.
     fn is_in(&self, content: &Value) -> bool {
         match self {
-            Self::Version(name, version) => content["keys"]
-                .as_array()
-                .expect("keys")
-                .iter()
-                .any(|key| key["name"] == **name && key["version"].as_u64() >= Some(*version)),
+            Self::Version(name, version) => {
+                let mut keys = content["keys"].as_array().expect("keys").iter();
+                keys.any(|key| key["name"] == **name && key["version"].as_u64() >= Some(*version))
+            }
             Self::Revoked(name) => content["policies"].get(name).is_none(),
         }
     }

@@ -88,7 +88,7 @@ fn a_damaged_or_foreign_file_leaves_no_output() {
         header + ENCRYPTED_CHUNK,
         good.len() - 1,
     ];
-    let mut damaged = cuts.map(|length| good[..length].to_vec()).to_vec();
+    let mut damaged = Vec::from(cuts.map(|length| good[..length].to_vec()));
     damaged.extend([60, header - 30, header - 1, header, good.len() - 1].map(flipped));
     damaged.push([&good[..], b"x"].concat());
     damaged.push([&good[..header], &good[header + ENCRYPTED_CHUNK..]].concat());

@@ -47,14 +47,15 @@ impl<'a> Scanner<'a> {
 
     /// Returns the files that have `version`, which is `NAME` for the first one, and else `NAME.NUMBER`.
     fn files_with(&self, version: &str) -> Vec<String> {
-        let found = files_below(&self.cluster.run.path(DIRECTORY))
+        files_below(&self.cluster.run.path(DIRECTORY))
             .into_iter()
             .filter(|(_, content)| {
                 memchr::memchr_iter(SEALED[0], content)
                     .filter_map(|at| content[at..].strip_prefix(&SEALED))
                     .any(|record| record.len() > 28 && self.decrypts(record, version))
-            });
-        found.map(|(path, _)| path).collect()
+            })
+            .map(|(path, _)| path)
+            .collect()
     }
 
     /// Returns whether `bytes` start with the salt, nonce and ciphertext of `version`.

@@ -84,11 +84,11 @@ impl Game<'_> {
                 sed -i 's/^kes_directory=.*/kes_directory=minio-access/' copy
                 env -i bash -ac '. ./copy; env'"
             ));
-            let own = listed
+            listed
                 .lines()
                 .filter_map(|line| line.split_once('='))
-                .filter(|(name, _)| name.starts_with("MINIO_") || *name == "NO_PROXY");
-            own.map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .filter(|(name, _)| name.starts_with("MINIO_") || *name == "NO_PROXY")
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .collect()
         })
     }

@@ -43,13 +43,8 @@ impl Hosts {
         let script = format!(
             "exec kes server --config host{number}/etc/kes/config.yml >host{number}/log 2>&1"
         );
-        self.nodes.push(
-            self.shell
-                .shell(&script)
-                .stdin(Stdio::null())
-                .spawn()
-                .expect("a process"),
-        );
+        let node = self.shell.shell(&script).stdin(Stdio::null()).spawn();
+        self.nodes.push(node.expect("a process"));
     }
 
     /// Runs `script`, which must succeed, and returns its output and its errors.

@@ -86,9 +86,8 @@ impl Game {
 
         let error = String::from_utf8_lossy(&output.stderr);
         let pattern = Regex::new("'(?:kes cert renew ?(node3|)|(--[a-z-]+))'").expect("a pattern");
-        let (_, [advice]) = pattern
-            .captures(&error)
-            .filter(|_| failures < 3)
+        let advice = pattern.captures(&error).filter(|_| failures < 3);
+        let (_, [advice]) = advice
             .unwrap_or_else(|| panic!("{command}: {error}"))
             .extract();
         self.renew(advice, failures + 1);

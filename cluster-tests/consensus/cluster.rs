@@ -440,11 +440,11 @@ async fn a_member_without_the_root_key_is_shown_as_sealed() {
     let shown = cluster.nodes[0].kes(&["cluster", "status", "-k"]);
     let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
     let health = |name: &str| {
-        let line = shown
+        shown
             .lines()
             .map(str::trim_start)
-            .find(|line| line.starts_with(name));
-        line.and_then(|line| line.split_whitespace().last().map(str::to_owned))
+            .find(|line| line.starts_with(name))
+            .and_then(|line| line.split_whitespace().last().map(str::to_owned))
     };
     assert_eq!(health("late ").as_deref(), Some("sealed"), "{shown}");
     assert_eq!(health("node1 ").as_deref(), Some("ok"), "{shown}");

@@ -24,8 +24,9 @@ pub(super) fn report(output: &Output) -> Value {
 }
 
 fn names(prefix: &str, count: usize) -> Vec<String> {
-    let numbers = 0..count;
-    numbers.map(|number| format!("{prefix}-{number}")).collect()
+    (0..count)
+        .map(|number| format!("{prefix}-{number}"))
+        .collect()
 }
 
 async fn values(node: &Node, names: &[String]) -> Vec<(u16, Value)> {

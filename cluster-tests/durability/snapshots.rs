@@ -113,18 +113,20 @@ impl SingleNodeCluster {
     /// Creates `PREFIX-0`, `PREFIX-1` and so on, several at a time.
     async fn create_many(&self, prefix: &str, count: usize) {
         const CONNECTIONS: usize = 16;
-        let creators = (0..CONNECTIONS).map(|first| {
-            let (dial, prefix) = (self.dial(), prefix.to_owned());
-            tokio::spawn(async move {
-                let mut connection = dial.connect().await.expect("connect");
-                for number in (first..count).step_by(CONNECTIONS) {
-                    let path = format!("/v1/key/create/{prefix}-{number}");
-                    let answer = connection.exchange(&Request::new("PUT", &path)).await;
-                    assert_eq!(answer.expect("create").status, 200, "{path}");
-                }
+        let creators: Vec<_> = (0..CONNECTIONS)
+            .map(|first| {
+                let (dial, prefix) = (self.dial(), prefix.to_owned());
+                tokio::spawn(async move {
+                    let mut connection = dial.connect().await.expect("connect");
+                    for number in (first..count).step_by(CONNECTIONS) {
+                        let path = format!("/v1/key/create/{prefix}-{number}");
+                        let answer = connection.exchange(&Request::new("PUT", &path)).await;
+                        assert_eq!(answer.expect("create").status, 200, "{path}");
+                    }
+                })
             })
-        });
-        for creator in creators.collect::<Vec<_>>() {
+            .collect();
+        for creator in creators {
             creator.await.expect("creator");
         }
     }
@@ -646,21 +648,22 @@ async fn a_backup_saved_during_writes_is_consistent() {
     old.create_many("first", 300).await;
     let stop = Arc::new(AtomicBool::new(false));
     let acknowledged: Arc<[AtomicUsize; WRITERS]> = Arc::default();
-    let writers = (0..WRITERS).map(|writer| {
-        let (dial, stop) = (old.dial(), Arc::clone(&stop));
-        let acknowledged = Arc::clone(&acknowledged);
-        tokio::spawn(async move {
-            let mut connection = dial.connect().await.expect("connect");
-            while !stop.load(Ordering::Relaxed) {
-                let number = acknowledged[writer].load(Ordering::SeqCst);
-                let path = format!("/v1/key/create/w{writer}-{number}");
-                let answer = connection.exchange(&Request::new("PUT", &path)).await;
-                assert_eq!(answer.expect("create").status, 200, "{path}");
-                acknowledged[writer].fetch_add(1, Ordering::SeqCst);
-            }
+    let writers: Vec<_> = (0..WRITERS)
+        .map(|writer| {
+            let (dial, stop) = (old.dial(), Arc::clone(&stop));
+            let acknowledged = Arc::clone(&acknowledged);
+            tokio::spawn(async move {
+                let mut connection = dial.connect().await.expect("connect");
+                while !stop.load(Ordering::Relaxed) {
+                    let number = acknowledged[writer].load(Ordering::SeqCst);
+                    let path = format!("/v1/key/create/w{writer}-{number}");
+                    let answer = connection.exchange(&Request::new("PUT", &path)).await;
+                    assert_eq!(answer.expect("create").status, 200, "{path}");
+                    acknowledged[writer].fetch_add(1, Ordering::SeqCst);
+                }
+            })
         })
-    });
-    let writers: Vec<_> = writers.collect();
+        .collect();
     let seen = || [0, 1, 2, 3].map(|writer| acknowledged[writer].load(Ordering::SeqCst));
     wait_for("some writes", WAIT_TIMEOUT, || {
         seen().iter().all(|count| *count > 3).then_some(())

@@ -67,8 +67,10 @@ async fn race(dials: &[ClientSettings], name: &str) -> Vec<DataKey> {
     // expires.
     let was_lost = outcomes.iter().any(|(_, was_lost, _)| *was_lost);
     assert!(won == 1 || (won == 0 && was_lost), "{name}: {won}");
-    let data_keys = outcomes.into_iter().map(|(_, _, data_key)| data_key);
-    data_keys.collect()
+    outcomes
+        .into_iter()
+        .map(|(_, _, data_key)| data_key)
+        .collect()
 }
 
 /// The fake Key Vault adds a version if the secret exists. Exactly one creation must succeed per name, the vault must

@@ -181,10 +181,7 @@ async fn move_root_key(services: &[Service]) {
         let is_over = Arc::new(AtomicBool::new(false));
         let users: Vec<_> = dials
             .iter()
-            .map(|dial| {
-                let user = use_key(dial.clone(), Arc::clone(&is_over));
-                tokio::spawn(user)
-            })
+            .map(|dial| tokio::spawn(use_key(dial.clone(), Arc::clone(&is_over))))
             .collect();
         let during: Vec<&Service> = former.into_iter().chain([service]).collect();
         let (during, after) = (settings(&during), settings(&[service]));

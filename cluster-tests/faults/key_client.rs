@@ -139,21 +139,15 @@ impl KeyClient {
                 (self.aws.request("Decrypt", &body), "/Plaintext")
             }
         };
-        Some(
-            self.send(node, &request)
-                .await?
-                .map(|body| assert_eq!(body.pointer(field), Some(&json!(TEXT)), "{body}")),
-        )
+        let response = self.send(node, &request).await?;
+        Some(response.map(|body| assert_eq!(body.pointer(field), Some(&json!(TEXT)), "{body}")))
     }
 
     /// Computes the HMAC of the fixed text.
     pub(super) async fn hmac(&mut self, node: usize, name: &str) -> Option<Definite<Vec<u8>>> {
         let request = kes("hmac", name, &json!({ "message": TEXT }));
-        Some(
-            self.send(node, &request)
-                .await?
-                .map(|body| decode_base64(text_of(&body["hmac"]))),
-        )
+        let response = self.send(node, &request).await?;
+        Some(response.map(|body| decode_base64(text_of(&body["hmac"]))))
     }
 
     async fn send(&mut self, node: usize, request: &Request) -> Option<Definite<Value>> {

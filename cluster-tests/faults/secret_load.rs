@@ -64,9 +64,10 @@ impl SecretLoad {
                     rng.fork(),
                     Arc::clone(&stops),
                 ))
-            });
+            })
+            .collect();
         Self {
-            clients: clients.collect(),
+            clients,
             path,
             stops,
         }

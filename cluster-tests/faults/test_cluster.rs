@@ -264,22 +264,25 @@ impl TestCluster {
     /// reported.
     pub(super) fn logged_explanation(&mut self, node: usize) -> Option<String> {
         let name = self.cluster.nodes[node].name.clone();
-        let mut said = self
-            .cluster
+        self.cluster
             .nodes
             .iter_mut()
             .enumerate()
             .filter(|(_, node)| node.is_running())
             .flat_map(|(index, other)| {
                 let stderr = other.server().stderr();
-                let lines = stderr.lines().filter(|line| {
-                    // Only Raft errors name the cause. Request errors just show that something is wrong.
-                    let is_reason = line.contains("level=ERROR") && line.contains("module=raft");
-                    is_reason && (index == node || line.contains(&name))
-                });
-                lines.map(str::to_owned).collect::<Vec<_>>()
-            });
-        said.next_back()
+                stderr
+                    .lines()
+                    .filter(|line| {
+                        // Only Raft errors name the cause. Request errors just show that something is wrong.
+                        let is_reason =
+                            line.contains("level=ERROR") && line.contains("module=raft");
+                        is_reason && (index == node || line.contains(&name))
+                    })
+                    .map(str::to_owned)
+                    .collect::<Vec<_>>()
+            })
+            .next_back()
     }
 
     /// Returns whether a running node rejects its leader because their logs diverge. Such a node needs an operator.

@@ -139,10 +139,7 @@ async fn timed_a_node_that_missed_a_rotation_never_decrypts_incorrectly() {
     }
     let (all, ends) = (Arc::new(AtomicBool::new(false)), Arc::default());
     let clients: Vec<_> = (0..4)
-        .map(|_| {
-            let load = use_key(dials.clone(), Arc::clone(&all), Arc::clone(&ends));
-            tokio::spawn(load)
-        })
+        .map(|_| tokio::spawn(use_key(dials.clone(), Arc::clone(&all), Arc::clone(&ends))))
         .collect();
     for version in 3..6 {
         cluster.nodes[2].server().pause();

@@ -57,7 +57,7 @@ async fn a_migration_is_rolled_back_before_the_cut_over_while_keys_are_used() {
         journey.configure(&old.replace("old", new), Some(old));
         let obstacle = is_in_the_middle.then(|| MigrationBlocker::in_target(&run.path(new)));
         if is_in_the_middle {
-            drop(journey.until_partly_copied().await);
+            journey.until_partly_copied().await;
         } else {
             journey.until_complete().await;
         }

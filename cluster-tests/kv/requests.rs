@@ -266,14 +266,12 @@ async fn concurrent_writes_get_a_version_each_and_nothing_is_served_without_a_qu
     let values = (10..22)
         .map(|number| number.to_string())
         .collect::<Vec<_>>();
-    join_all(
-        clients
-            .iter()
-            .cycle()
-            .zip(&values)
-            .map(async |(kv, value)| kv.put("a", &[value]).await),
-    )
-    .await;
+    let writes = clients
+        .iter()
+        .cycle()
+        .zip(&values)
+        .map(async |(kv, value)| kv.put("a", &[value]).await);
+    join_all(writes).await;
 
     let mut stored = clients[0].versions::<13>("a").await;
     stored.sort();

@@ -112,20 +112,24 @@ impl Manual {
 
     /// Returns the blocks that overwrote a file when they were pasted a second time.
     pub(super) fn overwriting_blocks(&self) -> Vec<String> {
-        let overwriting = self.overwriting.lock();
-        overwriting.unwrap_or_else(PoisonError::into_inner).clone()
+        self.overwriting
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// Returns the page and first line of every shell block that no test has used.
     pub(super) fn untested_blocks(self) -> Vec<(String, String)> {
-        let left = self
+        let untested = self
             .blocks
             .into_inner()
             .unwrap_or_else(PoisonError::into_inner)
             .into_iter()
             .filter(|block| block.language == "sh" && !block.is_followed);
         let line = |text: &str| text.lines().next().unwrap_or_default().to_owned();
-        left.map(|block| (block.page, line(&block.text))).collect()
+        untested
+            .map(|block| (block.page, line(&block.text)))
+            .collect()
     }
 }
 
@@ -265,8 +269,11 @@ impl<'a> Reader<'a> {
         let first = commands.lines().next().unwrap_or_default();
         for (path, content) in files {
             if std::fs::read(&path).ok().as_ref() != Some(&content) {
-                let overwriting = self.manual.overwriting.lock();
-                let mut overwriting = overwriting.unwrap_or_else(PoisonError::into_inner);
+                let mut overwriting = self
+                    .manual
+                    .overwriting
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner);
                 overwriting.push(format!("{page}, '{first}': {path}"));
                 std::fs::write(path, content).expect("write");
             }

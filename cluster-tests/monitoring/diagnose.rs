@@ -431,16 +431,14 @@ async fn a_bundle_has_the_files_of_all_nodes_and_no_secret() {
 /// Returns the content of the file `name` in a bundle.
 fn file_in(archive: &str, name: &str) -> String {
     let mut archive = tar::Archive::new(archive.as_bytes());
-    let entry = archive
+    let mut entry = archive
         .entries()
         .expect("an archive")
         .map(|entry| entry.expect("an entry"))
-        .find(|entry| entry.path().expect("a path").ends_with(name));
+        .find(|entry| entry.path().expect("a path").ends_with(name))
+        .expect(name);
     let mut content = String::new();
-    entry
-        .expect(name)
-        .read_to_string(&mut content)
-        .expect("text");
+    entry.read_to_string(&mut content).expect("text");
     content
 }
 

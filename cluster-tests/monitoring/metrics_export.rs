@@ -186,10 +186,11 @@ async fn timed_failed_exports_are_counted_logged_once_and_block_nothing() {
 
         server.until_logged(&["failed to export metrics"]);
         let text = server.stderr();
-        let told = text
+        let reports = text
             .lines()
-            .filter(|line| line.contains("failed to export metrics"));
-        assert_eq!(told.count(), 1, "{text}");
+            .filter(|line| line.contains("failed to export metrics"))
+            .count();
+        assert_eq!(reports, 1, "{text}");
         let begun = Instant::now();
         server.signal(rustix::process::Signal::TERM);
         let status = server.wait_for_exit(WAIT_TIMEOUT);

@@ -102,25 +102,25 @@ fn encrypt_request(name: &str) -> Request {
 
 /// Returns the alert rules with durations that are short enough for a test.
 fn shorten_alert_durations(rules: &str) -> String {
-    let lines = rules.lines().map(|line| {
+    let shorten = |line: &str| {
         if line.trim().starts_with("for: ") {
-            "        for: 1s".to_owned()
-        } else {
-            // Lower the audit queue threshold too: a slow machine can't accept 512 clients before their requests time
-            // out.
-            line.replace("[5m]", "[15s]")
-                .replace("[1m]", "[15s]")
-                .replace("[15m]", "[2m]")
-                .replace("}) > 60", "}) > 2")
-                .replace("> 512", "> 100")
-                .replace(
-                    "paused_seconds_total{job=\"kes\"}[15s]) > 5",
-                    "paused_seconds_total{job=\"kes\"}[15s]) > 2",
-                )
-                .replace(">= 800000", &format!(">= {MANY_KEYS}"))
+            return "        for: 1s".to_owned();
         }
-    });
-    lines.collect::<Vec<_>>().join("\n")
+
+        // Lower the audit queue threshold too: a slow machine can't accept 512 clients before their requests time
+        // out.
+        line.replace("[5m]", "[15s]")
+            .replace("[1m]", "[15s]")
+            .replace("[15m]", "[2m]")
+            .replace("}) > 60", "}) > 2")
+            .replace("> 512", "> 100")
+            .replace(
+                "paused_seconds_total{job=\"kes\"}[15s]) > 5",
+                "paused_seconds_total{job=\"kes\"}[15s]) > 2",
+            )
+            .replace(">= 800000", &format!(">= {MANY_KEYS}"))
+    };
+    rules.lines().map(shorten).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns the example Prometheus configuration, with the servers at `ports` as targets.

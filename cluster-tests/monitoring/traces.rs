@@ -88,8 +88,8 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
     let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[follower]);
 
     // The follower forwards concurrent creates in batches, so the traced one is rarely the first of its batch.
-    let creates = (0..8)
-        .map(|number| (format!("unsampled-{number}"), "00"))
+    let unsampled = (0..8).map(|number| (format!("unsampled-{number}"), "00"));
+    let creates = unsampled
         .chain([("my-key".to_owned(), "01")])
         .map(async |(name, flags)| {
             send_traced_request(follower, "PUT", &format!("/v1/key/create/{name}"), flags).await
@@ -388,10 +388,11 @@ async fn timed_an_unreachable_receiver_only_causes_dropped_spans() {
     traced.until_dropped(300).await;
     traced.server.until_logged(&["failed to export traces"]);
     let text = traced.server.stderr();
-    let told = text
+    let reports = text
         .lines()
-        .filter(|line| line.contains("failed to export traces"));
-    assert_eq!(told.count(), 1, "{text}");
+        .filter(|line| line.contains("failed to export traces"))
+        .count();
+    assert_eq!(reports, 1, "{text}");
     assert!(traced.stop() < Duration::from_secs(6));
 }
 

@@ -262,7 +262,8 @@ impl Site {
             .spawn()
             .expect("a shell");
         let result = self.wait(|site| {
-            Some(if child.try_wait().expect("wait")?.success() {
+            let status = child.try_wait().expect("wait")?;
+            Some(if status.success() {
                 Ok(())
             } else {
                 Err(SiteError::Failed(site.desk.read("output")))

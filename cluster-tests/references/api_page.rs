@@ -34,11 +34,10 @@ pub(super) fn render(description: &Value) -> String {
             .filter(move |(_, _, operation)| operation["tags"][0] == name)
     };
     let index = tags.iter().map(|tag| {
-        let routes = of_tag(tag).map(|(_, _, operation)| link(text(&operation["summary"])));
-        [
-            link(text(&tag["name"])),
-            routes.collect::<Vec<_>>().join(" · "),
-        ]
+        let routes = of_tag(tag)
+            .map(|(_, _, operation)| link(text(&operation["summary"])))
+            .collect::<Vec<_>>();
+        [link(text(&tag["name"])), routes.join(" · ")]
     });
     page.table(["group", "routes"], index);
 
@@ -125,8 +124,9 @@ impl<'a> Page<'a> {
         if let [_, _] = examples[..] {
             let lines = examples
                 .iter()
-                .map(|(role, body)| format!("// {role}\n{body:#}\n"));
-            self.add(format!("```json\n{}```", lines.collect::<String>()));
+                .map(|(role, body)| format!("// {role}\n{body:#}\n"))
+                .collect::<String>();
+            self.add(format!("```json\n{lines}```"));
         }
         let errors = entries(&operation["responses"])
             .filter_map(|(code, error)| Some([code, error["x-cause"].as_str()?].map(String::from)));

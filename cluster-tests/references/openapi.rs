@@ -72,7 +72,7 @@ struct RouteText {
 pub(super) fn describe() -> Value {
     let source = std::fs::read_to_string(in_checkout("proto/openapi/source.toml"));
     let source: Source = toml::from_str(&source.expect("the source")).expect("a valid source");
-    let mut undescribed = Vec::from_iter(kes_routes());
+    let mut undescribed = kes_routes().iter().collect::<Vec<_>>();
     let (mut paths, mut tags) = (Map::new(), Vec::new());
     for group in &source.group {
         for text in &group.route {
@@ -289,10 +289,11 @@ fn plain_text(comment: &Value) -> String {
         .expect("a comment")
         .split_whitespace()
         .collect::<Vec<_>>()
-        .join(" ")
-        .replace("[`", "`")
-        .replace("`]", "`");
-    line.replace("`None`", "`null`").replace("::", ".")
+        .join(" ");
+    line.replace("[`", "`")
+        .replace("`]", "`")
+        .replace("`None`", "`null`")
+        .replace("::", ".")
 }
 
 /// Returns the path, the method and the description of each operation, in the order of `source.toml`.

@@ -44,13 +44,10 @@ impl Checker {
                 schema["additionalProperties"] = false.into();
             }
         }
-        let untested = Mutex::new(
-            operations(&description)
-                .into_iter()
-                .filter_map(|(_, _, operation)| operation["operationId"].as_str())
-                .map(str::to_owned)
-                .collect(),
-        );
+        let ids = operations(&description)
+            .into_iter()
+            .filter_map(|(_, _, operation)| operation["operationId"].as_str());
+        let untested = Mutex::new(ids.map(str::to_owned).collect());
         Self {
             description,
             untested,
@@ -478,7 +475,7 @@ async fn real_responses_fit_the_description() {
 
     let untested = checker.untested.into_inner().expect("the IDs");
     let only_errors = ONLY_ERRORS.iter().map(|(id, _)| *id).collect::<Vec<_>>();
-    assert_eq!(Vec::from_iter(untested), only_errors);
+    assert_eq!(untested.into_iter().collect::<Vec<_>>(), only_errors);
 }
 
 #[test]

@@ -106,10 +106,7 @@ async fn the_service_is_changed_while_clients_use_keys() {
     let is_over = Arc::new(AtomicBool::new(false));
     let users: Vec<_> = dials
         .iter()
-        .map(|dial| {
-            let user = use_key(dial.clone(), Arc::clone(&is_over));
-            tokio::spawn(user)
-        })
+        .map(|dial| tokio::spawn(use_key(dial.clone(), Arc::clone(&is_over))))
         .collect();
 
     let mut settings = PLAIN_ROOT_KEY.to_owned();

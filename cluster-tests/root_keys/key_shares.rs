@@ -306,10 +306,7 @@ async fn running_nodes_accept_shares_of_the_next_root_key() {
     let is_over = Arc::new(AtomicBool::new(false));
     let users: Vec<_> = dials
         .iter()
-        .map(|dial| {
-            let user = use_key(dial.clone(), Arc::clone(&is_over));
-            tokio::spawn(user)
-        })
+        .map(|dial| tokio::spawn(use_key(dial.clone(), Arc::clone(&is_over))))
         .collect();
     let both = format!("{}{line}", cluster.root_key);
     for node in &mut cluster.nodes {

@@ -120,8 +120,9 @@ impl Caller {
             .zip(verdicts)
             .enumerate()
             .filter(|(index, (route, verdict))| !is_expected(*index, route, *verdict))
-            .map(|(_, (route, verdict))| format!("{} {}: {verdict:?}", route.method, route.target));
-        assert_eq!(wrong.collect::<Vec<_>>(), [""; 0], "{column}");
+            .map(|(_, (route, verdict))| format!("{} {}: {verdict:?}", route.method, route.target))
+            .collect::<Vec<_>>();
+        assert_eq!(wrong, [""; 0], "{column}");
     }
 
     /// Waits until `node` responds to a request for a data key with `verdict`.

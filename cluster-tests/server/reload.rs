@@ -149,12 +149,8 @@ async fn an_expired_server_certificate_replaces_no_valid_one() {
     put(expired_server_pem());
     let server = Server::with_config(&run, "server.yml", config);
     let shown = async || {
-        peer_certificate(
-            &ClientSettings::named(server.port, "admin")
-                .connect()
-                .await
-                .expect("connect"),
-        )
+        let connection = ClientSettings::named(server.port, "admin").connect().await;
+        peer_certificate(&connection.expect("connect"))
     };
     let first = shown().await;
     put(expired_server_pem());
@@ -210,8 +206,8 @@ fn full_pipe(path: &Path) -> File {
     use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat, open};
     let mode = Mode::from_raw_mode(0o600);
     mknodat(CWD, path, FileType::Fifo, mode, 0).expect("a pipe");
-    let mut pipe =
-        File::from(open(path, OFlags::RDWR | OFlags::NONBLOCK, Mode::empty()).expect("the pipe"));
+    let pipe = open(path, OFlags::RDWR | OFlags::NONBLOCK, Mode::empty());
+    let mut pipe = File::from(pipe.expect("the pipe"));
     let full = loop {
         if let Err(error) = pipe.write_all(&[b'.'; 4096]) {
             break error;

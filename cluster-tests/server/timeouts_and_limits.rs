@@ -320,8 +320,9 @@ fn a_server_keeps_its_memory_out_of_core_dumps_and_swap() {
     let status = format!("/proc/{}/status", server.pid());
     let status = std::fs::read_to_string(status).expect("status");
     let field = |name: &str| {
-        let value = status.lines().find_map(|line| line.strip_prefix(name));
-        value
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix(name))
             .and_then(|value| value.split_whitespace().next())
             .expect("a value")
     };

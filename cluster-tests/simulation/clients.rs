@@ -262,10 +262,11 @@ impl Clients {
                 continue;
             }
             // Each successful change and each "not found" after the creation proves that the key was deleted.
-            let proofs = operations
+            let later = operations
                 .iter()
                 .map(|operation| &operation.event)
-                .filter(|event| event.start > creation.event.end)
+                .filter(|event| event.start > creation.event.end);
+            let proofs = later
                 .filter(|event| matches!(event.answer, CallResponse::Done | CallResponse::Absent));
             let deleted = proofs.map(|event| event.end).min().unwrap_or(u128::MAX);
             let stale_for = read.start.saturating_sub(deleted) / TICKS_PER_MILLI;

@@ -149,12 +149,8 @@ impl Node {
         };
         let (status, stop) = (Rc::clone(&self.status), Rc::clone(&self.stop));
         self.spawn(async move {
-            status.replace(Status::Exited(
-                program
-                    .run(&status, &stop)
-                    .await
-                    .unwrap_or_else(Exit::RefusedToStart),
-            ));
+            let exit = program.run(&status, &stop).await;
+            status.replace(Status::Exited(exit.unwrap_or_else(Exit::RefusedToStart)));
         });
     }
 

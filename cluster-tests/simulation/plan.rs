@@ -185,18 +185,19 @@ impl Plan {
                 faults.extend(std::iter::repeat_n(*fault, *weight));
             }
         }
-        let steps = (0..rng.within(30..70)).map(|_| {
-            let kind = if rng.chance(10) {
-                StepKind::Scenario(*rng.pick(SCENARIOS))
-            } else {
-                StepKind::Fault(*rng.pick(&faults))
-            };
-            Step {
-                kind,
-                rng: rng.fork(),
-            }
-        });
-        let mut steps: Vec<_> = steps.collect();
+        let mut steps: Vec<_> = (0..rng.within(30..70))
+            .map(|_| {
+                let kind = if rng.chance(10) {
+                    StepKind::Scenario(*rng.pick(SCENARIOS))
+                } else {
+                    StepKind::Fault(*rng.pick(&faults))
+                };
+                Step {
+                    kind,
+                    rng: rng.fork(),
+                }
+            })
+            .collect();
         steps.push(Step {
             kind: StepKind::Scenario(*rng.pick(&FINAL_SCENARIOS[..5])),
             rng: rng.fork(),

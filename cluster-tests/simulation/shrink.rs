@@ -46,8 +46,10 @@ pub(crate) fn explain(run: Run, violation: Violation) -> String {
     let original = run.command_line();
     let (shortest, violation) = shrink(run, violation);
     let plan = plan_of(shortest.seed).0;
-    let steps = plan.steps.iter().enumerate();
-    let steps: Vec<String> = steps
+    let steps: Vec<String> = plan
+        .steps
+        .iter()
+        .enumerate()
         .filter(|(number, _)| {
             shortest
                 .steps

@@ -245,10 +245,10 @@ fn allow_header(expectation: &Value, response: &Response) -> Result<(), String> 
     let allow = response.header("allow").unwrap_or("(absent)");
     let methods: Vec<&str> = allow.split(',').map(str::trim).collect();
     let wanted = strings(&expectation["methods"]);
-    if wanted
+    let has_all = wanted
         .iter()
-        .all(|method| methods.contains(&method.as_str()))
-    {
+        .all(|method| methods.contains(&method.as_str()));
+    if has_all {
         Ok(())
     } else {
         Err(mismatch_message("allow", wanted.join(", "), allow))
@@ -269,15 +269,14 @@ fn check_route_list(recorded: &Value, response: &Response) -> Result<(), String>
         .filter(|route| !found.contains(route))
         .map(Value::to_string)
         .collect();
-    if missing.is_empty() {
-        Ok(())
-    } else {
-        Err(mismatch_message(
+    if !missing.is_empty() {
+        return Err(mismatch_message(
             "routes",
             missing.join(" "),
             response.text(),
-        ))
+        ));
     }
+    Ok(())
 }
 
 /// Parses a metrics text into its families (name → type and help text), and the bucket bounds of the only histogram of

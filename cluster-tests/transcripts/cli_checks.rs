@@ -231,7 +231,8 @@ fn identity_new(case: &Value, got: &ActualOutput) -> Result<(), String> {
     let mut parts = vec![identity_of_key(&key_of_api_key(key.as_str()))];
     let args = strings(&case["args"]);
     for flag in ["--key", "--cert"] {
-        parts.extend(args.iter().skip_while(|arg| *arg != flag).nth(1).cloned());
+        let value = args.iter().skip_while(|arg| *arg != flag).nth(1);
+        parts.extend(value.cloned());
     }
     check_contains_all(&parts, &text)
 }
@@ -349,15 +350,14 @@ fn check_words(recorded: &str, expectation: &Value, got: &ActualOutput) -> Resul
 
 fn name_count(expectation: &Value, got: &ActualOutput) -> Result<(), String> {
     let names = first_json(&got.stdout).as_array().map_or(0, Vec::len);
-    if expectation["names"] == names {
-        Ok(())
-    } else {
-        Err(mismatch_message(
+    if expectation["names"] != names {
+        return Err(mismatch_message(
             "names",
             expectation["names"].to_string(),
             names.to_string(),
-        ))
+        ));
     }
+    Ok(())
 }
 
 /// Checks a file that a command wrote.

@@ -144,14 +144,12 @@ impl ServerSetupSteps {
                     replay.known.answers.insert(keep.to_owned(), answer.json());
                 }
                 Step::Metrics(keep) => {
-                    let samples = checks::samples(
-                        &replay
-                            .dial(Some("admin"))
-                            .get("/v1/metrics")
-                            .await
-                            .expect("metrics")
-                            .text(),
-                    );
+                    let answer = replay
+                        .dial(Some("admin"))
+                        .get("/v1/metrics")
+                        .await
+                        .expect("metrics");
+                    let samples = checks::samples(&answer.text());
                     replay.known.metrics.insert(keep.to_owned(), samples);
                 }
                 Step::Refused {

@@ -47,13 +47,12 @@ impl EarlierResponses {
             filled.push_str(&rest[..start]);
             let end = start + rest[start..].find('}').expect("end of a reference");
             let (case, field) = rest[start + 2..end].rsplit_once('.').expect("case.field");
-            filled.push_str(
-                self.answers
-                    .get(case)
-                    .map(|answer| &answer[field])
-                    .and_then(Value::as_str)
-                    .unwrap_or("<an earlier case failed>"),
-            );
+            let value = self
+                .answers
+                .get(case)
+                .and_then(|answer| answer[field].as_str())
+                .unwrap_or("<an earlier case failed>");
+            filled.push_str(value);
             rest = &rest[end + 1..];
         }
         filled.push_str(rest);

@@ -148,10 +148,10 @@ impl Shared {
         name.is_frozen |= has_failed;
         let mut existing = self.existing.lock().expect("names");
         if name.exists {
-            existing.insert(name.text.clone())
+            existing.insert(name.text.clone());
         } else {
-            existing.remove(&name.text)
-        };
+            existing.remove(&name.text);
+        }
     }
 
     async fn run_client(self: Arc<Self>, client: usize, mut rng: Rng) {

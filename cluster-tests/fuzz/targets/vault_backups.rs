@@ -13,12 +13,10 @@ const ALL_LOSSES: AcceptedLosses = AcceptedLosses {
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let recorded = include_str!("../../data/transit-backups.json");
     let recorded: Vec<Value> = serde_json::from_str(recorded).expect("JSON");
-    let backups = recorded
+    recorded
         .iter()
         .filter_map(|key| key["backup"].as_str())
-        .map(|text| base64::decode(text.as_bytes()).expect("base64"));
-
-    backups
+        .map(|text| base64::decode(text.as_bytes()).expect("base64"))
         .chain(
             include_str!("../seeds/signing-backups.jsonl")
                 .lines()

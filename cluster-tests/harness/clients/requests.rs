@@ -58,8 +58,7 @@ pub(crate) async fn metric(admin: &ClientSettings, name: &str) -> f64 {
     let text = admin.get("/v1/metrics").await.expect("metrics").text();
     text.lines()
         .find_map(|line| line.strip_prefix(name))
-        .map(|value| value.trim().parse().expect("a number"))
-        .unwrap_or(0.0)
+        .map_or(0.0, |value| value.trim().parse().expect("a number"))
 }
 
 /// Repeats `ask` until the response has the status `expected`, because a change takes a moment to reach other nodes.

@@ -44,10 +44,11 @@ pub(crate) fn encrypted_record_samples(content: &[u8], name: &str) -> Vec<[u8; 3
 
 /// Returns the files in the data directory that contain any of `parts`.
 pub(crate) fn files_with(run: &TestDirectory, parts: &[[u8; 32]]) -> Vec<String> {
-    let with_part = files_below(&run.path("data"))
+    files_below(&run.path("data"))
         .into_iter()
-        .filter(|(_, content)| parts.iter().any(|part| contains_bytes(content, part)));
-    with_part.map(|(name, _)| name).collect()
+        .filter(|(_, content)| parts.iter().any(|part| contains_bytes(content, part)))
+        .map(|(name, _)| name)
+        .collect()
 }
 
 /// Returns whether `content` contains the root key `key`, as text or as raw bytes.

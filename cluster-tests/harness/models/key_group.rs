@@ -242,15 +242,14 @@ impl KeyGroup {
         problem: impl FnOnce() -> String,
     ) -> Result<(), String> {
         if holds {
-            Ok(())
-        } else {
-            Err(format!(
-                "{}: {}, after {:#?}",
-                self.prefix,
-                problem(),
-                self.changes
-            ))
+            return Ok(());
         }
+        Err(format!(
+            "{}: {}, after {:#?}",
+            self.prefix,
+            problem(),
+            self.changes
+        ))
     }
 
     /// Returns the model's numbers of the restorable keys named `of`, oldest first.

@@ -13,13 +13,11 @@ pub(crate) const EDGE: &str = "unknown";
 
 /// Returns YAML block `number` of the documentation section "Another KES server".
 fn documented_yaml(number: usize) -> &'static str {
-    let block = KEYSTORES
+    let section = KEYSTORES
         .split("## Another KES server")
         .nth(1)
-        .expect("the section")
-        .split("```yaml\n")
-        .nth(number)
-        .expect("a block");
+        .expect("the section");
+    let block = section.split("```yaml\n").nth(number).expect("a block");
     block.split("```").next().expect("its end")
 }
 

@@ -248,38 +248,38 @@ impl Receiver {
     /// Returns all spans received so far.
     pub(crate) fn spans(&self) -> Vec<Span> {
         let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
-        let resources = messages.iter().flat_map(|message| &message.resource_spans);
-        let spans = resources.flat_map(|resource| {
-            let attributes = attribute_strings(
-                resource
+        messages
+            .iter()
+            .flat_map(|message| &message.resource_spans)
+            .flat_map(|resource| {
+                let attributes = resource
                     .resource
                     .as_ref()
-                    .map(|of| &of.attributes[..])
-                    .unwrap_or_default(),
-            );
-            let own = move |key: &str| {
-                attributes
+                    .map(|of| attribute_strings(&of.attributes))
+                    .unwrap_or_default();
+                let own = move |key: &str| {
+                    attributes
+                        .iter()
+                        .find(|(known, _)| known == key)
+                        .map_or_else(String::new, |(_, value)| value.clone())
+                };
+                resource
+                    .scope_spans
                     .iter()
-                    .find(|(known, _)| known == key)
-                    .map_or_else(String::new, |(_, value)| value.clone())
-            };
-            resource
-                .scope_spans
-                .iter()
-                .flat_map(|scope| &scope.spans)
-                .map(move |span| Span {
-                    node: own("service.instance.id"),
-                    service: own("service.name"),
-                    name: span.name.clone(),
-                    kind: span.kind,
-                    trace: crate::harness::clients::certs::hex(&span.trace_id),
-                    id: span.span_id.clone(),
-                    parent: span.parent_span_id.clone(),
-                    attributes: attribute_strings(&span.attributes),
-                    nanos: (span.start_time_unix_nano, span.end_time_unix_nano),
-                })
-        });
-        spans.collect()
+                    .flat_map(|scope| &scope.spans)
+                    .map(move |span| Span {
+                        node: own("service.instance.id"),
+                        service: own("service.name"),
+                        name: span.name.clone(),
+                        kind: span.kind,
+                        trace: crate::harness::clients::certs::hex(&span.trace_id),
+                        id: span.span_id.clone(),
+                        parent: span.parent_span_id.clone(),
+                        attributes: attribute_strings(&span.attributes),
+                        nanos: (span.start_time_unix_nano, span.end_time_unix_nano),
+                    })
+            })
+            .collect()
     }
 
     /// Waits until the spans of `trace` satisfy `is_complete`, and returns them. On timeout, returns the incomplete

@@ -22,11 +22,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between two operations of a client: `KES_CLIENT_PAUSE_MS`, or 40 ms. With shorter delays, the clients use all
 /// processor time of a small machine.
 static PAUSE: LazyLock<Duration> = LazyLock::new(|| {
-    Duration::from_millis(
-        std::env::var("KES_CLIENT_PAUSE_MS")
-            .ok()
-            .map_or(40, |text| text.parse().expect("KES_CLIENT_PAUSE_MS")),
-    )
+    let asked = std::env::var("KES_CLIENT_PAUSE_MS").ok();
+    Duration::from_millis(asked.map_or(40, |text| text.parse().expect("KES_CLIENT_PAUSE_MS")))
 });
 /// Number of key names that all clients change.
 const SHARED_NAMES: usize = 8;

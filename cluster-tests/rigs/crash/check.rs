@@ -98,16 +98,11 @@ pub(super) async fn check(
     acknowledged: &AcknowledgedState,
     reference: &ExpectedLogStates,
 ) -> Result<(), String> {
-    let mut storage = Storage::open(path, Arc::new(AfterReboot))
-        .map_err(|error| format!("does not open: {error}"))?;
+    let storage = Storage::open(path, Arc::new(AfterReboot));
+    let mut storage = storage.map_err(|error| format!("does not open: {error}"))?;
     let checked = check_open(&mut storage, acknowledged, reference).await;
-    checked.and(
-        storage
-            .handle
-            .close()
-            .await
-            .map_err(|error| error.to_string()),
-    )
+    let closed = storage.handle.close().await;
+    checked.and(closed.map_err(|error| error.to_string()))
 }
 
 async fn check_open(
@@ -131,10 +126,8 @@ async fn check_open(
         ));
     }
     let log = storage.log.get_log_state().await.map_err(text)?;
-    let last = log
-        .last_log_id
-        .max(found.last_applied)
-        .map(|last| (last.leader_id.term, last.index));
+    let end = log.last_log_id.max(found.last_applied);
+    let last = end.map(|last| (last.leader_id.term, last.index));
     if last < acknowledged.last {
         return Err(format!(
             "entries are lost: {last:?} of {:?}",
@@ -154,7 +147,6 @@ async fn check_open(
     StorageHelper::new(&mut storage.log, &mut storage.state)
         .get_initial_state()
         .await
-        .map(drop)
         .map_err(text)?;
     apply_acknowledged(storage, acknowledged, &entries).await?;
     let applied = storage.handle.applied().load_full();

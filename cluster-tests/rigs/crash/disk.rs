@@ -89,12 +89,13 @@ impl Names {
             },
             DirectoryEntryOperation::Exchange(one, other) => {
                 let moved = |path: &str| {
-                    let ways = [(one, other), (other, one)];
-                    let moved = ways.into_iter().find_map(|(from, to)| {
-                        let rest = path.strip_prefix(from.as_str())?;
-                        let is_below = rest.is_empty() || rest.starts_with('/');
-                        is_below.then(|| format!("{to}{rest}"))
-                    });
+                    let moved = [(one, other), (other, one)]
+                        .into_iter()
+                        .find_map(|(from, to)| {
+                            let rest = path.strip_prefix(from.as_str())?;
+                            let is_below = rest.is_empty() || rest.starts_with('/');
+                            is_below.then(|| format!("{to}{rest}"))
+                        });
                     moved.unwrap_or_else(|| path.to_owned())
                 };
                 self.files = std::mem::take(&mut self.files)
@@ -341,12 +342,8 @@ impl File {
     /// Returns the file's content after a power cut, chosen at random from the possible outcomes.
     fn after_cut(&self, unfinished: Vec<Content>, random: &mut Random) -> Vec<u8> {
         let mut content = self.durable.clone();
-        let changes: Vec<Content> = self
-            .pending
-            .iter()
-            .map(|change| change.what.clone())
-            .chain(unfinished)
-            .collect();
+        let written = self.pending.iter().map(|change| change.what.clone());
+        let changes: Vec<Content> = written.chain(unfinished).collect();
         let style = random.below(6);
         let first = random.below(changes.len() + 1);
         for (number, change) in changes.iter().enumerate() {

@@ -308,12 +308,10 @@ fn descriptor_path(argument: &str) -> Option<String> {
 
 /// Decodes a quoted argument into bytes.
 fn decode_quoted(argument: &str) -> Result<Vec<u8>, Failure> {
-    decode_escapes(
-        argument
-            .strip_prefix('"')
-            .and_then(|rest| rest.strip_suffix('"'))
-            .ok_or("no text, or one that was cut")?,
-    )
+    let inner = argument
+        .strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'));
+    decode_escapes(inner.ok_or("no text, or one that was cut")?)
 }
 
 /// Decodes escapes such as `\x2f\x74`. It uses a plain loop, because a recording has hundreds of megabytes and this

@@ -166,24 +166,28 @@ fn log_result<T, E: fmt::Display>(command: &str, result: &Result<T, E>) {
 
 /// Returns one line about each node.
 fn describe(cluster: &Cluster) -> String {
-    let lines = cluster.nodes.iter().map(|node| {
-        let Some(server) = node.server() else {
-            return format!("    node{}: not running", node.index);
-        };
-        let view = server.raft.local().view();
-        let members = view.members.iter().map(|member| {
-            let role = if member.is_voter { "" } else { " (learner)" };
-            format!("{}{role}", member.member.name)
-        });
-        format!(
-            "    node{}: {} in term {}, log up to {}, applied {}, members: {}",
-            node.index,
-            view.role.as_str(),
-            view.term,
-            view.last_log_index,
-            view.applied_index,
-            members.collect::<Vec<_>>().join(", ")
-        )
-    });
-    lines.collect::<Vec<_>>().join("\n")
+    cluster
+        .nodes
+        .iter()
+        .map(|node| {
+            let Some(server) = node.server() else {
+                return format!("    node{}: not running", node.index);
+            };
+            let view = server.raft.local().view();
+            let members = view.members.iter().map(|member| {
+                let role = if member.is_voter { "" } else { " (learner)" };
+                format!("{}{role}", member.member.name)
+            });
+            format!(
+                "    node{}: {} in term {}, log up to {}, applied {}, members: {}",
+                node.index,
+                view.role.as_str(),
+                view.term,
+                view.last_log_index,
+                view.applied_index,
+                members.collect::<Vec<_>>().join(", ")
+            )
+        })
+        .collect::<Vec<_>>()
+        .join("\n")
 }

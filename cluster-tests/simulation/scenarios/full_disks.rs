@@ -73,14 +73,13 @@ fn fill(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
 
 /// Returns the members whose log has every entry that any node knows to be committed.
 fn members_with_committed_entries(cluster: &Cluster) -> Vec<usize> {
-    let committed = next_index(
-        cluster
-            .nodes
-            .iter()
-            .filter_map(|node| node.server())
-            .filter_map(|server| server.storage.history().last_committed())
-            .max(),
-    );
+    let last_committed = cluster
+        .nodes
+        .iter()
+        .filter_map(|node| node.server())
+        .filter_map(|server| server.storage.history().last_committed())
+        .max();
+    let committed = next_index(last_committed);
 
     let mut members = cluster.members();
     members.retain(|node| {

@@ -127,10 +127,12 @@ fn next_step(cluster: &Cluster, site: &str) -> Option<Step> {
     let (own, others): (Vec<_>, Vec<_>) =
         (0..cluster.nodes.len()).partition(|node| cluster.nodes[*node].site == site);
     let leads = cluster.leader().is_some_and(|leader| own.contains(&leader));
-    own.iter()
+    let promotion = own
+        .iter()
         .copied()
         .find(|node| !is_voter(node))
-        .map(Step::Promote)
+        .map(Step::Promote);
+    promotion
         .or((!leads).then_some(Step::TransferLeadership(own[0])))
         .or(others.into_iter().find(is_voter).map(Step::Demote))
 }
@@ -281,12 +283,11 @@ fn take_over_without_newest(cluster: &mut Cluster, rng: &mut Rng) -> bool {
 fn take_over(cluster: &mut Cluster, rng: &mut Rng, may_end: bool) {
     let (west, logs) = (members_of(cluster, WEST), logs_of_second_site(cluster));
     let (newest, returns_after) = (logs[0].1, rng.below(4));
-    let silent = logs
-        .get(1)
-        .map(|(_, node)| *node)
-        .filter(|_| returns_after > 0)
-        .into_iter()
-        .collect::<Vec<_>>();
+    let silent = Vec::from_iter(
+        logs.get(1)
+            .map(|(_, node)| *node)
+            .filter(|_| returns_after > 0),
+    );
     let site: BTreeSet<NodeId> = west
         .iter()
         .filter_map(|node| cluster.nodes[*node].id)

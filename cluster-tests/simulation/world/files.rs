@@ -146,12 +146,11 @@ impl Files {
         } else {
             self.entries(number)
         };
-        DiskImage::Directory(
-            entries
-                .into_iter()
-                .map(|(name, number)| (name, self.image_of(number, power_cut.as_deref_mut())))
-                .collect(),
-        )
+        let images = entries
+            .into_iter()
+            .map(|(name, number)| (name, self.image_of(number, power_cut.as_deref_mut())))
+            .collect();
+        DiskImage::Directory(images)
     }
 
     /// Returns the current entries of a directory.

@@ -177,10 +177,8 @@ impl History {
     /// Returns the HMAC of the first key that was read under `name`, if any.
     pub(crate) fn first_hmac(&self, name: &str) -> Option<CallResponse> {
         let seen = self.seen.lock().expect("history");
-        seen.by_name
-            .get(name)?
-            .iter()
-            .map(|event| &event.answer)
+        let mut answers = seen.by_name.get(name)?.iter().map(|event| &event.answer);
+        answers
             .find(|answer| matches!(answer, CallResponse::Sum(_)))
             .cloned()
     }

@@ -33,13 +33,8 @@ async fn run(service: &KmsServiceManager, command: &[&str]) -> Result<String> {
     match *command {
         ["probe"] => return Ok(format!("{:?}", probe_result(service).await?)),
         ["list"] => {
-            let names: Vec<_> = keys
-                .list_keys(ListKeysRequest::default())
-                .await?
-                .keys
-                .into_iter()
-                .map(|key| key.key_id)
-                .collect();
+            let listed = keys.list_keys(ListKeysRequest::default()).await?.keys;
+            let names: Vec<_> = listed.into_iter().map(|key| key.key_id).collect();
             return Ok(names.join(" "));
         }
         ["create", key] => {
