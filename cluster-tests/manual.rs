@@ -201,11 +201,13 @@ fn every_command_of_the_manual_works() {
             kv::follow(&manual);
         });
     });
+
     let overwriting = manual.overwriting_blocks();
     assert!(
         overwriting.is_empty(),
         "pasted a second time, these commands overwrite files: {overwriting:#?}"
     );
+
     let mut left = manual.untested_blocks();
     for (page, start, why) in SKIPPED_BLOCKS {
         let before = left.len();

@@ -89,6 +89,7 @@ fn a_mistake_in_a_procedure_loses_no_key() {
         }
     }
     assert!(!cases.is_empty(), "KES_PROCEDURES selects no case");
+
     let (waiting, failed) = (Mutex::new(cases.iter()), Mutex::new(Vec::new()));
     let next = || waiting.lock().expect("cases").next();
     std::thread::scope(|scope| {
@@ -100,6 +101,7 @@ fn a_mistake_in_a_procedure_loses_no_key() {
             });
         }
     });
+
     let failed = failed.into_inner().expect("names");
     assert!(failed.is_empty(), "of {} cases: {failed:#?}", cases.len());
 }

@@ -114,6 +114,7 @@ async fn policies_see_the_key_of_an_alias_and_listings_show_each_alias_once() {
     let (port, dial) = (cluster.nodes[0].port, cluster.nodes[0].dial());
     let alias =
         |name: &str, key: &str| json!({ "AliasName": format!("alias/{name}"), "TargetKeyId": key });
+
     expect(&admin, port, "CreateAlias", &alias("own-foreign", KEY), 200).await;
     expect(
         &admin,
@@ -123,6 +124,7 @@ async fn policies_see_the_key_of_an_alias_and_listings_show_each_alias_once() {
         200,
     )
     .await;
+
     for (path, body) in [
         ("/v1/key/create/own", Value::Null),
         ("/v1/key/create/own-foreign", Value::Null),
@@ -137,10 +139,12 @@ async fn policies_see_the_key_of_an_alias_and_listings_show_each_alias_once() {
     ] {
         send_ok(&dial, "POST", path, &body).await;
     }
+
     let client = AwsClient::named(port, "unknown").await;
     let encrypt = |name: &str| json!({ "KeyId": format!("alias/{name}"), "Plaintext": "aGk=" });
     expect(&client, port, "CreateAlias", &alias("own/x", "own"), 200).await;
     expect(&client, port, "Encrypt", &encrypt("own/x"), 200).await;
+
     for (operation, body) in [
         ("Encrypt", encrypt("own-foreign")),
         ("Encrypt", encrypt("own-secrets")),
@@ -187,6 +191,7 @@ async fn an_external_keystore_rejects_aliases_and_logs_that_it_ignores_tags() {
     let config = format!("{}{AWS_KMS_API}", recorded_config("http.yml"));
     let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
     let (port, admin) = (server.port, AwsClient::named(server.port, "admin").await);
+
     let created = expect(
         &admin,
         port,
@@ -197,6 +202,7 @@ async fn an_external_keystore_rejects_aliases_and_logs_that_it_ignores_tags() {
     .await;
     let id = created["KeyMetadata"]["KeyId"].as_str().expect("an ID");
     server.until_logged(&["without the description", id]);
+
     for (key, status) in [(id, 200), ("absent", 400)] {
         expect(
             &admin,
@@ -207,6 +213,7 @@ async fn an_external_keystore_rejects_aliases_and_logs_that_it_ignores_tags() {
         )
         .await;
     }
+
     let error = expect(
         &admin,
         port,

@@ -25,13 +25,16 @@ async fn a_scheduled_deletion_can_be_cancelled_or_is_rejected() {
         let server = Server::with_config(&run, "server.yml", &config);
         let dial = ClientSettings::named(server.port, "admin");
         send_ok(&dial, "PUT", "/v1/key/create/k", &Value::Null).await;
+
         // Rotate only to wait for the feature level at which deleted keys can be restored.
         rotate(&dial, "k").await;
         let ciphertext = encrypt(&dial, "k").await;
+
         let admin = AwsClient::named(server.port, "admin").await;
         let body = json!({"KeyId": "k", "PendingWindowInDays": 30});
         let answer = admin.send(server.port, "ScheduleKeyDeletion", &body).await;
         let told = answer.json();
+
         if let Some(days) = days {
             assert_eq!(answer.status, 200, "{told}");
             let now = SystemTime::now()
@@ -41,11 +44,13 @@ async fn a_scheduled_deletion_can_be_cancelled_or_is_rejected() {
             let left = told["DeletionDate"].as_u64().expect("a date") - now;
             assert_eq!(left.div_ceil(24 * 3600), days, "{told}");
             assert_eq!(told["PendingWindowInDays"], days, "{told}");
+
             let body = json!({"KeyId": "k"});
             let state = async || {
                 admin.send(server.port, "DescribeKey", &body).await.json()["KeyMetadata"]["KeyState"].clone()
             };
             assert_eq!(state().await, "PendingDeletion");
+
             let answer = admin.send(server.port, "CancelKeyDeletion", &body).await;
             assert_eq!(answer.status, 200, "{}", answer.text());
             assert_eq!(state().await, "Disabled");
@@ -56,7 +61,9 @@ async fn a_scheduled_deletion_can_be_cancelled_or_is_rejected() {
             let message = told["message"].as_str().unwrap_or_default();
             assert!(message.contains("keep_deleted"), "{told}");
         }
+
         assert_decrypts(&dial, "k", &ciphertext).await;
+
         // Deleting through the KES API works regardless of `keep_deleted`.
         send_ok(&dial, "DELETE", "/v1/key/delete/k", &Value::Null).await;
     }

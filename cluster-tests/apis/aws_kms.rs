@@ -58,10 +58,12 @@ async fn unsigned_requests_are_rejected() {
     let run = TestDirectory::new();
     let config = format!("{}{AWS_KMS_API}", single_node_config(&run));
     let server = Server::with_config(&run, "server.yml", &config);
+
     let body = json!({"KeyId": "aws-kms-clients", "Plaintext": "aGk="}).to_string();
     let request = Request::new("POST", "/")
         .body(body)
         .header("X-Amz-Target", "TrentService.Encrypt");
+
     for (dial, headers) in [
         (ClientSettings::anonymous(server.port), vec![]),
         // A client certificate doesn't replace the signature.
@@ -83,10 +85,12 @@ async fn unsigned_requests_are_rejected() {
         for (name, value) in &headers {
             request = request.header(name, value);
         }
+
         let answer = dial.request(&request).await.expect("an answer");
         assert_eq!(answer.status, 400, "{}", answer.text());
         assert_eq!(answer.json()["__type"], "InvalidSignatureException");
     }
+
     server.until_logged(&["the AWS signature is missing or wrong"]);
 }
 

@@ -45,6 +45,7 @@ async fn only_the_admin_sees_the_key_that_only_the_admin_may_describe() {
         TRANSIT_API
     );
     let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
+
     for (name, expected) in [
         ("allowall", json!([KEY])),
         ("admin", json!(["aws-kms-clients", KEY])),
@@ -63,6 +64,7 @@ async fn only_the_admin_sees_the_key_that_only_the_admin_may_describe() {
             ),
             expected
         );
+
         let vault = Client {
             token: api_key(name),
             ..Client::admin(server.port)
@@ -130,6 +132,7 @@ async fn errors_name_the_alias_or_the_parameter() {
         |name: &str, key: &str| json!({ "AliasName": format!("alias/{name}"), "TargetKeyId": key });
     let port = cluster.nodes[0].port;
     expect(&admin, port, "CreateAlias", &alias("app", KEY), 200).await;
+
     for (operation, body, kind, message) in [
         (
             "CreateAlias",

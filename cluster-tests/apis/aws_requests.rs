@@ -76,6 +76,7 @@ async fn rejections_name_their_cause() {
     let port = server.port;
     let admin = AwsClient::named(port, "admin").await;
     let keys = expect(&admin, port, "ListKeys", &json!({}), 200).await;
+
     for (operation, body, feature) in [
         ("CreateKey", json!({ "Policy": "{}" }), "Policy"),
         ("CreateKey", json!({ "MultiRegion": true }), "MultiRegion"),
@@ -93,6 +94,7 @@ async fn rejections_name_their_cause() {
             "{error}"
         );
     }
+
     assert_eq!(
         expect(&admin, port, "ListKeys", &json!({}), 200).await,
         keys
@@ -109,6 +111,7 @@ async fn rejections_name_their_cause() {
             exception
         );
     }
+
     expect(
         &AwsClient::named(port, "empty").await,
         port,
@@ -127,6 +130,7 @@ async fn the_settings_supply_the_arn_of_a_decryption_without_a_key_id() {
     let node = &mut cluster.nodes[0];
     let (port, admin) = (node.port, AwsClient::named(node.port, "admin").await);
     let call = async |operation, body: Value| expect(&admin, port, operation, &body, 200).await;
+
     let generate = async |id: &str| {
         call(
             "GenerateDataKey",
@@ -134,6 +138,7 @@ async fn the_settings_supply_the_arn_of_a_decryption_without_a_key_id() {
         )
         .await
     };
+
     let is_readable = async |key: &Value| {
         let decrypted = call(
             "Decrypt",
@@ -142,6 +147,7 @@ async fn the_settings_supply_the_arn_of_a_decryption_without_a_key_id() {
         .await;
         decrypted["KeyId"] == key["KeyId"]
     };
+
     let by_name = generate(KEY).await;
     let by_arn = generate(&format!("arn:aws:kms:eu-west-1:011122223333:key/{KEY}")).await;
     assert!(is_readable(&by_name).await && !is_readable(&by_arn).await);

@@ -83,12 +83,14 @@ async fn all_nodes_of_a_cluster_follow_a_replacement() {
     cluster.start_all();
     cluster.until_all_ready().await;
     cluster.nodes[0].until_key_exists("aws-kms-clients").await;
+
     let ports = cluster
         .nodes
         .iter()
         .map(|node| node.port)
         .collect::<Vec<_>>();
     let (old, new) = replace_secrets(&cluster.nodes[0].run, &ports).await;
+
     for (name, hours) in [
         ("aws-kms-clients", json!(24)),
         ("aws-kms-clients--aws-secrets-1", Value::Null),
@@ -102,6 +104,7 @@ async fn all_nodes_of_a_cluster_follow_a_replacement() {
             (&json!(name), &hours)
         );
     }
+
     cluster.nodes[1].kill();
     cluster.nodes[1].start();
     cluster.until_all_ready().await;
@@ -149,6 +152,7 @@ async fn a_signature_counts_only_for_listed_hosts_and_with_a_required_certificat
         let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
         let client = AwsClient::named(server.port, "allowall").await;
         let request = client.request("ListKeys", &json!({}));
+
         for (dial, status) in [
             (ClientSettings::anonymous(server.port), without_certificate),
             (
@@ -170,8 +174,10 @@ async fn the_admin_restores_a_record_that_is_lost_after_a_migration() {
     node.replace_in_config("cluster:\n", &format!("{AWS_KMS_API}cluster:\n"));
     node.start();
     node.until_key_exists("aws-kms-clients").await;
+
     node.kes_ok("identity aws --replace --keep-old 0s");
     let current = AwsClient::named(node.port, "allowall").await;
+
     node.set_keystore("keystore:\n  fs:\n    path: {RUN}/keys\n", true);
     node.reload();
     for step in ["to-keystore", "cut-over"] {
@@ -182,10 +188,12 @@ async fn the_admin_restores_a_record_that_is_lost_after_a_migration() {
         };
         wait_for(step, WAIT_TIMEOUT, || is_done().then_some(()));
     }
+
     node.stop();
     std::fs::remove_file(node.run.path("keys").join(RECORD)).expect("removed");
     node.start();
     node.until_ready().await;
+
     node.kes_ok(&format!("key restore {RECORD}"));
     assert_eq!(accepted(&current, &[node.port]).await, [true]);
 }

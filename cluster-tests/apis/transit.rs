@@ -164,6 +164,7 @@ async fn responses_match_those_of_openbao() {
     bao.put("sys/mounts/transit", &json!({ "type": "transit" }));
     // Disable upserts, because Keswick never creates a key on encryption.
     bao.put("transit/config/keys", &json!({ "disable_upsert": true }));
+
     let server = single_node_server(&run);
     let client = Client::admin(server.port);
     rotate_once_possible(&client).await;
@@ -270,11 +271,13 @@ async fn responses_match_those_of_openbao() {
         ("DELETE", "transit/keys/k", none.clone()),
         ("GET", "transit/keys/k", none.clone()),
     ];
+
     for (method, path, body) in requests {
         if method == "DELETE" {
             // OpenBao requires `deletion_allowed` before a delete. In Keswick, only policies decide.
             bao.put("transit/keys/k/config", &json!({"deletion_allowed": true}));
         }
+
         let (status, expected) = bao
             .try_root_request(method, path, &body)
             .expect("an answer");
@@ -288,10 +291,12 @@ async fn responses_match_those_of_openbao() {
         if let Some(allowed) = expected.1[0].get_mut("deletion_allowed") {
             *allowed = json!(true);
         }
+
         let answer = client.send(method, path, &body).await;
         let told = relevant_response_parts(answer.status, &answer.text());
         assert_eq!(told, expected, "{method} {path} {body}");
     }
+
     for bits in [128, 256, 512] {
         let body = json!({ "bits": bits, "context": "Y3R4" });
         let key = client.send_ok("POST", "transit/keys/d", &json!({})).await;
@@ -299,11 +304,13 @@ async fn responses_match_those_of_openbao() {
         let key = client
             .send_ok("POST", "transit/datakey/plaintext/d", &body)
             .await;
+
         let body = json!({ "ciphertext": key["ciphertext"], "context": "Y3R4" });
         let opened = client.send_ok("POST", "transit/decrypt/d", &body).await;
         assert_eq!(opened["plaintext"], key["plaintext"]);
         let length = opened["plaintext"].as_str().map(str::len);
         assert_eq!(length, Some(encode_base64(&vec![0; bits / 8]).len()));
+
         let body = json!({ "ciphertext": key["ciphertext"], "context": "eHh4" });
         let answer = client.send("POST", "transit/decrypt/d", &body).await;
         assert_eq!(answer.status, 400, "{}", answer.text());
@@ -343,6 +350,7 @@ async fn openbao_unseals_itself() {
     cluster.until_all_ready().await;
     let admin = cluster.nodes[0].dial();
     send_ok(&admin, "PUT", "/v1/key/create/unseal", &Value::Null).await;
+
     let seal = |node: usize| {
         format!(
             r#"seal "transit" {{
@@ -358,12 +366,15 @@ async fn openbao_unseals_itself() {
         )
     };
     let seals = [seal(0), seal(1), seal(2)];
+
     let mut bao = Bao::start_with_auto_unseal(&run, &seals[0]);
     bao.mount("kv", "2");
     let secret = json!({ "data": { "a": "b" } });
     bao.put("kv/data/x", &secret);
+
     rotate(&admin, "unseal").await;
     cluster.nodes[0].kill();
+
     for seal in &seals[1..] {
         bao.signal(Signal::TERM);
         bao.kill();
@@ -372,6 +383,7 @@ async fn openbao_unseals_itself() {
         wait_for("OpenBao to unseal itself", WAIT_TIMEOUT, || {
             bao.is_active().then_some(())
         });
+
         assert_eq!(
             bao.root_request("GET", "kv/data/x", &Value::Null)["data"]["data"]["a"],
             "b"

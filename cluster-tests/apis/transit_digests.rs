@@ -23,6 +23,7 @@ async fn an_hmac_is_that_of_the_kes_api_also_at_an_edge_server() {
     .await;
     let hmac = format!("vault:v1:{}", sum["hmac"].as_str().expect("an HMAC"));
     rotate(&dial, "first").await;
+
     for vault in [central.port, edge.port].map(Client::admin) {
         let computed = vault
             .send_ok(
@@ -32,6 +33,7 @@ async fn an_hmac_is_that_of_the_kes_api_also_at_an_edge_server() {
             )
             .await;
         assert_eq!(computed["hmac"], *hmac);
+
         let items = ["aGk=", "aGo=", "%"]
             .map(|input| json!({ "input": input, "hmac": hmac, "reference": input }));
         let verified = vault
@@ -47,6 +49,7 @@ async fn an_hmac_is_that_of_the_kes_api_also_at_an_edge_server() {
             { "error": "unable to decode input as base64", "reference": "%" },
         ]);
         assert_eq!(verified["batch_results"], expected);
+
         for path in ["hash", "random"] {
             vault
                 .send_ok("POST", &format!("transit/{path}"), &json!({ "input": "" }))
@@ -143,6 +146,7 @@ async fn a_parameter_that_cannot_be_honoured_is_rejected() {
         ),
     ] {
         let body = json!({ "input": "aGk=", "hmac": "vault:v1:aGk=", field: value });
+
         let response = Client::admin(server.port)
             .send("POST", &format!("transit/{path}"), &body)
             .await;
@@ -172,6 +176,7 @@ async fn hashes_and_random_bytes_have_their_own_policy_paths() {
         &json!({ "identity": identity("unknown") }),
     )
     .await;
+
     let client = Client {
         token: api_key("unknown"),
         ..Client::admin(server.port)
@@ -182,6 +187,7 @@ async fn hashes_and_random_bytes_have_their_own_policy_paths() {
             .await
     };
     assert_ne!(random().await, random().await);
+
     assert_eq!(
         client
             .send("POST", "transit/hash", &json!({ "input": "" }))
@@ -221,6 +227,7 @@ async fn responses_match_those_of_openbao() {
     bao.put("sys/mounts/transit", &json!({ "type": "transit" }));
     bao.put("transit/keys/k", &json!({}));
     vault.send_ok("POST", "transit/keys/k", &json!({})).await;
+
     let input = json!({ "input": "aGk=" });
     let mut requests = vec![
         (
@@ -239,6 +246,7 @@ async fn responses_match_those_of_openbao() {
         ("random", json!({ "bytes": "3", "format": "hex" })),
         ("random/2", json!({ "bytes": 9 })),
     ];
+
     for path in ["hmac/k", "hmac/none", "verify/k", "hash", "random"] {
         let bodies = [
             input.clone(),
@@ -252,6 +260,7 @@ async fn responses_match_those_of_openbao() {
             json!({ "input": "aGk=", "algorithm": "x", "format": "x" }),
         ));
     }
+
     let hmacs = [
         "x",
         "vault:v1",
@@ -262,6 +271,7 @@ async fn responses_match_those_of_openbao() {
         "vault:v2:aGk=",
     ];
     requests.extend(hmacs.map(|hmac| ("verify/k", json!({ "input": "aGk=", "hmac": hmac }))));
+
     let hashes = [
         "sha1", "sha2-384", "sha2-512", "sha3-224", "sha3-256", "sha3-384", "sha3-512",
     ]
@@ -274,6 +284,7 @@ async fn responses_match_those_of_openbao() {
             .chain(&random)
             .map(|path| (path.as_str(), input.clone())),
     );
+
     for (path, body) in requests {
         let path = format!("transit/{path}");
         let ours = vault.send("POST", &path, &body).await;
@@ -281,6 +292,7 @@ async fn responses_match_those_of_openbao() {
             .try_root_request("POST", &path, &body)
             .expect("a response");
         let theirs: Value = serde_json::from_str(&theirs).expect("JSON");
+
         let data = |response: &Value| comparable(&response["data"]);
         assert_eq!(
             (ours.status, data(&ours.json())),

@@ -57,6 +57,7 @@ async fn use_name_with_dots(server: &Server) -> Value {
         Client::admin(server.port),
         ClientSettings::named(server.port, "admin"),
     );
+
     for (method, operation) in [
         ("PUT", "create"),
         ("PUT", "generate"),
@@ -76,6 +77,7 @@ async fn use_name_with_dots(server: &Server) -> Value {
             response.text()
         );
     }
+
     assert_eq!(
         vault
             .send("GET", "transit/keys/orders.eu", &Value::Null)
@@ -83,17 +85,20 @@ async fn use_name_with_dots(server: &Server) -> Value {
             .status,
         404
     );
+
     for name in ["orders.eu", "orders-eu"] {
         vault
             .send_ok("POST", &format!("transit/keys/{name}"), &json!({}))
             .await;
     }
+
     let ciphertext = encrypt(&dial, "orders.eu").await;
     let body = json!({ "ciphertext": format!("vault:v1:{}", ciphertext.as_str().expect("text")), "context": "Y29udGV4dA==" });
     vault
         .send_ok("POST", "transit/decrypt/orders.eu", &body)
         .await;
     assert_eq!(decrypt(&dial, "orders-eu", &ciphertext).await.status, 400);
+
     for (pattern, names) in [
         ("orders*", json!(["orders-eu", "orders.eu"])),
         ("orders.*", json!(["orders.eu"])),
@@ -109,6 +114,7 @@ async fn use_name_with_dots(server: &Server) -> Value {
             names
         );
     }
+
     // Ceph sends this request, without a user agent, before it deletes a key.
     let allowed = vault
         .send(
@@ -118,6 +124,7 @@ async fn use_name_with_dots(server: &Server) -> Value {
         )
         .await;
     assert_eq!(allowed.status, 204, "{}", allowed.text());
+
     kes(server, &["key", "rm", "orders.eu"]);
     assert_eq!(
         vault
@@ -149,6 +156,7 @@ async fn names_with_dots_work_in_a_cluster_in_a_directory_and_through_an_edge_se
 async fn a_cluster_stores_the_settings_that_terraform_sends() {
     let server = cluster().await;
     let vault = Client::admin(server.port);
+
     let created = vault
         .send_ok(
             "POST",
@@ -157,6 +165,7 @@ async fn a_cluster_stores_the_settings_that_terraform_sends() {
         )
         .await;
     assert_eq!(created["auto_rotate_period"], 7200);
+
     let protect = json!({ "deletion_allowed": false, "auto_rotate_period": 0 });
     let key = vault
         .send_ok("POST", "transit/keys/k/config", &protect)
@@ -175,12 +184,14 @@ async fn a_cluster_stores_the_settings_that_terraform_sends() {
             response.text()
         );
     }
+
     let allow = Request::new("POST", "/v1/transit/keys/k/config").header("User-Agent", "curl");
     let response = dial
         .request(&allow.body(r#"{"deletion_allowed":true}"#))
         .await
         .expect("a response");
     assert_eq!(response.json()["data"]["deletion_allowed"], true);
+
     for (is_allowed, status) in [("false", 400), ("true", 204)] {
         kes(
             &server,
@@ -200,6 +211,7 @@ async fn a_cluster_stores_the_settings_that_terraform_sends() {
 async fn an_external_keystore_accepts_only_settings_that_are_turned_off() {
     let server = server_with(recorded_config("http.yml"));
     let vault = Client::admin(server.port);
+
     for (method, path, body, status) in [
         ("POST", "k", json!({ "auto_rotate_period": "2h" }), 501),
         ("GET", "k", Value::Null, 404),
@@ -238,6 +250,7 @@ async fn a_new_key_has_the_requested_type_and_other_differences_get_a_warning() 
         let path = format!("transit/keys/{name}");
         vault.send("POST", &path, &settings).await.json()
     };
+
     for kind in ["aes256-gcm96", "chacha20-poly1305"] {
         let created = create(kind, json!({ "type": kind })).await;
         assert_eq!(created["data"]["type"], kind);
@@ -246,6 +259,7 @@ async fn a_new_key_has_the_requested_type_and_other_differences_get_a_warning() 
         let rotated = vault.send_ok("POST", &rotate, &Value::Null).await;
         assert_eq!(rotated["type"], kind);
     }
+
     for (name, settings, warning) in [
         (
             "first",
@@ -277,6 +291,7 @@ async fn a_deny_rule_also_applies_to_the_settings_of_another_operation() {
     send_ok(&dial, "POST", "/v1/policy/write/own", &policy).await;
     let assignment = json!({ "identity": identity("unknown") });
     send_ok(&dial, "POST", "/v1/policy/assign/own", &assignment).await;
+
     let admin = Client::admin(server.port);
     let client = Client {
         token: api_key("unknown"),
@@ -284,9 +299,11 @@ async fn a_deny_rule_also_applies_to_the_settings_of_another_operation() {
     };
     let schedule = json!({ "auto_rotate_period": "1h" });
     let [protect, unprotect] = [false, true].map(|allowed| json!({ "deletion_allowed": allowed }));
+
     admin
         .send_ok("POST", "transit/keys/locked-by-admin", &protect)
         .await;
+
     for (path, body, status) in [
         ("fixed", &schedule, 403),
         ("fixed", &protect, 200),
@@ -314,6 +331,7 @@ async fn a_deny_rule_also_applies_to_the_settings_of_another_operation() {
 async fn a_minimum_version_is_accepted_only_if_the_key_has_it() {
     let (server, edge) = cluster_and_edge().await;
     kes(&server, &["key", "version", "disable", "first", "1"]);
+
     let version = |number: u32| json!({ "min_decryption_version": number });
     for (name, body, status, text) in [
         ("first", version(2), 200, "\"min_decryption_version\":2"),

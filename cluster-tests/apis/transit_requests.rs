@@ -75,6 +75,7 @@ async fn a_nonce_is_ignored_and_the_response_of_encrypt_can_be_decrypted() {
     let mut body = json!({ "plaintext": "aGk=", "nonce": encode_base64(&[7; 12]) });
     let mut encrypted = client.send_ok("POST", "transit/encrypt/k", &body).await;
     assert_eq!(encrypted["key_version"], 1);
+
     encrypted["nonce"] = body["nonce"].clone();
     let decrypted = client
         .send_ok("POST", "transit/decrypt/k", &encrypted)
@@ -90,6 +91,7 @@ async fn a_nonce_is_ignored_and_the_response_of_encrypt_can_be_decrypted() {
         .await;
     body["ciphertext"] =
         client.send_ok("POST", "transit/encrypt/k", &body).await["ciphertext"].take();
+
     for (version, status) in [(1, 400), (2, 200), (3, 400)] {
         body["key_version"] = version.into();
         for (path, body) in [
@@ -133,6 +135,7 @@ async fn a_list_in_place_of_a_number_is_not_kept_in_memory() {
 async fn large_responses_that_clients_do_not_read_hold_limited_memory() {
     let (server, client) = start().await;
     let before = server.peak_bytes();
+
     let item = format!(
         r#"{{"plaintext":"","reference":"{}"}}"#,
         "a".repeat(1 << 20)
@@ -144,12 +147,14 @@ async fn large_responses_that_clients_do_not_read_hold_limited_memory() {
             vec![item; 30].join(",")
         ))
         .encode();
+
     let send = async || {
         let mut connection = client.dial.connect().await.expect("a connection");
         connection.send(&request).await;
         let head = connection.read_head(Instant::now() + WAIT_TIMEOUT).await;
         (head.map_or(0, |head| head.status), connection)
     };
+
     // A busy machine can make requests time out, which also frees their memory.
     let mut held = Vec::new();
     let wait = Wait::up_to(WAIT_TIMEOUT);

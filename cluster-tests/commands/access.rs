@@ -70,6 +70,7 @@ fn a_grant_takes_over_no_policy_identity_or_directory() {
     cluster.succeeds(&format!(
         "{GRANT}; mkdir admin; cp \"$1/admin.apikey\" admin/apikey"
     ));
+
     let state =
         || cluster.succeeds("kes identity ls --long; kes policy show app; cat app-access/*; ls");
     let before = state();
@@ -85,6 +86,7 @@ fn a_grant_takes_over_no_policy_identity_or_directory() {
         cluster.fails(&format!("kes access grant {arguments}"), message);
         assert_eq!(state(), before, "{arguments}");
     }
+
     cluster.succeeds("rm app-access/{env,client.crt}; kes key create b; kes access grant -f --keys b app; . app-access/env; kes key dek b");
     assert_eq!(
         cluster.succeeds("kes identity of app-access/client.crt"),

@@ -62,14 +62,17 @@ fn a_renewal_changes_nothing_for_clients_and_keeps_the_former_pair() {
         read(&cluster, "servers.crt"),
         read(&cluster, "node1/server.key"),
     );
+
     let printed = cluster.succeeds(&format!("{RENEW} 2>&1; {RENEW} node1"));
     assert!(
         printed.contains("localhost, 127.0.0.1") && !printed.contains("kes:v1:"),
         "{printed}"
     );
+
     until_in_use(&cluster);
     cluster.succeeds(USE_KEY);
     cluster.succeeds(r#"KES_CA_FILE=$1/former-certificates/node1.1.crt kes status"#);
+
     assert_eq!(
         (
             read(&cluster, "servers.crt"),
@@ -77,6 +80,7 @@ fn a_renewal_changes_nothing_for_clients_and_keeps_the_former_pair() {
         ),
         (trusted, key)
     );
+
     let holders = cluster.succeeds(r#"grep -rlF -- "$(sed -n 2p "$1/authority.key")" ."#);
     assert_eq!(holders.lines().count(), 1, "{holders}");
 }
@@ -93,15 +97,18 @@ fn servers_switch_to_a_new_authority_only_on_request_and_a_forgotten_client_is_r
             read(&cluster, "node1/server.crt"),
             read(&cluster, "servers.crt"),
         );
+
         cluster.succeeds(&format!(
             "{RENEW} {flag}; {RENEW} {flag}; kes access grant app; {USE_KEY}"
         ));
         assert_eq!(read(&cluster, "node1/server.crt"), certificate);
         assert_eq!(read(&cluster, "servers.crt").matches("BEGIN").count(), 2);
         cluster.fails(&format!("{RENEW} --drop-old"), "'--switch' first");
+
         cluster.succeeds(&format!("{RENEW} --switch"));
         until_in_use(&cluster);
         cluster.succeeds(USE_KEY);
+
         for _ in 0..3 {
             cluster.fails(". forgotten-access/env; kes key dek k", "unknown authority");
         }
@@ -109,6 +116,7 @@ fn servers_switch_to_a_new_authority_only_on_request_and_a_forgotten_client_is_r
             "kes diagnose >report || cat report",
             "rejects the server's certificate",
         );
+
         cluster.succeeds(&format!(
             "{RENEW} --drop-old; kes access grant app; {USE_KEY}"
         ));
@@ -185,11 +193,13 @@ fn a_restore_from_the_kept_directory_keeps_all_credentials_and_settings() {
             r#"{GRANT}; kes cluster save-id "$1"; kes cluster snapshot save saved"#
         ));
         server.kill();
+
         let printed =
             cluster.succeeds(r#"cp -r "$1" kept; rm -r "$1/node1"; kes init --from kept new 2>&1"#);
         assert!(!printed.contains("WARNING"), "{printed}");
         let args = ["server", "--config", "new/node1/config.yml"].map(str::to_owned);
         let _server = Server::try_start(&cluster.run, cluster.port_of(1), &args).expect("a server");
+
         let enable = printed
             .lines()
             .find(|line| line.contains("sed -i"))

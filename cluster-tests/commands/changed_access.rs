@@ -15,6 +15,7 @@ fn a_repeated_grant_keeps_the_preset_and_the_default_key() {
     let (cluster, _server) = NewCluster::running();
     cluster.succeeds("kes access grant minio --keys 'minio*,a' --preset object-store; echo 'export MINE=1' >>minio-access/env");
     let environment = cluster.run.read("minio-access/env");
+
     for (flags, text) in [
         ("", "Nothing has changed"),
         (
@@ -36,6 +37,7 @@ fn a_repeated_grant_keeps_the_preset_and_the_default_key() {
         "kes access ls",
         "minio        object-store  b     2",
     );
+
     let custom =
         r#"echo '{"allow":["/v1/key/*"],"deny":["/v1/key/delete/*"]}' | kes policy create minio -"#;
     prints(
@@ -43,6 +45,7 @@ fn a_repeated_grant_keeps_the_preset_and_the_default_key() {
         &format!("{custom}; kes access grant minio"),
         "Nothing has changed",
     );
+
     prints(
         &cluster,
         "kes access grant minio -s $KES_SERVER,${KES_SERVER/127.0.0.1/localhost}",
@@ -53,11 +56,13 @@ fn a_repeated_grant_keeps_the_preset_and_the_default_key() {
         "kes access grant minio",
         "WARNING: dropped the server https://localhost",
     );
+
     prints(
         &cluster,
         "kes access grant minio --keys a --preset encrypt -f",
         "unencrypted",
     );
+
     cluster.fails("kes access grant other", "use '--keys'");
 }
 
@@ -66,6 +71,7 @@ fn a_person_on_call_sees_the_cluster_and_changes_nothing() {
     let (cluster, server) = NewCluster::init_with_snapshots(1, &[]).start_single_node();
     cluster.succeeds("kes key create k; kes access grant ops --preset monitor");
     cluster.succeeds(". ops-access/env; kes status; kes cluster status; kes cluster snapshot ls; kes diagnose --json | grep snapshot_age");
+
     for command in [
         "key dek k",
         "key rm k",
@@ -80,6 +86,7 @@ fn a_person_on_call_sees_the_cluster_and_changes_nothing() {
     }
     server.until_logged(&["the client is not the admin"]);
     assert!(!server.stderr().contains("add '/v1/cluster/"));
+
     cluster.succeeds(r#"echo '{"allow":["/*","/v1/cluster/*","/v1/cluster/status*"]}' | kes policy create ops -"#);
     let denied = finish(Terminal::spawn(
         &mut cluster.shell(". ops-access/env; kes cluster status"),

@@ -74,6 +74,7 @@ fn a_damaged_or_foreign_file_leaves_no_output() {
     cluster.succeeds("mkdir out; kes key create k; kes file encrypt -o good k plain");
     let good = read(&cluster, "good");
     let header = good.len() - 3 * ENCRYPTED_CHUNK;
+
     let flipped = |at: usize| {
         let mut changed = good.clone();
         changed[at] ^= 1;
@@ -99,6 +100,7 @@ fn a_damaged_or_foreign_file_leaves_no_output() {
         ]
         .concat(),
     );
+
     let mut cases = damaged
         .into_iter()
         .map(|file| (file, "was changed"))
@@ -116,6 +118,7 @@ fn a_damaged_or_foreign_file_leaves_no_output() {
             "another kind of age recipient",
         ),
     ]);
+
     for (file, message) in cases {
         cluster.run.write("bad", file);
         cluster.fails("kes file decrypt -o out/plain bad", message);
@@ -164,8 +167,10 @@ fn a_signal_removes_the_partial_plaintext_unless_it_is_ignored() {
         let mut command = cluster.shell(&line);
         let mut child = command.stdin(Stdio::piped()).spawn().expect("a process");
         let mut input = child.stdin.take().expect("a pipe");
+
         input.write_all(&good[..3 * CHUNK]).expect("written");
         wait_for("a temporary file", WAIT_TIMEOUT, || outputs(&cluster).pop());
+
         kill_process(Pid::from_child(&child), signal).expect("a signal");
         if handling == "ignore" {
             input.write_all(&good[3 * CHUNK..]).expect("written");
@@ -174,6 +179,7 @@ fn a_signal_removes_the_partial_plaintext_unless_it_is_ignored() {
             assert!(read(&cluster, "out/plain") == content(4 * CHUNK));
             continue;
         }
+
         let status = wait_for("the end of the command", WAIT_TIMEOUT, || {
             child.try_wait().expect("a process")
         });

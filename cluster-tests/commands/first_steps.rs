@@ -47,6 +47,7 @@ fn only_a_terminal_gets_hints() {
     let cluster = NewCluster::init(1);
     let _server = cluster.start(1);
     cluster.until_printed("kes cluster status", "Level      6");
+
     for (script, hint) in [
         ("KES_CA_FILE= kes key ls", "Hint: set KES_CA_FILE"),
         ("KES_API_KEY= kes key ls", "admin.env"),
@@ -64,6 +65,7 @@ fn only_a_terminal_gets_hints() {
         assert!(shown.contains(hint), "{script}: {shown}");
         assert!(!cluster.output(script).contains(hint), "{script}");
     }
+
     for (script, advice) in [
         ("kes server", "kes init"),
         (
@@ -83,6 +85,7 @@ fn only_a_terminal_gets_hints() {
     ] {
         assert!(cluster.output(script).contains(advice), "{script}");
     }
+
     let shown = finish(Terminal::spawn(
         &mut cluster.shell("kes key create --json a; kes key dek --json a; kes key info a"),
     ));
@@ -106,6 +109,7 @@ fn a_final_removal_needs_a_confirmation_which_ctrl_c_ends() {
     let mut server = cluster.start(1);
     cluster.until_printed("kes cluster status", "Level      6");
     cluster.output("kes key create k; kes key rotate k; kes key version disable k 1");
+
     let prompt = |command: &str| {
         // Tests that run in the background inherit an ignored SIGINT, and `kes` can prompt before it installs its handler.
         let script = format!("exec env --default-signal=INT kes key {command}");
@@ -115,14 +119,17 @@ fn a_final_removal_needs_a_confirmation_which_ctrl_c_ends() {
         });
         terminal
     };
+
     for command in ["rm k", "version rm k 1", "version purge k 1"] {
         let mut terminal = prompt(command);
         terminal.type_in("n\n");
         assert!(finish(terminal).contains("Kept "), "{command}");
+
         let terminal = prompt(command);
         kill_process(Pid::from_child(&terminal.child), Signal::INT).expect("a signal");
         finish(terminal);
     }
+
     assert!(cluster.output("kes key info k").contains("disabled"));
 
     // The server could be back in time for the removal.
@@ -201,6 +208,7 @@ fn no_secret_is_left_in_a_directory_that_fails_to_sync() {
         strace
             .arg(env!("CARGO_BIN_EXE_kes"))
             .args(command.split(' '));
+
         let output = output_within(&mut strace, WAIT_TIMEOUT);
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(

@@ -10,6 +10,7 @@ fn one_command_adds_each_node() {
     let (cluster, mut first) = NewCluster::init_with_snapshots(1, &[]).start_single_node();
     let add = |node: u16| format!("kes cluster add --directory \"$1\" node{node}");
     cluster.succeeds("kes key create k; kes cluster save-id \"$1\"");
+
     let _others = [2, 3].map(|node| {
         let mut command = cluster.shell(&format!("exec {} >added{node}", add(node)));
         let mut adding = command.stdin(Stdio::null()).spawn().expect("a process");
@@ -21,6 +22,7 @@ fn one_command_adds_each_node() {
         assert!(status.success());
         server
     });
+
     let files =
         || cluster.succeeds("cd \"$1\"; cat admin.env servers.crt node?/{config.yml,root.key}");
     let before = files();
@@ -30,6 +32,7 @@ fn one_command_adds_each_node() {
         add(3)
     ));
     assert_eq!(files(), before);
+
     for node in 1..=3 {
         let config = cluster
             .run
@@ -69,10 +72,12 @@ fn a_node_on_another_machine_gets_its_own_certificate() {
     let cluster = NewCluster::init(1);
     let add = "kes cluster add --files-only node4";
     cluster.succeeds("kes init --hosts a.test,b.test,c.test");
+
     cluster.fails(add, "use '--host'");
     cluster.fails(&format!("{add} --host B.test"), "already has node2");
     cluster.succeeds(&format!("{add} --host 2001:db8::4; {add}"));
     cluster.fails(&format!("{add} --host d.test"), "on host \"2001:db8::4\"");
+
     let read = |name: &str| cluster.run.read(&format!("kes-cluster/{name}"));
     assert_eq!(read("node4/root.key"), read("node1/root.key"));
     assert_ne!(read("node4/server.key"), read("node1/server.key"));
@@ -82,11 +87,13 @@ fn a_node_on_another_machine_gets_its_own_certificate() {
         .replace("advertise: \"a.test", "advertise: \"[2001:db8::4]");
     assert_eq!(read("node4/config.yml"), expected);
     assert!(expected.ends_with("    node4: \"[2001:db8::4]:7374\"\n"));
+
     let servers = cluster.succeeds(". kes-cluster/admin.env; echo \"$KES_SERVER\"");
     assert!(
         servers.ends_with("c.test:7373,https://[2001:db8::4]:7373\n"),
         "{servers}"
     );
+
     // Without the key of the authority, clients need the node's own certificate.
     let add = "kes cluster add --files-only node5 --host e.test";
     cluster.succeeds(&format!("rm kes-cluster/authority.key; {add}; {add}"));
@@ -148,6 +155,7 @@ fn waiting_ends_with_the_start_or_with_a_final_error() {
             .spawn()
             .expect("a process")
     };
+
     let mut waiting = scripts.map(spawn);
     let _server = cluster.start(1);
     for child in &mut waiting {
@@ -158,6 +166,7 @@ fn waiting_ends_with_the_start_or_with_a_final_error() {
             .success()
         );
     }
+
     cluster.fails(
         "KES_API_KEY=$(kes identity) kes cluster status --wait=1d",
         "not authorized",

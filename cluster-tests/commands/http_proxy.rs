@@ -17,6 +17,7 @@ async fn start_proxy(port: u16, tunnels: Arc<AtomicUsize>) -> u16 {
         .await
         .expect("bind");
     let own = listener.local_addr().expect("address").port();
+
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let tunnels = Arc::clone(&tunnels);

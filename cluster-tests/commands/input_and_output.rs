@@ -98,6 +98,7 @@ fn an_api_key_becomes_a_certificate_of_the_same_identity() {
 fn a_terminal_gets_json_on_request() {
     let (cluster, _server) = NewCluster::running();
     cluster.succeeds("kes key create k; mkdir from; for n in from to; do { sed '/^cluster:/,$d' \"$1/node1/config.yml\"; echo \"keystore: {fs: {path: $n}}\"; } >$n.yml; done");
+
     for (command, field) in [
         ("version", "version"),
         ("identity", "api_key"),
@@ -138,6 +139,7 @@ fn every_command_takes_a_server_and_every_duration_takes_days() {
         cluster.run.read(&config).replace("\ncluster:\n", settings),
     );
     let _server = cluster.start(1);
+
     let with_flag = |command: &str| {
         format!("server=$KES_SERVER; KES_SERVER=127.0.0.1:1; kes {command} --server $server")
     };
@@ -149,6 +151,7 @@ fn every_command_takes_a_server_and_every_duration_takes_days() {
     ] {
         cluster.succeeds(&with_flag(command));
     }
+
     assert!(
         cluster
             .succeeds(&with_flag("key info k"))

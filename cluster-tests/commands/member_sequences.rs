@@ -73,6 +73,7 @@ impl Game {
             }
             _ => self.renew(step, 0),
         }
+
         self.cluster.succeeds("kes cluster status --wait");
     }
 

@@ -67,6 +67,7 @@ fn only_the_configured_admin_makes_admins_and_a_restore_revives_none() {
         r#"kes access grant all --keys k; kes key create k; kes cluster snapshot save saved
         echo '{"allow": ["*", "/v1/cluster/admin/add/*"]}' | kes policy create all -"#,
     );
+
     for client in ["alice", "all"] {
         let run = |command: &str| format!(". {client}-access/env; {command}");
         cluster.fails(
@@ -80,6 +81,7 @@ fn only_the_configured_admin_makes_admins_and_a_restore_revives_none() {
         cluster.fails(&run("kes cluster snapshot restore saved"), DENIED);
         cluster.fails(&run("kes key create aws-kms-clients"), DENIED);
     }
+
     cluster.fails(". all-access/env; kes access revoke bob", "only an admin");
     cluster.fails(
         "kes access grant all --preset admin --out other",

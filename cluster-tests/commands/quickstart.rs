@@ -94,14 +94,17 @@ async fn another_certificate_on_the_same_port_is_refused() {
                 .into()
             });
         }
+
         let (port, api_key) = (server.port, api_key_of(&server));
         server.signal(if orderly { Signal::TERM } else { Signal::KILL });
         server.wait_for_exit(WAIT_TIMEOUT);
         let impostor = ImpostorTlsServer::start(port).await;
+
         let mut create = client(&run, port, &api_key, &["key", "create", "my-key"]);
         let output = tokio::task::spawn_blocking(move || output_within(&mut create, WAIT_TIMEOUT));
         let output = output.await.expect("command");
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+
         assert_eq!(output.status.code(), Some(1), "{stderr}");
         assert!(stderr.to_lowercase().contains("certificate"), "{stderr}");
         assert_eq!(
@@ -131,9 +134,11 @@ impl ImpostorTlsServer {
             .with_single_cert(vec![certificate], key)
             .expect("certificate");
         let acceptor = TlsAcceptor::from(Arc::new(config));
+
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", port))
             .await
             .expect("bind");
+
         let heard: Arc<std::sync::atomic::AtomicUsize> = Arc::default();
         let counter = Arc::clone(&heard);
         let task = tokio::spawn(async move {

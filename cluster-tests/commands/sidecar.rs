@@ -305,6 +305,7 @@ fn a_repeated_grant_reads_edited_files() {
         ));
         assert!(files.contains(expected), "{edit}: {files}");
     }
+
     cluster.fails(
         &format!("sed -i s/:7002/:x/ minio-access/sidecar.yml; {GRANT}"),
         "no valid 'address'",

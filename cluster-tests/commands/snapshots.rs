@@ -72,6 +72,7 @@ async fn a_signal_aborts_the_upload_of_a_large_snapshot() {
         "PUT" => FakeResponse::empty(503),
         _ => FakeResponse::empty(204),
     });
+
     let (cluster, _server) = NewCluster::running();
     let rules = (0..170)
         .map(|number| format!("/v1/key/describe/{number:063}"))
@@ -81,6 +82,7 @@ async fn a_signal_aborts_the_upload_of_a_large_snapshot() {
         serde_json::json!({ "allow": rules }).to_string(),
     );
     cluster.succeeds("seq 700 | xargs -P 4 -I N kes policy create pN large.json");
+
     let save = format!(
         "AWS_ENDPOINT_URL={} AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b exec kes cluster snapshot save s3://backups/one",
         store.url()
@@ -93,6 +95,7 @@ async fn a_signal_aborts_the_upload_of_a_large_snapshot() {
     wait_for("the first part", WAIT_TIMEOUT, || {
         (store.count("PUT") > 0).then_some(())
     });
+
     kill_process(Pid::from_child(&child), Signal::INT).expect("a signal");
     assert_eq!(child.wait().expect("a status").code(), Some(1));
     assert_eq!(store.count("DELETE"), 1);

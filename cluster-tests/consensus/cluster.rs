@@ -23,6 +23,7 @@ async fn three_nodes_form_one_keystore_in_any_start_order() {
     for index in [2, 0] {
         cluster.nodes[index].start();
     }
+
     // With two of three initial members, the cluster doesn't form and must not report keys as missing.
     for index in [2, 0] {
         let node = &cluster.nodes[index];
@@ -31,15 +32,18 @@ async fn three_nodes_form_one_keystore_in_any_start_order() {
         let answer = node.call("GET", "/v1/key/describe/absent").await;
         assert_eq!(answer.status, 503, "{}", answer.text());
     }
+
     cluster.nodes[1].start();
     for node in &cluster.nodes {
         node.until_ready().await;
     }
+
     for (index, node) in cluster.nodes.iter().enumerate() {
         let create = node
             .call("PUT", &format!("/v1/key/create/from-{index}"))
             .await;
         assert_eq!(create.status, 200, "{}", create.text());
+
         // Every node has the key immediately, because a node catches up with the leader before it reports a key as
         // missing.
         let mut sums = Vec::new();
@@ -50,6 +54,7 @@ async fn three_nodes_form_one_keystore_in_any_start_order() {
             sums.iter().all(|sum| sum.0 == 200 && *sum == sums[0]),
             "{sums:?}"
         );
+
         let again = node
             .call("PUT", &format!("/v1/key/create/from-{index}"))
             .await;
@@ -60,6 +65,7 @@ async fn three_nodes_form_one_keystore_in_any_start_order() {
         let absent = node.call("GET", "/v1/key/describe/absent").await;
         assert_eq!(absent.status, 404, "{}", absent.text());
     }
+
     let ids: Vec<Value> = {
         let mut ids = Vec::new();
         for node in &cluster.nodes {
@@ -90,6 +96,7 @@ async fn a_delete_reaches_the_caches_of_all_nodes() {
     for node in &cluster.nodes {
         before.push(hmac(node, "k").await);
     }
+
     assert_eq!(
         cluster.nodes[1]
             .call("DELETE", "/v1/key/delete/k")
@@ -103,6 +110,7 @@ async fn a_delete_reaches_the_caches_of_all_nodes() {
             wait.assert_time_left(format!("{} still serves the key", node.name));
         }
     }
+
     // Creating the name again gives a new key on every node.
     assert_eq!(
         cluster.nodes[2]
@@ -157,6 +165,7 @@ async fn nothing_acknowledged_is_lost_whichever_node_dies() {
     let mut cluster = Cluster::start(3).await;
     let dials = cluster.dials();
     let load = Load::start(&dials, "c", 6, &mut Rng::new(1));
+
     let faults = [
         Fault::Kill,
         Fault::Pause,
@@ -167,6 +176,7 @@ async fn nothing_acknowledged_is_lost_whichever_node_dies() {
         Fault::KillAll,
         Fault::Kill,
     ];
+
     for (round, fault) in faults.into_iter().enumerate() {
         load.until_created(20, WAIT_TIMEOUT).await;
         let leader = cluster.leader().await;
@@ -175,6 +185,7 @@ async fn nothing_acknowledged_is_lost_whichever_node_dies() {
         } else {
             leader
         };
+
         match fault {
             Fault::Kill => cluster.nodes[victim].kill(),
             Fault::Stop => cluster.nodes[victim].stop(),
@@ -185,10 +196,12 @@ async fn nothing_acknowledged_is_lost_whichever_node_dies() {
             // The other two nodes keep serving.
             load.until_created(20, WAIT_TIMEOUT).await;
         }
+
         cluster.resume_all();
         cluster.start_all();
         cluster.until_all_ready().await;
     }
+
     let outcome = load.stop().await;
     outcome.check(&dials, WAIT_TIMEOUT).await;
     let figures = outcome.history.operation_counts();
@@ -207,15 +220,18 @@ async fn timed_a_minority_serves_known_keys_and_never_reports_a_key_as_missing()
         assert_eq!(create.status, 200);
     }
     let before = hmac(&cluster.nodes[0], "used").await;
+
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     let node = &cluster.nodes[0];
+
     assert_eq!(hmac(node, "used").await, before);
     assert_eq!(
         hmac(node, "unused").await.0,
         200,
         "it is here, and write-once"
     );
+
     for (method, path) in [
         ("PUT", "/v1/key/create/new"),
         // This deletion may take effect later, so the test doesn't use the key again.
@@ -226,6 +242,7 @@ async fn timed_a_minority_serves_known_keys_and_never_reports_a_key_as_missing()
         let answer = node.call(method, path).await;
         assert_eq!(answer.status, 503, "{method} {path}: {}", answer.text());
     }
+
     // Requests first wait for an election. Once the node knows that there is no majority, they fail immediately.
     let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
@@ -250,6 +267,7 @@ async fn timed_a_minority_serves_known_keys_and_never_reports_a_key_as_missing()
         let took = asked.elapsed();
         assert!(took < Duration::from_secs(3), "{method} {path}: {took:?}");
     }
+
     cluster.nodes[1].start();
     for index in [0, 1] {
         cluster.nodes[index].until_ready().await;
@@ -273,11 +291,13 @@ async fn a_node_that_lost_its_disk_is_replaced() {
         200
     );
     let before = hmac(&cluster.nodes[0], "k").await;
+
     let lost = (cluster.leader().await + 1) % 3;
     let asked = (lost + 1) % 3;
     cluster.nodes[lost].kill();
     std::fs::remove_dir_all(cluster.nodes[lost].run.path("data")).expect("remove");
     cluster.nodes[lost].start();
+
     let name = cluster.nodes[lost].name.clone();
     let join = format!(
         "kes cluster join {name} 127.0.0.1:{}",
@@ -300,6 +320,7 @@ async fn a_node_that_lost_its_disk_is_replaced() {
         !taken.status.success(),
         "the name is taken by the dead member: {taken:?}"
     );
+
     for args in [
         vec!["cluster", "remove", "-k", &name],
         vec!["cluster", "join", "-k", &name, &address],
@@ -307,6 +328,7 @@ async fn a_node_that_lost_its_disk_is_replaced() {
         let output = admin.kes(&args);
         assert!(output.status.success(), "{args:?}: {output:?}");
     }
+
     cluster.nodes[lost].until_ready().await;
     assert_eq!(hmac(&cluster.nodes[lost], "k").await, before);
     let status = cluster.nodes[asked].status().await.expect("a status");
@@ -318,6 +340,7 @@ async fn a_node_that_lost_its_disk_is_replaced() {
             .count()
     });
     assert_eq!(voters, Some(3), "{status}");
+
     // The new member is a voter, so the cluster survives the loss of another node.
     cluster.nodes[asked].kill();
 
@@ -342,6 +365,7 @@ async fn a_cluster_grows_to_five_and_shrinks_again() {
             .await;
         assert_eq!(create.status, 200);
     }
+
     for name in ["node4", "node5"] {
         let port = free_port();
         cluster.add(name, port, "");
@@ -350,16 +374,19 @@ async fn a_cluster_grows_to_five_and_shrinks_again() {
         let address = format!("127.0.0.1:{port}");
         let output = cluster.nodes[1].kes(&["cluster", "join", "-k", name, &address]);
         assert!(output.status.success(), "{output:?}");
+
         let new = cluster.nodes.last().expect("a node");
         new.until_ready().await;
         assert_eq!(hmac(new, "k7").await, hmac(&cluster.nodes[0], "k7").await);
     }
+
     let status = cluster.nodes[4].status().await.expect("a status");
     assert_eq!(
         status["members"].as_array().map(Vec::len),
         Some(5),
         "{status}"
     );
+
     // Remove two nodes, including the leader.
     let leader = cluster.leader().await;
     for index in [leader, (leader + 1) % 5] {
@@ -400,9 +427,11 @@ async fn a_node_with_another_root_key_cannot_join() {
     std::fs::remove_file(intruder.run.path("root.key")).expect("remove");
     generate_root_key(&intruder.run, "root.key");
     intruder.start();
+
     let address = format!("127.0.0.1:{port}");
     let output = cluster.nodes[0].kes(&["cluster", "join", "-k", "intruder", &address]);
     assert!(!output.status.success(), "{output:?}");
+
     let status = cluster.nodes[0].status().await.expect("a status");
     assert_eq!(
         status["members"].as_array().map(Vec::len),
@@ -473,10 +502,12 @@ async fn the_root_key_of_three_nodes_is_rotated() {
         assert_eq!(create.status, 200);
     }
     let before = hmac(&cluster.nodes[0], "k42").await;
+
     let old = cluster.nodes[0].run.read("root.key");
     generate_root_key(&cluster.nodes[0].run, "new.key");
     let new = cluster.nodes[0].run.read("new.key");
     let rotate = ["cluster", "root-key", "rotate", "-k"];
+
     // The rotation is rejected while a node lacks the new root key, because that node could not decrypt the records.
     for index in [0, 1] {
         load_root_keys(&mut cluster.nodes[index], &format!("{old}{new}"));
@@ -488,6 +519,7 @@ async fn the_root_key_of_three_nodes_is_rotated() {
         !refused.status.success() && text.contains("node3"),
         "{text}"
     );
+
     load_root_keys(&mut cluster.nodes[2], &format!("{old}{new}"));
     for index in [1, 2] {
         load_root_keys(&mut cluster.nodes[index], &format!("{new}{old}"));
@@ -495,8 +527,10 @@ async fn the_root_key_of_three_nodes_is_rotated() {
     for node in &cluster.nodes {
         node.until_ready().await;
     }
+
     let rotated = cluster.nodes[0].kes(&rotate);
     assert!(rotated.status.success(), "{rotated:?}");
+
     for node in &mut cluster.nodes {
         load_root_keys(node, &new);
     }
@@ -505,6 +539,7 @@ async fn the_root_key_of_three_nodes_is_rotated() {
         cluster.nodes[index].start();
         cluster.nodes[index].until_ready().await;
     }
+
     // The nodes take turns removing records that are encrypted with the old root key from their disks.
     let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
@@ -530,12 +565,14 @@ async fn leader_changes_and_unresponsive_members_are_logged() {
     let former = cluster.leader().await;
     let name = cluster.nodes[former].name.clone();
     let others: Vec<usize> = (0..3).filter(|index| *index != former).collect();
+
     // A forwarded change proves that the follower has a connection to the leader, whose end it will notice.
     for index in &others {
         let path = format!("/v1/key/create/from-{index}");
         let created = cluster.nodes[*index].call("PUT", &path).await;
         assert_eq!(created.status, 200, "{}", created.text());
     }
+
     cluster.nodes[former].kill();
     let election = "starting an election: the leader refuses connections";
     until_any_node_logs(&mut cluster, &others, election).await;
@@ -545,11 +582,13 @@ async fn leader_changes_and_unresponsive_members_are_logged() {
         &format!("leader changed from {name} to "),
     )
     .await;
+
     let silent = format!("member {name} has not responded to this leader for ");
     until_any_node_logs(&mut cluster, &others, &silent).await;
     let address = cluster.nodes[former].cluster_address();
     let reason = format!("can be opened: failed to connect to {address}: Connection refused");
     until_any_node_logs(&mut cluster, &others, &reason).await;
+
     cluster.nodes[former].start();
     let back = format!("member {name} is responding again after ");
     until_any_node_logs(&mut cluster, &others, &back).await;

@@ -172,10 +172,12 @@ async fn an_unreachable_learner_is_not_promoted() {
     let port = free_port();
     cluster.add("node2", port, "");
     cluster.nodes[1].start();
+
     let address = format!("127.0.0.1:{port}");
     let join = ["cluster", "join", "-k", "--learner", "node2", &address];
     let joined = cluster.nodes[0].kes(&join);
     assert!(joined.status.success(), "{joined:?}");
+
     cluster.nodes[1].kill();
     let refused = cluster.nodes[0].kes(&["cluster", "promote", "-k", "node2"]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
@@ -184,10 +186,12 @@ async fn an_unreachable_learner_is_not_promoted() {
         "{refused:?}"
     );
     assert_eq!(voters(&cluster, 0).await, ["node1"]);
+
     let status = cluster.nodes[0].kes(&["cluster", "status", "-k"]);
     let status = String::from_utf8_lossy(&status.stdout);
     assert!(status.contains("No contact node2: "), "{status}");
     assert_creates(&cluster, 0, "one-voter").await;
+
     cluster.nodes[1].start();
     let promoted = cluster.nodes[0].kes(&["cluster", "promote", "-k", "node2"]);
     assert!(promoted.status.success(), "{promoted:?}");
@@ -206,6 +210,7 @@ async fn a_member_that_moved_is_joined_at_its_new_address() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let (moved, asked) = ((leader + 1) % 3, (leader + 2) % 3);
+
     cluster.nodes[moved].stop();
     let (old, new) = (cluster.nodes[moved].cluster_port, free_port());
     for key in ["address", "advertise"] {
@@ -216,12 +221,14 @@ async fn a_member_that_moved_is_joined_at_its_new_address() {
         cluster.nodes[moved].replace_in_config(&from, &to);
     }
     cluster.nodes[moved].start();
+
     let (name, address) = (
         cluster.nodes[moved].name.clone(),
         format!("127.0.0.1:{new}"),
     );
     let joined = cluster.nodes[asked].kes(&["cluster", "join", "-k", &name, &address]);
     assert!(joined.status.success(), "{joined:?}");
+
     let status = cluster.nodes[asked].status().await.expect("a status");
     let members = status["members"].as_array().cloned().unwrap_or_default();
     let member = members
@@ -230,6 +237,7 @@ async fn a_member_that_moved_is_joined_at_its_new_address() {
         .expect("the member");
     assert_eq!(member["address"], *address, "{status}");
     assert_eq!(member["voter"], true, "{status}");
+
     // Kill another node, so that the quorum depends on the moved node.
     cluster.nodes[moved].until_ready().await;
     cluster.nodes[asked].kill();
@@ -279,21 +287,25 @@ async fn a_node_that_the_others_cannot_reach_does_not_lead() {
 async fn a_cluster_recovers_after_all_addresses_change() {
     let mut cluster = Cluster::start(3).await;
     assert_creates(&cluster, 0, "before").await;
+
     for node in &mut cluster.nodes {
         node.stop();
     }
     cluster.relocate_all();
     cluster.start_all();
     cluster.until_all_ready().await;
+
     for index in 0..3 {
         assert_creates(&cluster, index, &format!("after-{index}")).await;
     }
+
     let told = cluster.nodes[0].server().stderr();
     let command = format!(
         "`kes cluster join node2 {}`",
         cluster.nodes[1].cluster_address()
     );
     assert!(told.contains(&command), "{told}");
+
     let words = command
         .trim_matches('`')
         .split(' ')

@@ -32,9 +32,11 @@ async fn key_material_is_never_written_in_plaintext() {
     let config = single_node_config(&run);
     let mut server = Server::with_config(&run, "server.yml", &config);
     let dial = ClientSettings::named(server.port, "admin");
+
     import_canary(&dial).await;
     let describe = dial.get("/v1/key/describe/canary").await.expect("describe");
     assert_eq!(describe.status, 200);
+
     server.signal(Signal::TERM);
     assert_eq!(server.wait_for_exit(WAIT_TIMEOUT).code(), Some(0));
 
@@ -50,6 +52,7 @@ async fn key_material_is_never_written_in_plaintext() {
         hex.as_bytes(),
         secret.as_bytes(),
     ];
+
     let files = files_below(run.dir());
     assert!(
         files
@@ -181,6 +184,7 @@ async fn a_reload_can_switch_to_another_external_keystore() {
     let server = Server::with_config(&run, "server.yml", &fronted);
     let dial = ClientSettings::named(server.port, "admin");
     import_canary(&dial).await;
+
     let next = fronted.replace("{RUN}/keys", "{RUN}/next");
     run.write("server.yml", run.fill_placeholders(&next, server.port));
     server.signal(Signal::HUP);
@@ -189,6 +193,7 @@ async fn a_reload_can_switch_to_another_external_keystore() {
         stderr.contains("`allow_missing_keys: true`").then_some(())
     });
     assert!(!run.path("next/predefined-key").exists());
+
     let next = next.replace("keystore:\n", "keystore:\n  allow_missing_keys: true\n");
     run.write("server.yml", run.fill_placeholders(&next, server.port));
     server.signal(Signal::HUP);
@@ -198,8 +203,10 @@ async fn a_reload_can_switch_to_another_external_keystore() {
             .contains("SIGHUP signal completed")
             .then_some(())
     });
+
     let describe = dial.get("/v1/key/describe/canary").await.expect("describe");
     assert_eq!(describe.status, 404, "{}", describe.text());
+
     import_canary(&dial).await;
     assert!(run.path("next/canary").is_file());
     wait_for("the predefined key", WAIT_TIMEOUT, || {
@@ -390,12 +397,14 @@ async fn a_lost_root_key_file_is_reported_and_can_be_replaced() {
 async fn the_status_shows_the_one_member() {
     let run = TestDirectory::new();
     let server = Server::with_config(&run, "server.yml", &single_node_config(&run));
+
     let status = json_of(&kes(&server, &["cluster", "status", "--json", "-k"]));
     assert_eq!(status["health"], "healthy", "{status}");
     assert_eq!(status["leader"], "node1", "{status}");
     assert_eq!(status["keys"], 1, "{status}");
     assert_eq!(status["members"][0]["role"], "leader", "{status}");
     assert_eq!(status["members"][0]["voter"], true, "{status}");
+
     // Only the admin may use the route, regardless of policies. A server without a cluster doesn't have the route.
     let allowed_all = ClientSettings::named(server.port, "allowall");
     let denied = allowed_all
@@ -403,6 +412,7 @@ async fn the_status_shows_the_one_member() {
         .await
         .expect("an answer");
     assert_eq!(denied.status, 403, "{}", denied.text());
+
     let plain = Server::with_recorded_config("http.yml");
     let admin = ClientSettings::named(plain.port, "admin");
     let none = admin.get("/v1/cluster/status").await.expect("an answer");

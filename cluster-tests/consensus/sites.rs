@@ -93,12 +93,15 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
     let enabled = encrypt(&east, "enabled").await;
     cluster.nodes[0].kes_ok("key disable enabled");
     let old = encrypt(&east, "old").await;
+
     cluster.nodes[1].stop();
     assert_takeover_refused(&cluster.nodes[1], "the other site still responds");
+
     cluster.nodes[0].kes_ok("key create newer");
     for node in &cluster.nodes[2..] {
         node.until_key_exists("newer").await;
     }
+
     Node::kill_together(&mut cluster.nodes[2..]);
     cluster.nodes[0].kes_ok("key create lost");
     cluster.nodes[0].kes_ok("key rotate old");
@@ -107,6 +110,7 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
         ("lost", encrypt(&east, "lost").await),
         ("old", encrypt(&east, "old").await),
     ];
+
     until_finding(cluster.nodes[0].server(), "site_lags", "site west is");
     cluster.nodes[0].kill();
 
@@ -115,6 +119,7 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
     assert_takeover_refused(&cluster.nodes[2], "node2 does not respond");
     cluster.nodes[1].start();
     assert_takeover_refused(&cluster.nodes[1], "in use");
+
     for (flags, succeeds, expected) in [
         (&[][..], false, "exclude node1 from the cluster"),
         (&["--dry-run"], true, "No member objects"),
@@ -130,6 +135,7 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
             "{flags:?}: {text}"
         );
     }
+
     cluster.nodes[2].start();
     for node in &cluster.nodes[1..] {
         node.until_ready().await;
@@ -142,6 +148,7 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
                 "{name}"
             );
         }
+
         for (method, path) in [
             ("POST", "create/lost"),
             ("POST", "rotate/old"),
@@ -155,6 +162,7 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
             );
         }
     }
+
     until_finding(cluster.nodes[1].server(), "takeover", "node1");
     wait_for("the promotions", WAIT_TIMEOUT, || {
         let status = cluster.nodes[1].kes_ok("cluster status --json");
@@ -168,10 +176,12 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
         "cluster site rejoin --yes --config server.yml --server 127.0.0.1:{}",
         second.port
     );
+
     first.start();
     first.until_phase("excluded");
     assert!(first.kes_error(&rejoin).contains("stop it"));
     first.stop();
+
     // The directory of an earlier reset is left, and must not be taken for the newest one.
     std::fs::create_dir(first.run.path("data.removed-2")).expect("a directory");
     let (run, port, line) = (first.run.clone(), second.port, rejoin.clone());
@@ -182,9 +192,11 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
     wait_for("the reset", WAIT_TIMEOUT, || {
         first.run.path("data.removed-3").exists().then_some(())
     });
+
     first.start();
     let output = rejoining.join().expect("a result");
     assert!(output.status.success(), "{output:?}");
+
     let report = first.kes_ok(&rejoin);
     assert!(report.contains("2 (lost, old)"), "{report}");
     let (_, merge) = report.split_once("run: kes ").expect("a command");
@@ -192,9 +204,11 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
     for (name, ciphertext) in &lost {
         assert_decrypts(&second.dial(), name, ciphertext).await;
     }
+
     first.kes_ok("cluster site end-takeover --yes");
     first.kes_ok("key create new");
     assert_eq!(decrypt(&second.dial(), "unknown", &old).await.status, 404);
+
     first.kes_ok("cluster site switch --yes east");
     assert_eq!(voters(first).await, ["node1"]);
 }

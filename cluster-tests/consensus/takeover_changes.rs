@@ -168,21 +168,26 @@ async fn a_silent_member_with_newer_data_rejoins_while_the_cluster_serves() {
     cluster.nodes[0].kes_ok("key create kept");
     cluster.nodes[0].kes_ok("cluster essential-key add kept");
     create_everywhere(&cluster, "last").await;
+
     cluster.nodes[1].stop();
     create_everywhere(&cluster, "new").await;
     let ciphertext = encrypt(&cluster.nodes[2].dial(), "new").await;
     cluster.nodes[2].stop();
+
     lose_first_site(&mut cluster, &["--force"]).await;
     cluster.nodes[1].kes_ok("key disable app");
+
     cluster.nodes[2].start();
     let diagnosis = until_advised(&cluster.nodes[2], "site rejoin");
     assert!(!diagnosis.contains("start the node"), "{diagnosis}");
     let log = cluster.nodes[2].server().stderr();
     assert!(!log.contains("10s for the data directory"), "{log}");
     cluster.nodes[1].until_printed("cluster status", "site rejoin");
+
     cluster.nodes[2].stop();
     let report = rejoin(&mut cluster, 2);
     assert!(report.contains("kes cluster promote node3"), "{report}");
+
     merge_and_end(&cluster.nodes[2], &report);
     assert_decrypts(&cluster.nodes[1].dial(), "new", &ciphertext).await;
     assert!(
@@ -190,6 +195,7 @@ async fn a_silent_member_with_newer_data_rejoins_while_the_cluster_serves() {
             .kes_error("key dek app")
             .contains("disabled")
     );
+
     // Neither has run with its old data since it left the cluster, so neither has confirmed that it has stopped.
     let refusal = cluster.nodes[2].kes_error("cluster essential-key rm kept");
     assert!(
@@ -214,6 +220,7 @@ async fn an_excluded_node_rejoins_and_lists_every_change_that_the_cluster_has_mi
         ],
     );
     create_everywhere(&cluster, "last").await;
+
     cluster.nodes[1].stop();
     run_all(
         &cluster.nodes[0],
@@ -227,14 +234,17 @@ async fn an_excluded_node_rejoins_and_lists_every_change_that_the_cluster_has_mi
             "key create new",
         ],
     );
+
     lose_first_site(&mut cluster, &[]).await;
     let first = &mut cluster.nodes[0];
     assert_takeover_refused(first, "site rejoin");
+
     first.start();
     until_advised(first, "site rejoin");
     first.stop();
     std::fs::rename(first.run.path("data"), first.run.path("data.old"))
         .expect("a renamed directory");
+
     let report = rejoin(&mut cluster, 0);
     for line in [
         "key app: disabled in",
@@ -249,6 +259,7 @@ async fn an_excluded_node_rejoins_and_lists_every_change_that_the_cluster_has_mi
             "{line}: {report}"
         );
     }
+
     let first = &cluster.nodes[0];
     first.kes_ok("key restore back");
     merge_and_end(first, &report);
@@ -311,14 +322,17 @@ async fn a_takeover_with_an_external_keystore_needs_no_merge() {
     cluster.start_all();
     cluster.until_all_ready().await;
     let mut cluster = with_second_site(cluster, 2, &keystore).await;
+
     cluster.nodes[2].stop();
     cluster.nodes[0].kes_ok("key create newer");
     cluster.nodes[0].stop();
     cluster.nodes[1].stop();
     cluster.nodes[2].start();
+
     prepare(&cluster.nodes[1], &[]);
     cluster.nodes[1].start();
     cluster.nodes[1].until_ready().await;
+
     let report = rejoin(&mut cluster, 0);
     for text in [
         "has all policies and identities",
@@ -412,8 +426,10 @@ async fn a_snapshot_with_lost_keys_prevents_the_end_of_a_takeover() {
     cluster.start_all();
     cluster.until_all_ready().await;
     let mut cluster = with_second_site(cluster, 1, &format!("  {setting}")).await;
+
     cluster.nodes[1].stop();
     cluster.nodes[0].kes_ok("key create new");
+
     // The first new file may have been begun before the key was created.
     let newest_file = || {
         std::fs::read_dir(shared.path())
@@ -429,6 +445,7 @@ async fn a_snapshot_with_lost_keys_prevents_the_end_of_a_takeover() {
             (newest_file() > latest).then_some(())
         });
     }
+
     cluster.nodes[1].replace_in_config("interval: 2s", "interval: 1h");
     lose_first_site(&mut cluster, &[]).await;
     let node = &mut cluster.nodes[1];
@@ -452,12 +469,14 @@ async fn a_snapshot_with_lost_keys_prevents_the_end_of_a_takeover() {
         node.replace_in_config(interval, "interval: 2s");
         node.reload();
     }
+
     let newest = newest_file()
         .expect("a file")
         .to_string_lossy()
         .into_owned();
     node.replace_in_config("interval: 2s", "interval: 1h");
     node.stop();
+
     // A date in the next millennium keeps the damaged file the newest one.
     let (prefix, time) = newest.split_at("kes-".len() + 33);
     std::fs::write(
@@ -465,9 +484,11 @@ async fn a_snapshot_with_lost_keys_prevents_the_end_of_a_takeover() {
         "damaged",
     )
     .expect("a file");
+
     node.start();
     node.until_ready().await;
     until_advised(node, "cannot be compared");
+
     let ended = node.kes(&["cluster", "site", "end-takeover", "-k", "--yes", "--force"]);
     assert!(
         ended.status.success()

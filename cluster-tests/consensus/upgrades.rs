@@ -88,6 +88,7 @@ async fn a_rolling_upgrade_can_be_reverted_until_the_last_node_is_upgraded() {
     until_level(&cluster, OWN).await;
     let mut rng = Rng::new(fault_seed());
     let load = Load::start(&cluster.dials(), "k", 4, &mut rng);
+
     let first = rng.below(3);
     let order = if rng.chance(50) {
         [first, (first + 1) % 3, (first + 2) % 3]
@@ -102,6 +103,7 @@ async fn a_rolling_upgrade_can_be_reverted_until_the_last_node_is_upgraded() {
         (order[1], NEWER_LEVEL),
         (order[2], NEWER_LEVEL),
     ];
+
     for (number, (index, level)) in steps.into_iter().enumerate() {
         load.until_created(5, WAIT_TIMEOUT).await;
         let node = &mut cluster.nodes[index];
@@ -109,6 +111,7 @@ async fn a_rolling_upgrade_can_be_reverted_until_the_last_node_is_upgraded() {
         node.stop();
         node.start();
         node.until_ready().await;
+
         if number + 1 < steps.len() {
             let last = cluster.nodes[order[2]].name.as_str();
             let waits = |status: &Value| {
@@ -122,6 +125,7 @@ async fn a_rolling_upgrade_can_be_reverted_until_the_last_node_is_upgraded() {
             );
         }
     }
+
     until_level(&cluster, NEWER_LEVEL).await;
     load.until_created(5, WAIT_TIMEOUT).await;
     let outcome = load.stop().await;
@@ -138,9 +142,11 @@ async fn an_outdated_node_cannot_join_and_a_newer_node_receives_all_data() {
     let mut cluster = start(1, NEWER_LEVEL).await;
     until_level(&cluster, NEWER_LEVEL).await;
     cluster.nodes[0].call("PUT", "/v1/key/create/key").await;
+
     cluster.add("node2", free_port(), "");
     set_level(&cluster.nodes[1], OWN);
     cluster.nodes[1].start();
+
     let address = cluster.nodes[1].cluster_address();
     let join = ["cluster", "join", "-k", "node2", &address];
     let refused = cluster.nodes[0].kes(&join);
@@ -149,12 +155,14 @@ async fn an_outdated_node_cannot_join_and_a_newer_node_receives_all_data() {
     for part in ["feature level 7", "release 999.0.0 or newer"] {
         assert!(complaint.contains(part), "{complaint}");
     }
+
     let node = &mut cluster.nodes[1];
     node.stop();
     set_level(node, NEWER_LEVEL);
     node.start();
     let joined = cluster.nodes[0].kes(&join);
     assert!(joined.status.success(), "{joined:?}");
+
     cluster.nodes[1].until_ready().await;
     let key = cluster.nodes[1].call("GET", "/v1/key/describe/key").await;
     assert_eq!(key.status, 200, "{}", key.text());

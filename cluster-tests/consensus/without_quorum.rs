@@ -61,11 +61,13 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
         &json!({"identity": identity("unknown")}),
     )
     .await;
+
     node.kes_ok("key create ordinary disabled denied");
     let mut ciphertexts = Vec::new();
     for name in ["ordinary", "disabled", "denied"] {
         ciphertexts.push((name, encrypt(&client, name).await));
     }
+
     let aws = AwsClient::named(node.port, "unknown").await;
     let plain = json!({"KeyId": "alias/ordinary", "Plaintext": "aGk="});
     let blob = aws.send(node.port, "Encrypt", &plain).await.json()["CiphertextBlob"].clone();
@@ -76,6 +78,7 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
         &json!({"plaintext": "aGk="}),
     )
     .await;
+
     node.kes_ok("key disable disabled");
     Node::kill_together(&mut cluster.nodes);
     let node = &mut cluster.nodes[0];
@@ -87,6 +90,7 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
         send_ok(dial, "GET", "/v1/key/describe/ordinary", &Value::Null).await;
         let disabled = send(dial, "GET", "/v1/key/describe/disabled", &Value::Null).await;
         assert_eq!(disabled.status, 503);
+
         // A disabled key, a wrong ciphertext and an unknown key may all be outdated knowledge.
         for (name, ciphertext) in [("disabled", 1), ("ordinary", 1), ("unknown", 0)] {
             let response = decrypt(dial, name, &ciphertexts[ciphertext].1).await;
@@ -97,6 +101,7 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
                 response.text()
             );
         }
+
         for (operation, ordinary, essential) in [
             ("generate", 503, 200),
             ("hmac", 503, 200),
@@ -115,11 +120,13 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
             );
         }
     }
+
     assert_eq!(
         decrypt(&client, "denied", &ciphertexts[2].1).await.status,
         503
     );
     send_ok(&client, "GET", "/v1/status", &Value::Null).await;
+
     let request = json!({"ciphertext": transit["data"]["ciphertext"]});
     let opened = send_ok(&client, "POST", "/v1/transit/decrypt/ordinary", &request).await;
     assert_eq!(opened["data"]["plaintext"], "aGk=");
@@ -130,6 +137,7 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
         &json!({"bits": 512}),
     )
     .await;
+
     let request = json!({"KeyId": "alias/ordinary", "CiphertextBlob": blob});
     let opened = aws.send(node.port, "Decrypt", &request).await;
     assert_eq!(opened.json()["Plaintext"], "aGk=", "{}", opened.text());
@@ -156,6 +164,7 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
             "{path}"
         );
     }
+
     let records = records_of(&node.run, "/v1/key/hmac/essential", 2);
     assert_eq!(records[0]["without_quorum"], "true");
     until_finding(node.server(), "decrypt_only", "node1");

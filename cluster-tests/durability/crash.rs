@@ -31,12 +31,14 @@ async fn create_until_killed(server: &mut Server, round: u64, kill_at: u64) -> A
     let count = Arc::new(AtomicU64::new(0));
     let mut clients = JoinSet::new();
     let dial = ClientSettings::named(server.port, "admin");
+
     for client in 0..CLIENTS {
         let (dial, acked, count) = (dial.clone(), Arc::clone(&acked), Arc::clone(&count));
         clients.spawn(async move {
             let Ok(mut connection) = dial.connect().await else {
                 return;
             };
+
             for number in 0..CREATES / CLIENTS {
                 let name = format!("r{round}-{client}-{number}");
                 let create = Request::new("PUT", &format!("/v1/key/create/{name}"));
@@ -47,6 +49,7 @@ async fn create_until_killed(server: &mut Server, round: u64, kill_at: u64) -> A
                 }
                 acked.lock().expect("acked").insert(name.clone(), None);
                 count.fetch_add(1, Ordering::Relaxed);
+
                 if number % 8 == 0 {
                     let Ok(hmac) = hmac(&mut connection, &name).await else {
                         return;
@@ -70,6 +73,7 @@ async fn create_until_killed(server: &mut Server, round: u64, kill_at: u64) -> A
     while let Some(ended) = clients.join_next().await {
         ended.expect("client");
     }
+
     let acked = acked.lock().expect("acked").clone();
     assert!(
         !acked.is_empty(),
@@ -95,6 +99,7 @@ async fn verify(server: &Server, acked: &AcknowledgedKeys, pattern: &str) {
     let listing = connection.exchange(&list).await.expect("list");
     assert_eq!(listing.status, 200, "{pattern}: {}", listing.text());
     let listed: HashSet<String> = strings(&listing.json()["names"]).into_iter().collect();
+
     let mut wrong = Vec::new();
     for name in acked.keys().filter(|name| !listed.contains(*name)) {
         wrong.push(format!("{name}: acknowledged and not listed"));
@@ -109,6 +114,7 @@ async fn verify(server: &Server, acked: &AcknowledgedKeys, pattern: &str) {
             wrong.push(format!("{name}: another key than before the crash"));
         }
     }
+
     assert!(
         wrong.is_empty(),
         "{pattern}: {} wrong:\n{}",

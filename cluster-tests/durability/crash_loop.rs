@@ -25,20 +25,25 @@ async fn no_acknowledged_key_is_lost_when_all_nodes_are_killed() {
     let rounds = number_from_env("KES_CRASH_ROUNDS").unwrap_or(ROUNDS);
     eprintln!("KES_FAULT_SEED={seed}");
     let mut rng = Rng::new(seed);
+
     let mut cluster = Cluster::start(3).await;
     let dials = cluster.dials();
     let mut acked = AcknowledgedKeys::new();
     let mut total = OperationCounts::default();
+
     for round in 0..rounds {
         let load = Load::start(&dials, &format!("r{round}"), CLIENTS, &mut rng);
         load.until_created(1, WAIT_TIMEOUT).await;
         pace(rng.millis(0..1500)).await;
+
         Node::kill_together(&mut cluster.nodes);
         let outcome = load.stop().await;
+
         cluster.start_all();
         cluster.until_all_ready().await;
         outcome.check(&dials, WAIT_TIMEOUT).await;
         total.add(outcome.history.operation_counts());
+
         let mut client = Client::new(&dials, &outcome.history);
         for name in outcome.kept {
             let sum = client
@@ -47,6 +52,7 @@ async fn no_acknowledged_key_is_lost_when_all_nodes_are_killed() {
             acked.insert(name, sum);
         }
     }
+
     let lost = find_lost_keys(&cluster, &acked).await;
     assert!(
         lost.is_empty(),

@@ -12,10 +12,12 @@ async fn no_change_is_acknowledged_and_a_snapshot_saves_the_keys() {
         for node in &cluster.nodes {
             node.until_key_exists("predefined-key").await;
         }
+
         for node in &cluster.nodes {
             std::fs::rename(node.run.path("data"), node.run.path("deleted")).expect("moved");
             std::fs::remove_dir_all(node.run.path("deleted")).expect("removed");
         }
+
         let node = &mut cluster.nodes[0];
         assert_eq!(node.call("PUT", "/v1/key/create/new").await.status, 503);
         until_finding(node.server(), "data_directory_lost", "snapshot save");
@@ -25,6 +27,7 @@ async fn no_change_is_acknowledged_and_a_snapshot_saves_the_keys() {
                 .status,
             200
         );
+
         node.kes_ok("cluster snapshot save file");
         let shown = node.kes(&["cluster", "snapshot", "show", "--key=root.key", "file"]);
         assert!(

@@ -109,18 +109,22 @@ async fn a_node_with_a_cluster_id_waits_for_its_volume_or_the_bootstrap_command(
     let node = &mut cluster.nodes[0];
     node.server()
         .until_logged(&[&format!("the id of the new cluster is {id}")]);
+
     create_on(node, ["app".to_owned()].into_iter()).await;
     let before = hmac(node, "app").await;
+
     node.stop();
     let volume = UnmountedVolume::unmount(node.run.path("data"), true);
     node.start();
     node.server().until_logged(&["mount the volumes"]);
     assert_eq!(node.call("PUT", "/v1/key/create/app").await.status, 503);
+
     let bootstrapped = node.kes(&["cluster", "bootstrap", "-k"]);
     assert!(bootstrapped.status.success(), "{bootstrapped:?}");
     assert_eq!(hmac(node, "app").await.0, 404);
     let repeated = node.call("POST", "/v1/cluster/bootstrap").await;
     assert_eq!(repeated.status, 409, "{}", repeated.text());
+
     node.stop();
     volume.remount();
     node.start();
@@ -138,6 +142,7 @@ async fn an_old_disk_is_noticed_and_brought_up_to_date() {
     cluster.add_cluster_setting("timing: { election: 5s }");
     cluster.start_all();
     cluster.until_all_ready().await;
+
     create_on(
         &cluster.nodes[0],
         (0..10).map(|number| format!("old-{number}")),
@@ -145,12 +150,14 @@ async fn an_old_disk_is_noticed_and_brought_up_to_date() {
     .await;
     let leader = cluster.leader().await;
     let old = (leader + 1) % 3;
+
     cluster.nodes[old].stop();
     let kept = tempfile::tempdir().expect("directory");
     let kept = kept.path().join("data");
     copy_directory(&cluster.nodes[old].run.path("data"), &kept);
     cluster.nodes[old].start();
     cluster.nodes[old].until_ready().await;
+
     create_on(
         &cluster.nodes[old],
         (0..10).map(|number| format!("new-{number}")),
@@ -158,6 +165,7 @@ async fn an_old_disk_is_noticed_and_brought_up_to_date() {
     .await;
     let before = hmac(&cluster.nodes[leader], "new-3").await;
     assert_eq!(cluster.leader().await, leader);
+
     cluster.nodes[old].stop();
     // Change the membership, which reconnects the leader to all members.
     let port = free_port();
@@ -167,6 +175,7 @@ async fn an_old_disk_is_noticed_and_brought_up_to_date() {
     let join = ["cluster", "join", "-k", "--learner", "node4", &address];
     let joined = cluster.nodes[leader].kes(&join);
     assert!(joined.status.success(), "{joined:?}");
+
     replace_data(&cluster.nodes[old], &kept);
     cluster.nodes[old].start();
 
@@ -181,6 +190,7 @@ async fn an_old_disk_is_noticed_and_brought_up_to_date() {
         "{}",
         cluster.nodes[leader].server().stderr()
     );
+
     // The rolled-back node doesn't report the key as missing, and doesn't block writes.
     let answer = cluster.nodes[old]
         .call("GET", "/v1/key/describe/new-3")
@@ -191,6 +201,7 @@ async fn an_old_disk_is_noticed_and_brought_up_to_date() {
         (0..5).map(|number| format!("later-{number}")),
     )
     .await;
+
     cluster.nodes[old].until_ready().await;
     assert_eq!(hmac(&cluster.nodes[old], "new-3").await, before);
 }

@@ -164,17 +164,20 @@ async fn restored_volume_backups_form_one_cluster_again() {
         cluster.until_all_ready().await;
     }
     let before = assert_agreed(&all_nodes(&cluster), &saved).await;
+
     create(&cluster.nodes[0], &names("lost", 10)).await;
     kill_all(&mut cluster);
     for node in &cluster.nodes {
         copies.restore(node);
     }
+
     // Start the newest backup first, because the two older ones could form a majority without it.
     for node in cluster.nodes.iter_mut().rev() {
         node.start();
     }
     cluster.until_all_ready().await;
     assert_eq!(assert_agreed(&all_nodes(&cluster), &saved).await, before);
+
     let new = names("lost", 10);
     create(&cluster.nodes[1], &new).await;
     assert_agreed(&all_nodes(&cluster), &new).await;
@@ -187,6 +190,7 @@ async fn a_leader_brings_a_majority_of_old_disks_up_to_date() {
     create(&cluster.nodes[0], &names("old", 5)).await;
     let leader = cluster.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
+
     let copies = DiskCopies::new();
     for index in others {
         cluster.nodes[index].stop();
@@ -194,9 +198,11 @@ async fn a_leader_brings_a_majority_of_old_disks_up_to_date() {
         cluster.nodes[index].start();
         cluster.until_all_ready().await;
     }
+
     let new = names("new", 20);
     create(&cluster.nodes[others[0]], &new).await;
     let before = assert_agreed(&all_nodes(&cluster), &new).await;
+
     for index in others {
         cluster.nodes[index].kill();
         copies.restore(&cluster.nodes[index]);
@@ -204,6 +210,7 @@ async fn a_leader_brings_a_majority_of_old_disks_up_to_date() {
     for index in others {
         cluster.nodes[index].start();
     }
+
     cluster.until_all_ready().await;
     assert_eq!(assert_agreed(&all_nodes(&cluster), &new).await, before);
     create(&cluster.nodes[others[1]], &names("after", 3)).await;
@@ -261,14 +268,17 @@ async fn the_last_current_disk_survives_two_old_ones() {
             .status,
         200
     );
+
     let old = names("old", 5);
     create(&cluster.nodes[0], &old).await;
     let copies = DiskCopies::copy_first_two(&mut cluster).await;
     let new = names("new", 40);
     create(&cluster.nodes[2], &new).await;
     let before = assert_agreed(&all_nodes(&cluster), &new).await;
+
     cluster.nodes.iter_mut().for_each(Node::stop);
     copies.restore_and_start_first_two(&mut cluster).await;
+
     // Create a different key under a name that the third node also has.
     create(&cluster.nodes[0], &new[..1]).await;
     assert_eq!(
@@ -278,12 +288,14 @@ async fn the_last_current_disk_survives_two_old_ones() {
             .status,
         200
     );
+
     for _ in 0..2 {
         cluster.nodes[2].start();
         assert_refuses(&mut cluster.nodes[2], &[&old[..1], &new[..3]].concat()).await;
         let status = cluster.nodes[0].kes(&["cluster", "status", "-k"]);
         let status = String::from_utf8_lossy(&status.stdout);
         assert!(status.contains("Keep disk  node3 "), "{status}");
+
         for irreversible in [
             &["cluster", "remove", "-k", "node3"][..],
             &["cluster", "remove", "-k", "node2"],
@@ -296,8 +308,10 @@ async fn the_last_current_disk_survives_two_old_ones() {
         }
         cluster.nodes[2].stop();
     }
+
     // The other two nodes keep working.
     create(&cluster.nodes[1], &names("more", 3)).await;
+
     copy_data_to_all_nodes(&mut cluster, 2).await;
     assert_eq!(assert_agreed(&all_nodes(&cluster), &new).await, before);
     create(&cluster.nodes[0], &names("after", 3)).await;

@@ -87,6 +87,7 @@ async fn the_last_node_is_recovered_and_former_members_are_excluded() {
         complaint.contains("in use by another process"),
         "{complaint}"
     );
+
     cluster.nodes[2].kill();
     let refused = recover(&cluster.nodes[2], &["--alone"]);
     let complaint = String::from_utf8_lossy(&refused.stderr);
@@ -101,6 +102,7 @@ async fn the_last_node_is_recovered_and_former_members_are_excluded() {
         cluster.nodes[index].kill();
         former.push(DiskCopy::of(&cluster.nodes[index].run.path("data")));
     }
+
     // Without flags, the command only inspects the data and can be repeated.
     for _ in 0..2 {
         let found = report(&recover(&cluster.nodes[2], &[]));
@@ -110,9 +112,11 @@ async fn the_last_node_is_recovered_and_former_members_are_excluded() {
         );
         assert_eq!(found["former_database"], Value::Null);
     }
+
     report(&recover(&cluster.nodes[2], &["--save", "old.kes"]));
     let again = recover(&cluster.nodes[2], &["--save", "old.kes"]);
     assert!(!again.status.success(), "a backup is replaced");
+
     let found = report(&recover(&cluster.nodes[2], &["--alone"]));
     assert_eq!(found["keys"], 30);
     cluster.nodes[2].start();
@@ -123,6 +127,7 @@ async fn the_last_node_is_recovered_and_former_members_are_excluded() {
         rejoin_with_empty_disk(&mut cluster, index, 2);
     }
     cluster.until_all_ready().await;
+
     let later = names("later", 10);
     create_on(&cluster.nodes[0], later.iter().cloned()).await;
     for node in &cluster.nodes {
@@ -138,12 +143,14 @@ async fn the_last_node_is_recovered_and_former_members_are_excluded() {
         new.push(DiskCopy::of(&data));
         former.restore_over(&data);
     }
+
     for index in 0..2 {
         cluster.nodes[index].start();
     }
     for index in 0..2 {
         until_excluded(&mut cluster.nodes[index]).await;
     }
+
     for (index, new) in new.iter().enumerate() {
         let node = &mut cluster.nodes[index];
         node.stop();
@@ -151,6 +158,7 @@ async fn the_last_node_is_recovered_and_former_members_are_excluded() {
         node.start();
     }
     cluster.until_all_ready().await;
+
     let later_values = values(&cluster.nodes[2], &later).await;
     assert!(later_values.iter().all(|(status, _)| *status == 200));
     for node in &mut cluster.nodes {
@@ -274,11 +282,13 @@ async fn merged_keys_keep_their_states_and_their_added_keys() {
     cluster.start_all();
     cluster.until_all_ready().await;
     let dials = cluster.dials();
+
     let key = |node: &Node, line: &str| {
         let args: Vec<&str> = ["key"].into_iter().chain(line.split(' ')).collect();
         let output = node.kes(&[&args[..], &["-k"]].concat());
         assert!(output.status.success(), "{line}: {output:?}");
     };
+
     key(&cluster.nodes[0], "create purged");
     rotate(&dials[0], "purged").await;
     cluster.nodes[2].until_ready().await;
@@ -290,6 +300,7 @@ async fn merged_keys_keep_their_states_and_their_added_keys() {
     for name in ["added", "disabled", "first-disabled", "removed"] {
         data.push((name, encrypt(&dials[0], name).await));
     }
+
     for line in [
         "rm --force added removed",
         "create added",
@@ -310,6 +321,7 @@ async fn merged_keys_keep_their_states_and_their_added_keys() {
     report(&recover(&cluster.nodes[2], &["--alone"]));
     cluster.nodes[2].start();
     cluster.nodes[2].until_ready().await;
+
     report(&recover(&cluster.nodes[0], &["--save", "former.kes"]));
     let former = cluster.nodes[0].run.path("former.kes");
     let node = &cluster.nodes[2];
@@ -319,6 +331,7 @@ async fn merged_keys_keep_their_states_and_their_added_keys() {
             &["merge", former.to_str().expect("a path")],
         ))
     };
+
     let merged = merge();
     let missing = json!(["added", "disabled", "first-disabled", "purged"]);
     assert_eq!(merged["missing"]["names"], missing, "{merged}");
@@ -328,6 +341,7 @@ async fn merged_keys_keep_their_states_and_their_added_keys() {
         let is_usable = decrypt(&dials[2], name, ciphertext).await.status == 200;
         assert_eq!(is_usable, ["added", "purged"].contains(name), "{name}");
     }
+
     key(node, "enable disabled");
     key(node, "version enable first-disabled 1");
     key(node, "restore removed");

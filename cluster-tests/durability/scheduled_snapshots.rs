@@ -29,6 +29,7 @@ fn latest_with(node: &Node, name: &str) -> String {
             .ok()
             .filter(|content| fs::read(&copy).ok().as_ref() != Some(content))?;
         fs::write(&copy, content).expect("copied");
+
         let shown = node.kes(&[
             "cluster", "snapshot", "show", "--key", "root.key", "--json", &copy,
         ]);
@@ -107,11 +108,13 @@ async fn the_list_has_each_file_with_its_host_and_counts_the_keys_without_a_back
     cluster.nodes[1].replace_in_config("\ncluster:\n", &section);
     cluster.start_all();
     cluster.until_all_ready().await;
+
     let [first, writer, _] = &mut cluster.nodes[..] else {
         panic!("three nodes")
     };
     let list = "cluster snapshot ls";
     first.until_printed(list, "keys without a backup: 0 of 1");
+
     // Stop further files, and check that a restarted node knows the keys of the latest one.
     writer.stop();
     assert!(
@@ -119,6 +122,7 @@ async fn the_list_has_each_file_with_its_host_and_counts_the_keys_without_a_back
             .kes_error(list)
             .contains("node2\n    error: the member does not respond")
     );
+
     writer.replace_in_config("interval: 10s", "interval: 1h");
     writer.start();
     first.until_printed(list, "keys without a backup: 0 of 1");
@@ -146,12 +150,15 @@ async fn the_list_has_each_file_with_its_host_and_counts_the_keys_without_a_back
         "snapshot_age",
         "keys without a backup: 1 of 2",
     );
+
     first.kes_ok("cluster upgrade");
     first.kes_ok("key rotate predefined-key");
     first.until_printed(list, "keys without a backup: 2 of 2");
+
     first.kes_ok("cluster snapshot save saved");
     first.until_printed(list, "keys without a backup: unknown (up to 2 of 2)");
     until_finding(first.server(), "snapshot_age", "its storage is unknown");
+
     // Another key with the same name is not in the file.
     first.kes_ok("key rm --force new");
     first.kes_ok("key create new");

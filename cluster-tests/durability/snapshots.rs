@@ -203,11 +203,13 @@ async fn a_backup_restores_everything_into_a_new_cluster() {
     let plaintext = json!({"plaintext": "aGVsbG8="}).to_string();
     let encrypted = old.call("PUT", "/v1/key/encrypt/many-7", &plaintext).await;
     let ciphertext = encrypted.json()["ciphertext"].clone();
+
     let names = ["canary", "many-0", "many-7", "many-399"];
     let mut hmacs = Vec::new();
     for name in names {
         hmacs.push(old.hmac(name).await);
     }
+
     let (_, content) = old.save();
     let raw = decode_base64(CANARY);
     for needle in [b"many-", b"canary".as_slice(), &raw[..12], &raw[20..]] {
@@ -220,6 +222,7 @@ async fn a_backup_restores_everything_into_a_new_cluster() {
     let mut new = SingleNodeCluster::new(Some(&root));
     new.run.write("old.backup", &content);
     assert_ne!(new.status().await["cluster_id"], cluster_id);
+
     let command = ["cluster", "snapshot", "restore", "old.backup", "-k"];
     let restored = new.kes(&command);
     let expected = json!({"keys": 401, "policies": 0, "identities": 0});
@@ -249,6 +252,7 @@ async fn a_backup_restores_everything_into_a_new_cluster() {
             decrypted.text()
         );
     }
+
     // The restored cluster accepts new keys and rejects a second restore.
     new.create_many("later", 3).await;
     let again = new.kes(&command);
@@ -271,6 +275,7 @@ async fn a_truncated_or_corrupted_backup_is_rejected() {
 
     let new = SingleNodeCluster::new(Some(&old.root_key()));
     let mut before = new.status().await;
+
     // Wait for the final feature level, because raising it also adds a log entry.
     let wait = Wait::up_to(WAIT_TIMEOUT);
     while before["level"] != FEATURE_LEVEL {
@@ -278,6 +283,7 @@ async fn a_truncated_or_corrupted_backup_is_rejected() {
         pace(Duration::from_millis(20)).await;
         before = new.status().await;
     }
+
     let mut connection = new.connect().await;
     let mut bad: Vec<(String, Vec<u8>)> = Vec::new();
     for length in [0, 1, 30, 60, 61, backup.len() / 2, backup.len() - 1] {
@@ -301,6 +307,7 @@ async fn a_truncated_or_corrupted_backup_is_rejected() {
     }
     bad.push(("more".to_owned(), [&backup[..], b"x"].concat()));
     bad.push(("twice".to_owned(), [&backup[..], &backup[..]].concat()));
+
     for (what, content) in &bad {
         let answer = restore(&mut connection, content).await;
         assert!(
@@ -343,6 +350,7 @@ async fn a_backup_does_not_overwrite_one_with_far_more_keys() {
     let (path, _) = cluster.save();
     cluster.create_many("more", 1).await;
     let (_, second) = cluster.save();
+
     let delete = |name: String| {
         let cluster = &cluster;
         async move {
@@ -350,18 +358,22 @@ async fn a_backup_does_not_overwrite_one_with_far_more_keys() {
             assert_eq!(cluster.call("DELETE", &path, "").await.status, 200);
         }
     };
+
     for number in 0..5 {
         delete(format!("many-{number}")).await;
     }
     let (_, third) = cluster.save();
     assert_ne!(second, third);
+
     for number in 5..9 {
         delete(format!("many-{number}")).await;
     }
+
     let save = |force: &[&str]| {
         let args = ["cluster", "snapshot", "save", "-k", text(&path)];
         cluster.kes(&[&args[..], force].concat())
     };
+
     let refused = save(&[]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
     let complaint = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -528,6 +540,7 @@ async fn upload_requests_must_arrive_in_order() {
         let answer = connection.exchange(&commit(unknown)).await.expect("commit");
         assert_eq!(answer.status, 404, "{}", answer.text());
     }
+
     for (offset, piece, status) in [
         (0, first, 200),
         (200, rest, 409),
@@ -539,6 +552,7 @@ async fn upload_requests_must_arrive_in_order() {
         let answer = send_chunk(&mut connection, &id, offset, piece).await;
         assert_eq!(answer.status, status, "{offset}: {}", answer.text());
     }
+
     let large = vec![0; CHUNK_BYTES + 1];
     let mut another = new.connect().await;
     assert_eq!(
@@ -556,8 +570,10 @@ async fn upload_requests_must_arrive_in_order() {
         let name = entry.expect("entry").file_name();
         assert!(!name.to_string_lossy().contains("scratch"), "{name:?}");
     }
+
     let answer = connection.exchange(&commit(&id)).await.expect("commit");
     assert_eq!(answer.status, 200, "{}", answer.text());
+
     let again = connection.exchange(&commit(&id)).await.expect("commit");
     assert_eq!(again.status, 404, "{}", again.text());
     let refused = begin(&mut connection).await;
@@ -605,6 +621,7 @@ async fn a_restore_that_was_killed_is_repeated() {
         attempts += 1;
         new = SingleNodeCluster::new(Some(&root));
     }
+
     // Restart with a predefined key, whose creation must wait for the restore.
     let config = new
         .config
@@ -612,6 +629,7 @@ async fn a_restore_that_was_killed_is_repeated() {
     let new = new.restart(&config);
     let status = new.status().await;
     assert_eq!(status["health"], "restoring", "{status}");
+
     for (method, path, body) in [
         ("GET", "/v1/ready", ""),
         ("PUT", "/v1/key/generate/many-0", "{}"),
@@ -630,6 +648,7 @@ async fn a_restore_that_was_killed_is_repeated() {
     assert_eq!(answer.json()["keys"], 2001);
     assert_eq!(new.hmac("canary").await, hmac);
     assert_eq!(new.call("GET", "/v1/ready", "").await.status, 200);
+
     let dial = new.dial();
     tokio::time::timeout(WAIT_TIMEOUT, async {
         let path = "/v1/key/describe/predefined";
@@ -646,6 +665,7 @@ async fn a_backup_saved_during_writes_is_consistent() {
     const WRITERS: usize = 4;
     let old = SingleNodeCluster::new(None);
     old.create_many("first", 300).await;
+
     let stop = Arc::new(AtomicBool::new(false));
     let acknowledged: Arc<[AtomicUsize; WRITERS]> = Arc::default();
     let writers: Vec<_> = (0..WRITERS)
@@ -664,6 +684,7 @@ async fn a_backup_saved_during_writes_is_consistent() {
             })
         })
         .collect();
+
     let seen = || [0, 1, 2, 3].map(|writer| acknowledged[writer].load(Ordering::SeqCst));
     wait_for("some writes", WAIT_TIMEOUT, || {
         seen().iter().all(|count| *count > 3).then_some(())
@@ -671,6 +692,7 @@ async fn a_backup_saved_during_writes_is_consistent() {
     let before = seen();
     let (_, backup) = old.save();
     let after = seen();
+
     stop.store(true, Ordering::Relaxed);
     for writer in writers {
         writer.await.expect("a writer");
@@ -679,6 +701,7 @@ async fn a_backup_saved_during_writes_is_consistent() {
     let new = SingleNodeCluster::new(Some(&old.root_key()));
     let answer = restore(&mut new.connect().await, &backup).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
+
     let mut total = 300;
     for writer in 0..WRITERS {
         let listed = new
@@ -734,6 +757,7 @@ async fn a_backup_is_restored_into_several_nodes() {
     for node in &cluster.nodes {
         node.until_ready().await;
     }
+
     let old = SingleNodeCluster::new(None);
     old.import_canary().await;
     old.create_many("many", 300).await;
@@ -747,10 +771,12 @@ async fn a_backup_is_restored_into_several_nodes() {
     for index in [leader, follower] {
         install_root_keys([&mut cluster.nodes[index]], &both_keys);
     }
+
     let refused = cluster.nodes[follower].kes(&restore);
     let expected = format!("not configured on: {};", cluster.nodes[last].name);
     let message = String::from_utf8_lossy(&refused.stderr);
     assert!(message.contains(&expected), "{refused:?}");
+
     install_root_keys([&mut cluster.nodes[last]], &both_keys);
     let follower = &cluster.nodes[follower];
     assert_eq!(json_of(&follower.kes(&restore))["keys"], 301);
@@ -760,6 +786,7 @@ async fn a_backup_is_restored_into_several_nodes() {
         let answer = node.call("PUT", "/v1/key/hmac/canary").await;
         assert_eq!(answer.json()["hmac"], hmac, "{}", node.name);
     }
+
     // A follower can also save a snapshot file.
     let again = follower.run.path("again.backup");
     let saved = follower.kes(&["cluster", "snapshot", "save", text(&again), "-k"]);
@@ -777,17 +804,20 @@ fn a_snapshot_is_saved_to_standard_output_and_through_a_link() {
     );
     cluster.run.write("target", "");
     std::os::unix::fs::symlink("target", cluster.run.path("link")).expect("a link");
+
     let piped = cluster.kes(&["cluster", "snapshot", "save", "-k", "-"]);
     assert!(
         piped.status.success() && !cluster.run.path("-").exists(),
         "{piped:?}"
     );
     cluster.run.write("piped", piped.stdout);
+
     let linked = cluster.kes(&["cluster", "snapshot", "save", "-k", "link"]);
     assert!(
         linked.status.success() && cluster.run.path("link").is_symlink(),
         "{linked:?}"
     );
+
     for file in ["piped", "target"] {
         let merged = cluster.kes(&["cluster", "snapshot", "merge", "-k", file]);
         assert!(

@@ -45,8 +45,10 @@ async fn an_alias_refers_to_the_same_key_at_an_edge_server() {
         200
     );
     central.kes_ok("key create prod");
+
     let [edge, limited] = ["admin", "unknown"].map(|name| edge_server(central, name));
     let client = AwsClient::named(edge.port, "allowall").await;
+
     for (port, key) in [(edge.port, "key/target"), (limited.port, "key/prod")] {
         let request = json!({"KeyId": "alias/prod", "Plaintext": "aGk="});
         let encrypted = client.send(port, "Encrypt", &request).await.json();
@@ -56,6 +58,7 @@ async fn an_alias_refers_to_the_same_key_at_an_edge_server() {
                 .is_some_and(|arn| arn.ends_with(key)),
             "{encrypted}"
         );
+
         let request = json!({"KeyId": "alias/prod", "CiphertextBlob": encrypted["CiphertextBlob"]});
         let decrypted = client.send(edge.port, "Decrypt", &request).await.json();
         assert_eq!(decrypted["Plaintext"], "aGk=", "{decrypted}");

@@ -127,6 +127,7 @@ async fn the_edge_server_passes_on_rejections_of_the_central_server() {
     let generated = send_expecting_success(&edge, "PUT", "/v1/key/generate/key", &json!({})).await;
     let ciphertext = &generated["ciphertext"];
     let large = "a".repeat(300_000);
+
     for (method, path, body) in [
         ("PUT", "/v1/key/create/key", Value::Null),
         ("PUT", "/v1/key/generate/none", json!({})),
@@ -177,6 +178,7 @@ async fn the_edge_server_passes_on_rejections_of_the_central_server() {
             "{path}"
         );
     }
+
     // The edge server's policies decide what a client may do, regardless of the edge server's own permissions.
     for (path, status) in [("my-app-1", 200), ("theirs", 403)] {
         let path = format!("/v1/key/create/{path}");
@@ -191,8 +193,10 @@ async fn timed_an_unreachable_central_server_does_not_make_keys_appear_missing()
     let mut central = central();
     let edge = edge_of(&central);
     send_expecting_success(&edge, "PUT", "/v1/key/create/key", &Value::Null).await;
+
     let (run, port) = (Arc::clone(&central.run), central.port);
     central.kill();
+
     let mut seen = BTreeMap::<u16, usize>::new();
     for round in 0..20 {
         for (method, path, body) in [
@@ -217,6 +221,7 @@ async fn timed_an_unreachable_central_server_does_not_make_keys_appear_missing()
         seen.keys().all(|status| [502, 503, 504].contains(status)),
         "{seen:?}"
     );
+
     let status = send_expecting_success(&edge, "GET", "/v1/status", &Value::Null).await;
     assert_eq!(status["keystore_unreachable"], json!(true), "{status}");
     assert!(edge.stderr().contains("keystore.kes"), "{}", edge.stderr());
@@ -255,6 +260,7 @@ async fn an_edge_server_reports_that_the_central_server_rejects_its_identity() {
     let ca = ca.to_str().expect("text");
     let good = edge_config(&[central.port], ca, &api_key(EDGE));
     let nobody = edge_config(&[central.port], ca, &api_key("empty"));
+
     let cases = [
         (
             nobody,
@@ -272,6 +278,7 @@ async fn an_edge_server_reports_that_the_central_server_rejects_its_identity() {
             "keystore.kes.endpoint: 'http' cannot be used".to_owned(),
         ),
     ];
+
     for (config, expected) in cases {
         let said = startup_error(&TestDirectory::new(), &config);
         assert!(
@@ -290,6 +297,7 @@ async fn an_edge_server_reports_that_the_central_server_rejects_its_identity() {
         central.run.fill_placeholders(&without, central.port),
     );
     central.reload();
+
     for (method, path, body) in [
         ("PUT", "/v1/key/generate/predefined-key", json!({})),
         ("PUT", "/v1/key/create/new", Value::Null),

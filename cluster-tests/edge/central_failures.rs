@@ -103,6 +103,7 @@ async fn a_reload_while_the_first_cluster_is_down_does_not_switch_to_the_other_o
     let (edge, admin) = start_edge_of_two(&mut clusters);
     let [mut first, other] = clusters;
     send_ok(&admin, "PUT", "/v1/key/create/k", &Value::Null).await;
+
     let at_other = ClientSettings::named(other.port, "admin");
     until_status(200, async || {
         send(
@@ -114,12 +115,14 @@ async fn a_reload_while_the_first_cluster_is_down_does_not_switch_to_the_other_o
         .await
     })
     .await;
+
     first.kill();
     let refusal = reload_refused(&edge);
     assert!(
         refusal.contains("belongs to another cluster than the keystore in use"),
         "{refusal}"
     );
+
     let response = send(&admin, "GET", "/v1/key/describe/k", &Value::Null).await;
     assert!(
         response.status >= 500,
@@ -134,6 +137,7 @@ async fn a_reload_while_the_first_cluster_is_down_does_not_switch_to_the_other_o
 async fn a_cluster_that_replaces_all_central_servers_is_used() {
     let mut central = start_cluster();
     let (edge, admin) = start_edge(&[&central]);
+
     central.kill();
     std::fs::remove_dir_all(central.run.path("data")).expect("removed");
     let args = [
@@ -145,6 +149,7 @@ async fn a_cluster_that_replaces_all_central_servers_is_used() {
     ]
     .map(str::to_owned);
     let _central = Server::try_start(&central.run, central.port, &args).expect("a server");
+
     until_status(200, async || {
         send(
             &admin,

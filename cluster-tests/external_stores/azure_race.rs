@@ -80,6 +80,7 @@ async fn race(dials: &[ClientSettings], name: &str) -> Vec<DataKey> {
 async fn nodes_that_race_for_a_name_have_one_key() {
     let vault = RunningFake::<azure::State>::start();
     let mut cluster = start_cluster(&vault).await;
+
     let began = std::time::Instant::now();
     let (dials, next) = (cluster.dials(), Arc::new(AtomicUsize::new(0)));
     let mut clients = JoinSet::new();
@@ -96,9 +97,11 @@ async fn nodes_that_race_for_a_name_have_one_key() {
             }
         });
     }
+
     let data_keys = clients.join_all().await.concat();
     eprintln!("{} names in {:?}", race_count(), began.elapsed());
     assert_eq!(data_keys.len(), 3 * race_count());
+
     {
         let state = vault.state();
         assert_eq!(
@@ -114,12 +117,14 @@ async fn nodes_that_race_for_a_name_have_one_key() {
             .collect();
         assert!(several.is_empty(), "written more than once: {several:?}");
     }
+
     for node in &mut cluster.nodes {
         // Restart to clear the cache, so that the keys come from the vault.
         node.kill();
         node.start();
     }
     cluster.until_all_ready().await;
+
     for node in &cluster.nodes {
         let mut connection = node.dial().connect().await.expect("connect");
         for (name, plaintext, ciphertext) in &data_keys {

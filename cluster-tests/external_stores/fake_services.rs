@@ -281,6 +281,7 @@ async fn keystore_requests_carry_the_trace_context_of_the_client_request() {
         }
         state.lock().expect("a lock").respond(request)
     }));
+
     let receiver = Receiver::grpc().await;
     let config = format!(
         "{}\ntelemetry:\n  traces:\n    endpoint: http://127.0.0.1:{}\n    protocol: grpc\n    sampling: 0\n",
@@ -291,16 +292,19 @@ async fn keystore_requests_carry_the_trace_context_of_the_client_request() {
     set_environment(&run, &case, service.server());
     let server = Server::with_config(&run, "server.yml", &config);
     noted.lock().expect("a lock").clear();
+
     let traceparent = format!("00-{TRACE}-00f067aa0ba902b7-01");
     let create = Request::new("PUT", "/v1/key/create/traced").header("traceparent", &traceparent);
     let answer = ClientSettings::named(server.port, "admin")
         .request(&create)
         .await;
     assert_eq!(answer.expect("an answer").status, 200);
+
     let has_root = |spans: &[Span]| spans.iter().any(|span| span.name.starts_with("PUT "));
     let spans = receiver.trace(TRACE, has_root).await;
     let noted = noted.lock().expect("a lock").clone();
     assert!(!noted.is_empty(), "{spans:#?}");
+
     for place in noted {
         let parts: Vec<&str> = place.split('-').collect();
         assert_eq!(
@@ -328,6 +332,7 @@ async fn a_create_that_completes_during_shutdown_gets_an_audit_record() {
     let audit = "\naudit:\n  file:\n    path: {RUN}/audit.jsonl\n";
     let config = documented_config(&case, service) + audit;
     let mut server = Server::with_config(&run, "server.yml", &config);
+
     // A create in Azure waits 2 s after its write, so with this delay it takes 4 s. Shutdown waits less than that for
     // clients, but much longer for pending changes.
     let is_create =
@@ -338,15 +343,18 @@ async fn a_create_that_completes_during_shutdown_gets_an_audit_record() {
         let create = Request::new("PUT", "/v1/key/create/late");
         client.request(&create).await.map(|answer| answer.status)
     });
+
     // Wait for this specific create: the predefined key may also be created after the server is ready.
     while service.count("PUT /secrets/late") == 0 {
         pace(Duration::from_millis(5)).await;
     }
+
     server.signal(Signal::TERM);
     let answer = client.await.expect("a task");
     assert!(answer.is_err(), "its client was answered: {answer:?}");
     let limit = Duration::from_secs(30);
     assert!(server.wait_for_exit(limit).success(), "{}", server.stderr());
+
     let found = requests(&run);
     let records = found.get("/v1/key/create/late").expect("a record");
     assert_eq!(records.len(), 1, "{records:?}");

@@ -104,6 +104,7 @@ async fn play_mishap(site: &mut Site<'_>, mishap: Mishap) {
         Mishap::Restarted(node) => site.restart(node),
         Mishap::Replaced(node) => site.replace(node).await,
     }
+
     site.cluster.until_all_ready().await;
     site.clients.until_more_changes(2).await;
 }
@@ -119,6 +120,7 @@ async fn play_migration(site: &mut Site<'_>, rng: &mut Rng) {
     ];
     let ending = *rng.pick(&endings[..if into_cluster { 2 } else { endings.len() }]);
     eprintln!("  migration (into the cluster: {into_cluster}), {ending:?}");
+
     let prefix = site
         .prefix
         .clone()
@@ -134,15 +136,19 @@ async fn play_migration(site: &mut Site<'_>, rng: &mut Rng) {
         true,
     )
     .await;
+
     play_mishap(site, pick_mishap(rng, false)).await;
+
     if ending == Ending::RollBack {
         site.migrate("roll-back", false).await;
         return site.configure(into_cluster.then_some(prefix), false);
     }
+
     site.until_migration_is_complete().await;
     if ending == Ending::RestoredBeforeCutOver {
         site.keystore.restore_backup();
     }
+
     let pause = match ending {
         Ending::RestoredAfterCutOver => Some(site.clients.pause().await),
         _ => None,

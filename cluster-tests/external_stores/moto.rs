@@ -52,6 +52,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
         "server.yml",
         &documented_config(&moto),
     );
+
     let vectors = include_str!("../../src/crypto/testdata/stored_keys.json");
     let vectors: Vec<Value> = serde_json::from_str(vectors).expect("vectors");
     let mut valid = 0;
@@ -64,19 +65,23 @@ async fn stored_keys_are_compatible_with_minio_kes() {
         if text.is_empty() {
             continue;
         }
+
         let name = format!("vector-{number}");
         moto.call_secrets_manager(
             "CreateSecret",
             &json!({ "Name": name, "SecretString": text }),
         );
+
         let described = send_request(&server, "GET", &format!("/v1/key/describe/{name}")).await;
         if vector["ok"] != true {
             assert_eq!(described.status, 502, "{name}: {}", described.text());
             continue;
         }
+
         valid += 1;
         assert_eq!(described.status, 200, "{name}: {}", described.text());
         assert_eq!(described.json()["algorithm"], vector["cipher"], "{name}");
+
         let path = format!("/v1/key/generate/{name}");
         let generated = send_request(&server, "PUT", &path).await.json();
         let body = json!({ "ciphertext": generated["ciphertext"] }).to_string();
@@ -91,10 +96,12 @@ async fn stored_keys_are_compatible_with_minio_kes() {
     create(&server, "own").await;
     let again = send_request(&server, "PUT", "/v1/key/create/own").await;
     assert_eq!(again.status, 400, "{}", again.text());
+
     let stored = moto.call_secrets_manager("GetSecretValue", &json!({ "SecretId": "own" }));
     let text = stored["SecretString"].as_str().expect("a text");
     let is_of_length = (200..=208).contains(&text.len());
     assert!(text.starts_with("CiQKI") && is_of_length, "{text}");
+
     let deleted = send_request(&server, "DELETE", "/v1/key/delete/own").await;
     assert_eq!(deleted.status, 200, "{}", deleted.text());
     let gone = send_request(&server, "PUT", "/v1/key/generate/own").await;
@@ -145,6 +152,7 @@ async fn credentials_of_the_environment_are_found_and_replaced_in_time() {
     let profile = format!("[default]\ncredential_process = sh {}\n", script.display());
     run.write(".aws/config", profile);
     let server = Server::with_config(&run, "server.yml", &without_credentials(&moto));
+
     let called = || run.read("calls").lines().count();
     let at_start = called();
     let began = std::time::Instant::now();
@@ -164,6 +172,7 @@ async fn credentials_of_the_environment_are_found_and_replaced_in_time() {
 async fn credentials_of_a_pod_a_container_and_an_instance_are_found() {
     let moto = Moto::start();
     let url = moto.url();
+
     let text = |text: &str| FakeResponse {
         body: text.as_bytes().to_vec(),
         ..FakeResponse::empty(200)
@@ -181,6 +190,7 @@ async fn credentials_of_a_pod_a_container_and_an_instance_are_found() {
             }),
         ),
     });
+
     let sources: [&[(&str, &str)]; 3] = [
         &[
             ("AWS_WEB_IDENTITY_TOKEN_FILE", "token"),
@@ -190,6 +200,7 @@ async fn credentials_of_a_pod_a_container_and_an_instance_are_found() {
         &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &metadata.url())],
         &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &metadata.url())],
     ];
+
     for (number, variables) in sources.into_iter().enumerate() {
         let run = TestDirectory::new();
         run.write("token", "token-of-the-service-account");

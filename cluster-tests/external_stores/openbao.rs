@@ -225,6 +225,7 @@ async fn timed_the_server_recovers_after_openbao_is_paused() {
 async fn tokens_that_live_3_seconds_fail_no_request() {
     let (run, bao, config) = set_up(&short_lived_token_role());
     let server = Server::with_config(&run, "server.yml", &config);
+
     let (stop, served) = (
         Arc::new(AtomicBool::new(false)),
         Arc::new(AtomicUsize::new(0)),
@@ -263,11 +264,13 @@ async fn tokens_that_live_3_seconds_fail_no_request() {
             failures
         });
     }
+
     pace(seconds("KES_TEST_TOKEN_SECONDS", 15)).await;
     wait_for("100 served requests", WAIT_TIMEOUT, || {
         (served.load(Ordering::Relaxed) > 100).then_some(())
     });
     stop.store(true, Ordering::Relaxed);
+
     let failures = clients.join_all().await.concat();
     let served = served.load(Ordering::Relaxed);
     eprintln!("{served} requests served, {} failed", failures.len());
@@ -310,6 +313,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
     let vectors = include_str!("../../src/crypto/testdata/stored_keys.json");
     let vectors: Vec<Value> = serde_json::from_str(vectors).expect("vectors");
     let server = Server::with_config(&run, "server.yml", &config);
+
     let mut valid = 0;
     for (number, vector) in vectors.iter().enumerate() {
         let stored = vector["file_base64"].as_str().expect("base64");
@@ -317,19 +321,23 @@ async fn stored_keys_are_compatible_with_minio_kes() {
         else {
             continue;
         };
+
         let name = format!("vector-{number}");
         bao.put(
             &format!("kv/data/kes/{name}"),
             &json!({ "data": { &name: text } }),
         );
+
         let described = send_request(&server, "GET", &format!("/v1/key/describe/{name}")).await;
         if vector["ok"] != true {
             assert_eq!(described.status, 502, "{name}: {}", described.text());
             continue;
         }
+
         valid += 1;
         assert_eq!(described.status, 200, "{name}: {}", described.text());
         assert_eq!(described.json()["algorithm"], vector["cipher"], "{name}");
+
         let generated = send_request(&server, "PUT", &format!("/v1/key/generate/{name}"))
             .await
             .json();
@@ -356,6 +364,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
         text.starts_with("CiQKI") && (200..=208).contains(&text.len()),
         "{text}"
     );
+
     let listed = send_request(&server, "GET", "/v1/key/list/*").await.json();
     let names = listed["names"].as_array().expect("names").len();
     assert_eq!(
@@ -363,6 +372,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
         fields.len() + 1 + vectors_stored(&bao),
         "predefined-key, own and the vectors"
     );
+
     let removed = send_request(&server, "DELETE", "/v1/key/delete/own").await;
     assert_eq!(removed.status, 200);
     assert_eq!(
@@ -388,21 +398,25 @@ async fn kv_version_1_with_transit_works_after_a_rotation() {
     bao.mount("kv", "1");
     bao.put("sys/mounts/transit", &json!({ "type": "transit" }));
     bao.put("transit/keys/kes", &json!({}));
+
     let policy = r#"path "kv/kes/*" { capabilities = ["create", "update", "read", "list", "delete"] }
         path "kv/kes" { capabilities = ["list"] }
         path "transit/encrypt/kes" { capabilities = ["update"] }
         path "transit/decrypt/kes" { capabilities = ["update"] }"#;
     let role = bao.app_role(policy, &usual_role());
     let store = documented_store(&bao, &role).replace("version: v2", "version: v1");
+
     let server = Server::with_config(&run, "server.yml", &config(&store));
     create(&server, "plain").await;
     drop(server);
+
     let wrapped = format!("{store}    transit:\n      key: kes\n");
     let server = Server::with_config(&run, "server.yml", &config(&wrapped));
     create(&server, "first").await;
     bao.put("transit/keys/kes/rotate", &json!({}));
     create(&server, "second").await;
     drop(server);
+
     let server = Server::with_config(&run, "server.yml", &config(&wrapped));
     for (name, start) in [
         ("plain", "CiQKI"),
@@ -429,14 +443,17 @@ async fn keys_migrate_to_openbao_and_back_unchanged() {
         .json();
     let ciphertext = json!({ "ciphertext": data_key["ciphertext"] }).to_string();
     drop(server);
+
     run.write("vault.yml", run.fill_placeholders(&in_vault, free_port()));
     let back = in_files.replace("/hkeys", "/back");
     run.write("back.yml", run.fill_placeholders(&back, free_port()));
+
     for (from, to) in [("files.yml", "vault.yml"), ("vault.yml", "back.yml")] {
         let mut command = run.command(&["migrate", "--from", from, "--to", to]);
         let output = output_within(&mut command, WAIT_TIMEOUT);
         assert!(output.status.success(), "{from} to {to}: {output:?}");
     }
+
     for name in ["moved", "predefined-key"] {
         let (first, last) = (
             run.read(&format!("hkeys/{name}")),
@@ -444,6 +461,7 @@ async fn keys_migrate_to_openbao_and_back_unchanged() {
         );
         assert!(first == last, "{name}");
     }
+
     let server = Server::with_config(&run, "vault.yml", &in_vault);
     let decrypt = Request::new("PUT", "/v1/key/decrypt/moved").body(ciphertext);
     let decrypted = ClientSettings::named(server.port, "admin")
@@ -479,6 +497,7 @@ async fn a_changed_prefix_is_reported_and_replaces_no_keys() {
 async fn timed_wrong_settings_are_reported_at_startup_or_reload() {
     let (run, bao, config) = set_up(&usual_role());
     bao.mount("kv1", "1");
+
     let cases = [
         (
             config.replace("engine: kv", "engine: kv1"),
@@ -505,13 +524,16 @@ async fn timed_wrong_settings_are_reported_at_startup_or_reload() {
             "keystore.vault.approle: failed to log in: log in: HTTP 403",
         ),
     ];
+
     for (wrong, expected) in &cases {
         let said = startup_error(&run, wrong);
         assert!(said.contains(expected), "{said}");
     }
+
     let server = Server::with_config(&run, "server.yml", &config);
     create(&server, "key").await;
     let load = witness(&server, "key");
+
     for (wrong, expected) in &cases[..2] {
         run.write("server.yml", run.fill_placeholders(wrong, server.port));
         server.signal(Signal::HUP);
@@ -519,6 +541,7 @@ async fn timed_wrong_settings_are_reported_at_startup_or_reload() {
             server.stderr().contains(expected).then_some(())
         });
     }
+
     run.write("server.yml", run.fill_placeholders(&config, server.port));
     server.signal(Signal::HUP);
     wait_for("the reload", Duration::from_secs(20), || {
@@ -538,6 +561,7 @@ async fn the_config_check_reports_missing_permissions() {
     let run = TestDirectory::new();
     let bao = Bao::start(&run);
     bao.mount("kv", "2");
+
     let policy = documented_block("hcl");
     for (policy, missing) in [
         (policy.to_owned(), ""),
@@ -557,12 +581,14 @@ async fn the_config_check_reports_missing_permissions() {
         let role = bao.app_role(&policy, &usual_role());
         let config = config(&documented_store(&bao, &role));
         run.write("server.yml", run.fill_placeholders(&config, 7373));
+
         let (code, stdout, stderr) = check_config(&run, "server.yml");
         assert_eq!(code, Some(0), "{stderr}");
         assert!(stdout.starts_with("A server can start"), "{stdout}");
         assert!(stderr.contains(missing), "{policy}: {stderr}");
         assert_eq!(stderr.is_empty(), missing.is_empty(), "{stderr}");
     }
+
     // The check has created no keys.
     let listed = bao.try_root_request("GET", "kv/metadata/kes?list=true", &json!(null));
     assert!(listed.is_none_or(|(status, _)| status == 404));

@@ -78,6 +78,7 @@ impl Access for OpenBaoServersAccess {
                 other => other,
             },
         };
+
         if told == CallOutcome::Unavailable {
             pace(PAUSE).await;
         }
@@ -240,6 +241,7 @@ async fn killing_active_nodes_loses_no_key_and_locks_out_no_role() {
     let _turn = ClusterPermit::acquire(3);
     let (second, third) = (first.add_standby("second"), first.add_standby("third"));
     first.wait_for_voters(3);
+
     first.mount("kv", "2");
     let role = json!({ "token_policies": "kes", "token_ttl": "6s", "token_max_ttl": "12s" });
     let role = first.app_role(documented_block("hcl"), &role);
@@ -247,6 +249,7 @@ async fn killing_active_nodes_loses_no_key_and_locks_out_no_role() {
     for standby in &nodes[1..] {
         standby.wait_for_role(&role);
     }
+
     let servers = start_servers(&run, &nodes, &role);
     let dials = servers
         .each_ref()
@@ -267,10 +270,12 @@ async fn killing_active_nodes_loses_no_key_and_locks_out_no_role() {
         };
         users.spawn(user.work(Arc::clone(&stop), rng.fork()));
     }
+
     let mut total = OperationCounts::default();
     for round in 0..number_from_env("KES_MISHAP_ROUNDS").unwrap_or(ROUNDS) {
         let load = Load::start(&endpoints, &format!("r{round}"), CLIENTS, &mut rng);
         load.until_created(CREATES, WAIT_TIMEOUT).await;
+
         let active = wait_for("an active node", WAIT_TIMEOUT, || {
             nodes.iter().position(Bao::is_active)
         });
@@ -279,15 +284,18 @@ async fn killing_active_nodes_loses_no_key_and_locks_out_no_role() {
         // The other two OpenBao nodes keep serving.
         load.until_created(CREATES, WAIT_TIMEOUT).await;
         let away = killed.elapsed();
+
         nodes[active].launch();
         nodes[active].unseal_member();
         load.until_created(CREATES, WAIT_TIMEOUT).await;
+
         let outcome = load.stop().await;
         outcome.check(&endpoints, WAIT_TIMEOUT).await;
         let figures = outcome.history.operation_counts();
         eprintln!("round {round}: node {active} killed, keys created after {away:?}: {figures:?}");
         total.add(figures);
     }
+
     stop.store(true, Ordering::Relaxed);
     let mut used = 0;
     for user in users.join_all().await {
@@ -300,6 +308,7 @@ async fn killing_active_nodes_loses_no_key_and_locks_out_no_role() {
         let locked = node.root_request("GET", "sys/locked-users", &Value::Null);
         assert_eq!(locked["data"]["total"], 0, "{locked}");
     }
+
     let (id, secret) = &role;
     let login = json!({ "role_id": id, "secret_id": secret });
     for node in &nodes {

@@ -241,6 +241,7 @@ fn import(bao: &SharedBao, node: &Node) {
             (bao.active.try_root_request(method, path, &body)?.0 < 300).then_some(())
         });
     }
+
     let keys = run(format!("key import-vault {from} k*"));
     assert_output(
         &keys,

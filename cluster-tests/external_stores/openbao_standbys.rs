@@ -52,6 +52,7 @@ async fn a_lagging_standby_never_hides_or_overwrites_a_key() {
     let run = TestDirectory::new();
     let bao = Bao::start(&run);
     let standbys = [bao.add_standby("second"), bao.add_standby("third")];
+
     let policy = r#"path "+/kes/*" { capabilities = ["create", "update", "read", "list", "delete"] }
         path "+/kes" { capabilities = ["list"] }"#;
     let policy = format!("{policy}\n{}", documented_block("hcl"));
@@ -64,6 +65,7 @@ async fn a_lagging_standby_never_hides_or_overwrites_a_key() {
     for standby in &standbys {
         standby.wait_for_role(&role);
     }
+
     for (engine, version) in engines {
         let servers = standbys.each_ref().map(|standby| {
             let store = documented_store(standby, &role)
@@ -74,6 +76,7 @@ async fn a_lagging_standby_never_hides_or_overwrites_a_key() {
         let dials = servers
             .each_ref()
             .map(|server| ClientSettings::named(server.port, "admin"));
+
         for number in 0..KEYS {
             let (first, second) = (&dials[number % 2], &dials[(number + 1) % 2]);
             let key = &format!("key-v{version}-{number}");
@@ -115,6 +118,7 @@ async fn a_deleted_key_does_not_come_back_from_a_standby() {
             (status == 404).then_some(())
         });
     }
+
     let mut cluster = Cluster::prepare(3);
     cluster.remove_predefined_keys();
     for (node, server) in cluster
@@ -127,6 +131,7 @@ async fn a_deleted_key_does_not_come_back_from_a_standby() {
     cluster.start_all();
     cluster.until_all_ready().await;
     let [first, second, third] = &[0, 1, 2].map(|node| cluster.nodes[node].dial());
+
     for number in 0..20 {
         let key = &format!("key-{number}");
         call(first, "create", key, "{}", 200).await;

@@ -60,6 +60,7 @@ async fn servers_start_while_only_the_new_keystore_of_a_migration_is_down() {
             .status,
         200
     );
+
     // The new keystore may have keys that the old one lacks.
     for path in ["/v1/key/generate/new", "/v1/key/create/new"] {
         assert_eq!(
@@ -68,9 +69,11 @@ async fn servers_start_while_only_the_new_keystore_of_a_migration_is_down() {
             "{path}"
         );
     }
+
     node.set_keystore(keystore_section(&config), true);
     node.start();
     node.until_key_exists("predefined-key").await;
+
     // An empty directory may be a volume that is not mounted. Only the new keystore can show that.
     let (other, port) = (TestDirectory::new(), free_port());
     std::fs::create_dir(other.path("empty")).expect("a directory");

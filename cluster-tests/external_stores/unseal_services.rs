@@ -162,6 +162,7 @@ async fn move_root_key(services: &[Service]) {
             node.run.set_variable(name, value);
         }
     }
+
     let taps = cluster.record_traffic();
     let traces = Receiver::grpc().await;
     cluster.append_config_section(&format!(
@@ -170,6 +171,7 @@ async fn move_root_key(services: &[Service]) {
     ));
     cluster.start_all();
     cluster.until_all_ready().await;
+
     let dials = cluster.dials();
     send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
     let ciphertext = encrypt(&dials[0], "k").await;
@@ -183,6 +185,7 @@ async fn move_root_key(services: &[Service]) {
             .iter()
             .map(|dial| tokio::spawn(use_key(dial.clone(), Arc::clone(&is_over))))
             .collect();
+
         let during: Vec<&Service> = former.into_iter().chain([service]).collect();
         let (during, after) = (settings(&during), settings(&[service]));
         for node in &mut cluster.nodes {
@@ -195,6 +198,7 @@ async fn move_root_key(services: &[Service]) {
             node.replace_in_config(&during, &after);
             node.reload();
         }
+
         is_over.store(true, Ordering::Relaxed);
         for user in users {
             assert!(
@@ -203,6 +207,7 @@ async fn move_root_key(services: &[Service]) {
                 service.name
             );
         }
+
         restart_during_outage(&mut cluster, service).await;
         for (node, dial) in cluster.nodes.iter().zip(&dials) {
             assert_decrypts(dial, "k", &ciphertext).await;
@@ -210,6 +215,7 @@ async fn move_root_key(services: &[Service]) {
         }
         (before, current, former) = (after, new, Some(service));
     }
+
     let traffic: Vec<Vec<u8>> = taps.iter().flat_map(RecordingRelay::recorded).collect();
     assert!(traffic.iter().any(|content| !content.is_empty()));
     for content in traffic.iter().chain([&traces.raw_trace_bytes()]) {

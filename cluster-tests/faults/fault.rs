@@ -51,6 +51,7 @@ impl Fault {
             LinkMode::Hold,
             LinkMode::Reset,
         ]);
+
         match rng.below(21) {
             0 | 1 => Self::Kill(vec![victim]),
             2 => Self::Kill(vec![victim, other]),
@@ -90,6 +91,7 @@ impl Fault {
         let size = stage.size();
         let others = |node: usize| (0..size).filter(move |other| *other != node);
         let network = stage.network();
+
         match self {
             Self::Kill(nodes) | Self::Crash(nodes) => {
                 let first = rng.below(nodes.len());

@@ -102,6 +102,7 @@ impl KeyClient {
                 .aws
                 .request("Encrypt", &json!({"KeyId": name, "Plaintext": TEXT})),
         };
+
         Some(self.send(node, &request).await?.map(|body| match api {
             Api::Kes => decode_base64(text_of(&body["ciphertext"])),
             Api::Transit => {
@@ -139,6 +140,7 @@ impl KeyClient {
                 (self.aws.request("Decrypt", &body), "/Plaintext")
             }
         };
+
         let response = self.send(node, &request).await?;
         Some(response.map(|body| assert_eq!(body.pointer(field), Some(&json!(TEXT)), "{body}")))
     }

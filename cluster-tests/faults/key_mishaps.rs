@@ -88,13 +88,16 @@ impl OperatedCluster {
         );
         owner.begin_group();
         owner.send_steps(isolated, &[Step::Create("a")]).await;
+
         let way = *rng.pick(&[LinkMode::Reset, LinkMode::Reset, LinkMode::Drop]);
         Fault::Isolate(isolated, way).inject(&mut self.stage, rng);
         let purged = owner.send_steps(other, purge).await;
         let name = owner.group().name("a");
         let encrypted = owner.client.encrypt(isolated, Api::Kes, &name).await;
+
         heal(&mut self.stage);
         self.repair_cluster(&[]).await;
+
         let Some(Ok(ciphertext)) = encrypted else {
             return;
         };

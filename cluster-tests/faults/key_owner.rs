@@ -143,10 +143,12 @@ impl KeyOwner {
             self.groups.last_mut().expect("a group"),
             *self.rng.pick(&Api::ALL),
         );
+
         // The listing also shows that the node serves, so that few changes have an unknown result.
         let of = step.changed_name().expect("a change of a key");
         let removed = self.client.removed_keys(node, &group.name(of)).await?;
         expect_allowed(node, group.record_removed_keys(of, &removed));
+
         // AWS KMS restores only the key that was removed last, and leaves it disabled.
         let step = match (api, step) {
             (Api::Aws, Step::Restore(of, place, RestoreMode::OriginalName))
@@ -156,6 +158,7 @@ impl KeyOwner {
             }
             _ => step,
         };
+
         let (result, count) = match self.client.change(node, api, group, step).await {
             Some(Ok(_)) => (ChangeResult::Done, &mut self.statistics.changes),
             Some(Err(text)) => (
@@ -166,6 +169,7 @@ impl KeyOwner {
         };
         *count += 1;
         expect_allowed(node, group.record_change(step, &result));
+
         if result == ChangeResult::Done {
             if let Some(of) = group.usable_key_after(step) {
                 self.use_changed_key(node, of).await;

@@ -91,6 +91,7 @@ impl DiskOrMembershipFault {
             rng.below(NODES)
         };
         let other = (victim + 1 + rng.below(NODES - 1)) % NODES;
+
         match *rng.pick(kinds) {
             "old-disks" => {
                 let nodes = if rng.chance(65) {

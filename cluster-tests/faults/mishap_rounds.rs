@@ -50,14 +50,17 @@ pub(super) async fn run_round(
             heal(&mut site.stage);
             site.repair_cluster(&[]).await;
         }
+
         let leader = site.stage.likely_leader().await;
         let mishap = DiskOrMembershipFault::pick_random(rng, kinds, leader);
         story.push(format!("{mishap:?} (leader {leader})"));
         site.tally.count(mishap.kind());
         site.inject_mishap(mishap, rng).await;
+
         // Check that the cluster serves again.
         site.until_created(CREATES).await;
     }
+
     site.finish_and_check().await
 }
 
@@ -98,9 +101,11 @@ impl OperatedCluster {
             copies.push((*node, self.stage.copy_data(*node).await));
         }
         self.until_created(CREATES + rng.below(20)).await;
+
         let _paused = self.pause_owner().await;
         let certain = self.load.existing_keys();
         self.until_other_nodes_catch_up(&old.nodes).await;
+
         // Stop the nodes to be restored first, so that they can't acknowledge changes that the other nodes lack.
         self.stop_nodes(&old.nodes, old.in_order);
         if old.all_down {
@@ -110,6 +115,7 @@ impl OperatedCluster {
             copy.restore_over(&self.stage.data_directory(*node));
             self.load.history.record_disk_replacement(*node);
         }
+
         if !old.all_down && !old.at_once && old.nodes.len() == 1 {
             self.until_created(CREATES).await;
         }
@@ -163,6 +169,7 @@ impl OperatedCluster {
         if let Some(owner) = &mut owner {
             owner.create_diverging_key().await;
         }
+
         let certain = self.load.existing_keys();
         let first = rng.below(NODES);
         let mut copies = Vec::new();
@@ -171,16 +178,20 @@ impl OperatedCluster {
             copies.push((node, self.stage.copy_data(node).await));
             self.until_created(rng.below(10)).await;
         }
+
         let mut lost = None;
         if let Some(owner) = &mut owner {
             lost = Some(self.make_changes_that_backups_lack(owner).await);
         }
+
         self.stop_nodes(&[0, 1, 2], rng.chance(50));
         for (node, copy) in copies {
             copy.restore_over(&self.stage.data_directory(node));
         }
+
         let outcome = self.change_clients(rng, true).await;
         outcome.history.assert_no_violations();
+
         self.repair_cluster(&[0, 1, 2]).await;
         if let (Some(owner), Some(lost)) = (&mut owner, lost) {
             self.merge_lost_changes(owner, &lost).await;
@@ -195,11 +206,13 @@ impl OperatedCluster {
         nodes
             .iter()
             .for_each(|node| self.load.history.record_disk_replacement(*node));
+
         let refused = tokio::task::block_in_place(|| self.stage.start(nodes));
         match nodes.len() {
             1 => self.until_created(CREATES).await,
             _ => pace(rng.millis(0..3000)).await,
         }
+
         for (node, complaint) in refused {
             assert!(!complaint.is_empty(), "node {node} does not say why");
         }
@@ -207,6 +220,7 @@ impl OperatedCluster {
             let complaint = self.stage.unavailability_reason(*node).await;
             assert!(complaint.is_some(), "node {node} serves without its disk");
         }
+
         self.stop_nodes(nodes, rng.chance(50));
         volumes.into_iter().for_each(UnmountedVolume::remount);
         nodes
@@ -267,9 +281,11 @@ impl OperatedCluster {
         if how == MemberDeparture::Dies && goes < NODES {
             self.stage.kill(goes);
         }
+
         let added = self.stage.add_extra_node();
         self.join(added).await;
         self.until_created(CREATES).await;
+
         match how {
             MemberDeparture::Leaves => {
                 let left = self
@@ -282,12 +298,14 @@ impl OperatedCluster {
             MemberDeparture::IsRemoved => {}
         }
         self.remove(goes).await;
+
         if goes < NODES {
             self.until_created(CREATES).await;
             // The removed node rejoins and replaces the fourth node.
             self.replace(goes).await;
             self.remove(added).await;
         }
+
         self.stage.kill(added);
         self.stage.discard_extra_node();
         self.repair_cluster(&[]).await;
@@ -345,23 +363,27 @@ impl OperatedCluster {
         if paused.is_some() {
             self.until_other_nodes_catch_up(&[]).await;
         }
+
         self.stop_nodes(&[0, 1, 2], rng.chance(50));
         let others = [(node + 1) % NODES, (node + 2) % NODES];
         let disks = others.map(|other| DiskCopy::of(&self.stage.data_directory(other)));
         tokio::task::block_in_place(|| self.stage.recover(node));
         others.iter().for_each(|other| self.lose_disk(*other));
+
         let outcome = self.change_clients(rng, true).await;
         self.start(&[node]);
         for other in others {
             self.start(&[other]);
             self.join(other).await;
         }
+
         if self.stage.keystore == Keystore::Cluster {
             for disk in &disks {
                 self.load.record_possible_former_keys();
                 tokio::task::block_in_place(|| self.stage.merge(node, disk));
             }
         }
+
         self.repair_cluster(&[]).await;
         self.check_undeleted_keys(&outcome, &outcome.kept).await;
     }

@@ -145,6 +145,7 @@ impl OperatedCluster {
             assert!(suspects.contains(&node), "node {node} refuses: {refusal}");
             self.replace_refusing(node, &refusal).await;
         }
+
         let began = Instant::now();
         let wait = Wait::up_to(2 * WAIT_TIMEOUT).every(PAUSE);
         loop {
@@ -152,6 +153,7 @@ impl OperatedCluster {
             if complaints.is_empty() {
                 break;
             }
+
             // Replacing a node while a node with newer data refuses to serve would lose the quorum.
             let newest = complaints.iter().find(|(node, _)| !suspects.contains(node));
             if let Some((node, complaint)) = newest
@@ -161,6 +163,7 @@ impl OperatedCluster {
                 eprintln!("node {node} refuses: {complaint}; {explanation}");
                 return Some(*node);
             }
+
             // Assume that a node that doesn't serve after `REPLACEMENT_DELAY` never will.
             let is_settled =
                 complaints.len() < self.stage.size() && began.elapsed() > REPLACEMENT_DELAY;
@@ -340,6 +343,7 @@ impl OperatedCluster {
                 // The disagreement has been recorded. Checking more keys would add nothing.
                 break;
             }
+
             let now = client
                 .retry_until_definite(0, Call::Read, name, WAIT_TIMEOUT)
                 .await;
@@ -358,6 +362,7 @@ impl OperatedCluster {
                 _ => {}
             }
         }
+
         eprintln!(
             "{} keys from before the copies, {} of them acknowledged before the first; {lost} lost",
             outcome.kept.len(),

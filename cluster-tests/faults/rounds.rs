@@ -66,6 +66,7 @@ pub(super) async fn run_fault_rounds(test: &'static str, rounds: u64) {
         round: 0,
         story: Vec::new(),
     };
+
     let mut total = OperationCounts::default();
     let mut stage = None;
     for round in 0..rounds {
@@ -73,6 +74,7 @@ pub(super) async fn run_fault_rounds(test: &'static str, rounds: u64) {
         let mut rng = Rng::new(seed.wrapping_add(round.wrapping_mul(0x1000_0000_01b3)));
         replay.round = round;
         replay.story.clear();
+
         if round % ROUNDS_PER_CLUSTER == 0 {
             drop(stage.take());
         }
@@ -82,10 +84,12 @@ pub(super) async fn run_fault_rounds(test: &'static str, rounds: u64) {
                 stage.insert(TestCluster::build(Keystore::Cluster, &mut rng, NODES, None).await)
             }
         };
+
         let figures = run_round(stage, round, &mut rng, &mut replay.story).await;
         eprintln!("round {round}: {} {figures:?}", replay.story.join(", "));
         total.add(figures);
     }
+
     eprintln!("seed {seed}: {rounds} rounds without a violation: {total:?}");
 }
 
@@ -153,6 +157,7 @@ async fn run_round(
     let endpoints = stage.endpoints();
     let load = Load::start(&endpoints, &format!("r{round}"), CLIENTS, rng);
     load.until_created(CREATES, WAIT_TIMEOUT).await;
+
     let is_quiet = rng.chance(25);
     let secrets = (!is_quiet).then(|| SecretLoad::start(&endpoints, round));
     if is_quiet {
@@ -164,6 +169,7 @@ async fn run_round(
     } else if rng.chance(15) {
         make_node_need_snapshot(stage, &load, rng, story).await;
     }
+
     let size = stage.size();
     if rng.chance(35) {
         // Leave the disk fault active, so that it overlaps with the first node or network fault.
@@ -173,6 +179,7 @@ async fn run_round(
         fault.inject(stage, rng);
         pace(hold).await;
     }
+
     for _ in 0..1 + rng.below(3) {
         let leader = stage.likely_leader().await;
         let fault = Fault::pick_random(rng, leader, size);
@@ -184,11 +191,13 @@ async fn run_round(
             heal(stage);
         }
     }
+
     heal(stage);
     stage.until_all_ready().await;
     load.set_paused(false);
     // Check that the cluster serves again.
     load.until_created(CREATES, WAIT_TIMEOUT).await;
+
     let outcome = load.stop().await;
     if let Some(secrets) = secrets {
         secrets.check(&endpoints).await;
@@ -215,6 +224,7 @@ async fn make_node_need_snapshot(
     story.push(format!("{fault:?} until it is far behind"));
     let before = stage.applied_index(victim).await;
     fault.inject(stage, rng);
+
     let mut client = Client::new(&stage.endpoints(), &load.history);
     let (mut created, other) = (0, (victim + 1) % size);
     let prefix = format!("missed-{:x}", rng.next());
@@ -227,6 +237,7 @@ async fn make_node_need_snapshot(
             created += 1;
         }
     }
+
     heal(stage);
     stage.until_all_ready().await;
 }

@@ -126,6 +126,7 @@ async fn timed_a_deleted_key_is_not_served_for_longer_than_allowed() {
     )
     .await;
     let network = stage.network();
+
     for who in 0..2 {
         let victim = (stage.likely_leader().await + who) % 3;
         let [one, other] = others(victim);
@@ -136,11 +137,13 @@ async fn timed_a_deleted_key_is_not_served_for_longer_than_allowed() {
             matches!(there, CallOutcome::Answer(CallResponse::Sum(_))),
             "{there:?}"
         );
+
         network.set_both(victim, one, LinkMode::Drop);
         network.set_both(victim, other, LinkMode::Drop);
         let cut_at = Instant::now();
         // Ignore the result: an attempt with unknown outcome may already have deleted the key.
         retry_until_available(&stage, one, Call::Delete, &name).await;
+
         loop {
             let asked = cut_at.elapsed();
             match send_call(&stage, victim, Call::Read, &name).await {
@@ -155,6 +158,7 @@ async fn timed_a_deleted_key_is_not_served_for_longer_than_allowed() {
         }
         let told = send_call(&stage, victim, Call::Read, &name).await;
         assert_eq!(told, CallOutcome::Unavailable);
+
         network.set_all(LinkMode::Pass);
         stage.until_all_ready().await;
         let told = send_call(&stage, victim, Call::Read, &name).await;

@@ -95,6 +95,7 @@ impl TestCluster {
         }
         let runs: Vec<_> = cluster.nodes.iter().map(|node| &*node.run).collect();
         faulty_disk::preload_library(&runs);
+
         cluster.start_all();
         cluster.until_all_ready().await;
         Self {

@@ -51,6 +51,7 @@ async fn of_64_clients_that_create_one_name_exactly_one_succeeds() {
 async fn racing_creates_and_deletes_leave_a_consistent_key() {
     let server = Server::with_recorded_config("http.yml");
     let dial = ClientSettings::named(server.port, "admin");
+
     let mut clients = JoinSet::new();
     for number in 0..8 {
         let dial = dial.clone();
@@ -73,6 +74,7 @@ async fn racing_creates_and_deletes_leave_a_consistent_key() {
             balance
         });
     }
+
     let balance: i32 = clients.join_all().await.into_iter().sum();
     let answer = dial
         .get("/v1/key/describe/flicker")

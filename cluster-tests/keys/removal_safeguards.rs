@@ -134,6 +134,7 @@ async fn a_predefined_key_that_was_lost_and_created_again_decrypts_all_data_afte
     let (mut server, _) = start_with_key(&run, "").await;
     server.kill();
     let old_disk = DiskCopy::of(&run.path("data"));
+
     let config = run.read("server.yml").replace("predefined-key", "later");
     let start_and_encrypt = async |file| {
         let server = Server::with_config(&run, file, &config);
@@ -145,6 +146,7 @@ async fn a_predefined_key_that_was_lost_and_created_again_decrypts_all_data_afte
         let ciphertext = encrypt(&dial, "later").await;
         (server, dial, ciphertext)
     };
+
     let kes = |server: &Server, command: &str| {
         run.kes(
             server.port,
@@ -152,8 +154,10 @@ async fn a_predefined_key_that_was_lost_and_created_again_decrypts_all_data_afte
             &command.split(' ').collect::<Vec<_>>(),
         )
     };
+
     let (mut server, _, lost) = start_and_encrypt("first.yml").await;
     succeeded(&kes(&server, "cluster snapshot save -k daily"));
+
     server.kill();
     old_disk.restore_over(&run.path("data"));
     let (server, dial, newer) = start_and_encrypt("second.yml").await;
@@ -165,6 +169,7 @@ async fn a_predefined_key_that_was_lost_and_created_again_decrypts_all_data_afte
             && message.contains("'Two keys with one name' in operate/merge.md"),
         "{conflict:?}"
     );
+
     for command in [
         "key rm -k later",
         "cluster snapshot merge -k daily",

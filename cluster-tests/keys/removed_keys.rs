@@ -40,6 +40,7 @@ async fn a_removed_key_can_be_restored_on_any_node_even_if_its_name_was_reused()
     let listed: Value = serde_json::from_str(&succeeded(&listed)).expect("JSON");
     assert_eq!(listed[0]["name"], "k", "{listed}");
     assert_eq!(listed[0]["purge_in_hours"], 721, "{listed}");
+
     succeeded(&cluster.nodes[2].kes(&["key", "restore", "-k", "k"]));
     for dial in &dials {
         assert_decrypts(dial, "k", &old).await;
@@ -54,12 +55,14 @@ async fn a_removed_key_can_be_restored_on_any_node_even_if_its_name_was_reused()
         until_status(400, async || decrypt(dial, "k", &old).await).await;
     }
     let new = encrypt(&dials[0], "k").await;
+
     let refused = cluster.nodes[0].kes(&["key", "restore", "-k", "k"]);
     let complaint = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(
         !refused.status.success() && complaint.contains("--add"),
         "{complaint}"
     );
+
     succeeded(&cluster.nodes[0].kes(&["key", "restore", "-k", "--add", "--hmac", "k"]));
     for restarted in [false, true] {
         if restarted {
@@ -277,11 +280,13 @@ async fn a_node_that_was_suspended_does_not_use_a_key_that_was_removed() {
     cluster.add_cluster_setting("stale_reads: 1s");
     cluster.start_all();
     cluster.until_all_ready().await;
+
     let (leader, generate) = (
         cluster.leader().await,
         Request::new("PUT", "/v1/key/generate/k"),
     );
     let generate = generate.body("{}");
+
     for suspended in [(leader + 1) % 3, leader] {
         let other = cluster.nodes[(suspended + 1) % 3].dial();
         send_ok(&other, "PUT", "/v1/key/create/k", &Value::Null).await;
@@ -296,6 +301,7 @@ async fn a_node_that_was_suspended_does_not_use_a_key_that_was_removed() {
             assert_eq!(used.status, 200, "{}", used.text());
             clients.push(client);
         }
+
         cluster.nodes[suspended].server().signal(Signal::STOP);
         let suspended_at = Instant::now();
         // Retry, because another node may have to become leader first.
@@ -305,6 +311,7 @@ async fn a_node_that_was_suspended_does_not_use_a_key_that_was_removed() {
         })
         .await;
         until(suspended_at + 2 * STALE_READS).await;
+
         let answers = clients.iter_mut().map(|client| client.exchange(&generate));
         let (answers, ()) = tokio::join!(join_all(answers), async {
             cluster.nodes[suspended].server().signal(Signal::CONT);

@@ -36,6 +36,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
     let mut cluster = Cluster::start(3).await;
     let dials = cluster.dials();
     send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
+
     let sum = hmac(&dials[0], "k").await;
     let before = send_ok(&dials[0], "GET", "/v1/key/describe/k", &Value::Null).await;
     let mut ciphertexts = Vec::new();
@@ -43,6 +44,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
         ciphertexts.push(encrypt(dial, "k").await);
     }
     let length = ciphertexts[0].as_str().map(str::len);
+
     for version in 2..5 {
         let rotating = &dials[version % 3];
         assert_eq!(rotate(rotating, "k").await, version as u64);
@@ -54,6 +56,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
             assert_decrypts(dial, "k", &ciphertext).await;
         }
         ciphertexts.push(ciphertext);
+
         for dial in &dials {
             let wait = Wait::up_to(WAIT_TIMEOUT);
             while version_in(&encrypt(dial, "k").await) as usize != version {
@@ -61,6 +64,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
             }
         }
     }
+
     let garbage = json!("a2VzLXZlcnMAAABj".repeat(5));
     assert_eq!(version_in(&garbage), 99);
     for restarted in [false, true] {
@@ -69,6 +73,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
             cluster.start_all();
             cluster.until_all_ready().await;
         }
+
         for dial in &dials {
             assert_eq!(hmac(dial, "k").await, sum);
             for ciphertext in &ciphertexts {
@@ -78,6 +83,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
                 assert_eq!(version_in(&rewrapped["ciphertext"]), 4);
                 assert_decrypts(dial, "k", &rewrapped["ciphertext"]).await;
             }
+
             let wrong = decrypt(dial, "k", &garbage).await;
             assert_eq!(wrong.status, 400, "{}", wrong.text());
             let known = send_ok(dial, "GET", "/v1/key/describe/k", &Value::Null).await;
@@ -88,6 +94,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
             assert_eq!(versions[0]["created_at"], before["created_at"]);
         }
     }
+
     let info = cluster.nodes[1].kes(&["key", "info", "-k", "--json", "k"]);
     let info: Value = serde_json::from_slice(&info.stdout).expect("JSON");
     assert_eq!(info["versions"][3]["version"], 4);
@@ -103,17 +110,20 @@ async fn use_key(dials: Vec<ClientSettings>, all: Arc<AtomicBool>, ends: Arc<Ato
         } else {
             dials.len() - 1
         };
+
         let (from, to) = (rounds % count, (rounds / count) % count);
         let path = "/v1/key/encrypt/k";
         let body = json!({"plaintext": "aGVsbG8=", "context": "Y29udGV4dA=="});
         let encrypted = send(&dials[from], "PUT", path, &body).await;
         rounds += 1;
+
         // Only the node that was paused may respond with 503 while it catches up. Real clients then try another node.
         let was_away = dials.len() - 1;
         if from == was_away && encrypted.status == 503 {
             continue;
         }
         assert_eq!(encrypted.status, 200, "{}", encrypted.text());
+
         let decrypted = decrypt(&dials[to], "k", &encrypted.json()["ciphertext"]).await;
         assert!(
             decrypted.status == 200 || to == was_away && decrypted.status == 503,
@@ -131,16 +141,19 @@ async fn timed_a_node_that_missed_a_rotation_never_decrypts_incorrectly() {
     // The last node will be paused, so it must not be the leader.
     let leader = cluster.leader().await;
     cluster.nodes.swap(leader, 0);
+
     let dials = cluster.dials();
     send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
     assert_eq!(rotate(&dials[0], "k").await, 2);
     for dial in &dials {
         encrypt(dial, "k").await;
     }
+
     let (all, ends) = (Arc::new(AtomicBool::new(false)), Arc::default());
     let clients: Vec<_> = (0..4)
         .map(|_| tokio::spawn(use_key(dials.clone(), Arc::clone(&all), Arc::clone(&ends))))
         .collect();
+
     for version in 3..6 {
         cluster.nodes[2].server().pause();
         let started = Instant::now();
@@ -169,6 +182,7 @@ async fn timed_a_node_that_missed_a_rotation_never_decrypts_incorrectly() {
         // Let requests to the last node finish before it is paused again.
         pace(Duration::from_millis(300)).await;
     }
+
     ends.store(true, Ordering::Relaxed);
     for client in clients {
         assert!(client.await.expect("no wrong answer") > 0);
@@ -250,10 +264,12 @@ async fn rotation_requires_an_explicit_policy_rule() {
         ClientSettings::named(server.port, "admin"),
         ClientSettings::named(server.port, "unknown"),
     );
+
     send_ok(&admin, "PUT", "/v1/key/create/k", &Value::Null).await;
     rotate(&admin, "k").await;
     let ciphertext = encrypt(&admin, "k").await;
     let rewrap = json!({"ciphertext": ciphertext, "context": "Y29udGV4dA=="});
+
     for (allow, deny, expected) in [
         (json!(["/v1/key/*"]), json!([]), 403),
         (
@@ -271,6 +287,7 @@ async fn rotation_requires_an_explicit_policy_rule() {
         send_ok(&admin, "POST", "/v1/policy/write/p", &policy).await;
         let assign = json!({"identity": identity("unknown")});
         send_ok(&admin, "POST", "/v1/policy/assign/p", &assign).await;
+
         for (method, path, body) in [
             ("PUT", "/v1/key/rotate/k", &Value::Null),
             ("POST", "/v1/key/rewrap/k", &rewrap),
@@ -294,6 +311,7 @@ async fn an_edge_server_forwards_rotation_to_the_central_server() {
     let (_, cluster) = own.split_once("cluster:").expect("a cluster");
     let config = format!("{policies}cluster:{cluster}");
     let central = Server::with_config(&run, "central.yml", &config);
+
     let ca = run.path("server.crt");
     let config = edge_config(&[central.port], ca.to_str().expect("text"), &api_key(EDGE));
     let edge = Server::with_config(&TestDirectory::new(), "edge.yml", &config);
@@ -301,17 +319,21 @@ async fn an_edge_server_forwards_rotation_to_the_central_server() {
         &ClientSettings::named(edge.port, "admin"),
         ClientSettings::named(central.port, "admin"),
     );
+
     send_ok(dial, "PUT", "/v1/key/create/k", &Value::Null).await;
     let old = encrypt(dial, "k").await;
+
     assert_eq!(rotate(dial, "k").await, 2);
     let new = encrypt(dial, "k").await;
     assert_eq!((version_in(&old), version_in(&new)), (1, 2));
+
     let body = json!({"ciphertext": old, "context": "Y29udGV4dA=="});
     let rewrapped = send_ok(dial, "POST", "/v1/key/rewrap/k", &body).await["ciphertext"].clone();
     for ciphertext in [&old, &new, &rewrapped] {
         assert_decrypts(dial, "k", ciphertext).await;
         assert_decrypts(&central_dial, "k", ciphertext).await;
     }
+
     let path = "/v1/key/describe/k?versions";
     let known = send_ok(dial, "GET", path, &Value::Null).await;
     assert_eq!(

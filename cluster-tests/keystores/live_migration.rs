@@ -53,6 +53,7 @@ async fn a_migration_is_rolled_back_before_the_cut_over_while_keys_are_used() {
     let run = TestDirectory::new();
     let old = "keystore:\n  fs:\n    path: {RUN}/old\n";
     let journey = StandaloneMigration::start(&run, old).await;
+
     for (new, is_in_the_middle) in [("half", true), ("whole", false)] {
         journey.configure(&old.replace("old", new), Some(old));
         let obstacle = is_in_the_middle.then(|| MigrationBlocker::in_target(&run.path(new)));
@@ -61,11 +62,13 @@ async fn a_migration_is_rolled_back_before_the_cut_over_while_keys_are_used() {
         } else {
             journey.until_complete().await;
         }
+
         journey.configure(old, None);
         assert_eq!(journey.migration().await, Value::Null);
         // Let requests and copies that were in flight during the reload finish in both keystores.
         journey.load.until_more_client_rounds().await;
         drop(obstacle);
+
         // The new keystore is no longer needed and must not receive more keys.
         std::fs::rename(run.path(new), run.path("gone")).expect("moved");
         let copied = stored_key_names(&run.path("gone"));
@@ -75,6 +78,7 @@ async fn a_migration_is_rolled_back_before_the_cut_over_while_keys_are_used() {
         assert!(!run.path(new).exists());
         std::fs::remove_dir_all(run.path("gone")).expect("removed");
     }
+
     assert_eq!(
         journey.load.retry_count(),
         0,
@@ -93,6 +97,7 @@ async fn a_conflicting_key_blocks_the_cut_over() {
     let port = free_port();
     let old = "keystore:\n  fs:\n    path: {RUN}/old\n";
     let new = "keystore:\n  fs:\n    path: {RUN}/new\n";
+
     let server = Server::with_config(&run, "other.yml", &configuration(new, None));
     let dial = ClientSettings::named(server.port, "admin");
     for name in ["both", "extra"] {
@@ -101,6 +106,7 @@ async fn a_conflicting_key_blocks_the_cut_over() {
     }
     let in_the_way = run.read("new/both");
     drop(server);
+
     run.write(
         "server.yml",
         run.fill_placeholders(&configuration(old, None), port),
@@ -117,11 +123,13 @@ async fn a_conflicting_key_blocks_the_cut_over() {
         load: Arc::default(),
         clients: JoinSet::new(),
     };
+
     journey.assert_reload_refused(
         new,
         Some(old),
         "does not have, which would be served: extra",
     );
+
     std::fs::remove_file(run.path("new/extra")).expect("removed");
     journey.configure(new, Some(old));
 
@@ -140,10 +148,12 @@ async fn a_conflicting_key_blocks_the_cut_over() {
     assert_eq!(migration["step"], "copying");
     journey.assert_reload_refused(new, None, "the new keystore does not have all keys yet");
     assert_eq!(run.read("new/both"), in_the_way);
+
     // A delete must not remove a key from the new keystore that is not a copy.
     let delete = Request::new("DELETE", "/v1/key/delete/both");
     assert_eq!(dial.request(&delete).await.expect("an answer").status, 200);
     assert_eq!(run.read("new/both"), in_the_way);
+
     std::fs::remove_file(run.path("new/both")).expect("removed");
     journey.write(new, Some(old));
     journey.until_complete().await;
@@ -227,6 +237,7 @@ async fn a_complete_migration_can_end_with_a_restart() {
     let run = TestDirectory::new();
     let store = |path: &str| format!("keystore:\n  fs:\n    path: {{RUN}}/{path}\n");
     let (old, new) = (store("old"), store("new"));
+
     let start = |keystore: &str, from: Option<&str>| StandaloneMigration {
         run: Arc::clone(&run),
         server: Server::with_config(&run, "server.yml", &configuration(keystore, from)),
@@ -242,15 +253,19 @@ async fn a_complete_migration_can_end_with_a_restart() {
         let dial = ClientSettings::named(journey.server.port, "admin");
         assert_eq!(dial.request(&create).await.expect("an answer").status, 200);
     };
+
     let journey = start(&old, None);
     create(&journey, "first").await;
     stop(journey);
+
     let journey = start(&new, Some(&old));
     journey.until_complete().await;
     stop(journey);
+
     let journey = start(&new, None);
     create(&journey, "second").await;
     stop(journey);
+
     let said = refused_start(&run, &configuration(&new, Some(&old)));
     assert!(said.contains("have moved to Filesystem: "), "{said}");
     let said = refused_start(&run, &configuration(&old, None));

@@ -96,15 +96,18 @@ async fn a_migration_needs_all_nodes() {
     cluster.share_directory();
     cluster.start_all();
     cluster.until_all_ready().await;
+
     let refused = |cluster: &Cluster, step: &str| {
         let output = cluster.nodes[0].kes(&["cluster", "migrate", step, "-k"]);
         assert!(!output.status.success(), "{step}");
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
+
     let text = refused(&cluster, "into-cluster");
     for name in ["node1", "node2", "node3", "cluster.migrate: true"] {
         assert!(text.contains(name), "{text}");
     }
+
     let path = cluster.nodes[0].run.path("keys");
     let keystore = format!("keystore:\n  fs:\n    path: {}\n", path.display());
     for node in &mut cluster.nodes {
@@ -113,12 +116,14 @@ async fn a_migration_needs_all_nodes() {
     }
     assert!(refused(&cluster, "to-keystore").contains("already stored there"));
     assert!(refused(&cluster, "cut-over").contains("no migration in progress"));
+
     let begun = cluster.nodes[2].kes(&["cluster", "migrate", "into-cluster", "-k"]);
     assert!(begun.status.success());
     assert!(refused(&cluster, "into-cluster").contains("already"));
     cluster.nodes[0]
         .server()
         .until_logged(&["remove `cluster.migrate` when the migration has ended"]);
+
     // During the migration, a node that can't take part is not admitted.
     cluster.add("node4", free_port(), "");
     cluster.nodes[3].set_keystore(&keystore, false);
@@ -135,6 +140,7 @@ async fn a_migration_needs_all_nodes() {
         text.contains("'node4' is not configured for that"),
         "{joined:?}"
     );
+
     // A member that can't take part refuses to start.
     cluster.nodes[2].stop();
     let refused = cluster.nodes[2].start_without_keystore();
@@ -152,6 +158,7 @@ async fn a_cut_over_compares_all_keys_again() {
     let mut cluster = Cluster::prepare(2);
     cluster.start_all();
     cluster.until_all_ready().await;
+
     let names = ["lost", "replaced", "kept"];
     let mut data_keys = Vec::new();
     for name in names {
@@ -162,6 +169,7 @@ async fn a_cut_over_compares_all_keys_again() {
         let made = cluster.nodes[0].call("PUT", &generate).await;
         data_keys.push((name, made.json()));
     }
+
     let keystore = format!("keystore:\n  fs:\n    path: {}\n", folder.path().display());
     for node in &mut cluster.nodes {
         node.set_keystore(&keystore, true);
@@ -176,8 +184,10 @@ async fn a_cut_over_compares_all_keys_again() {
             Err(stderr)
         }
     };
+
     operate(&cluster, "to-keystore").expect("begun");
     until_step(&cluster.nodes[0], "complete").await;
+
     std::fs::remove_file(path("lost")).expect("a key");
     let replaced = std::fs::read(path("replaced")).expect("a key");
     std::fs::copy(path("kept"), path("replaced")).expect("replaced");
@@ -187,8 +197,10 @@ async fn a_cut_over_compares_all_keys_again() {
         "{refused}"
     );
     assert!(refused.contains("migrate roll-back"), "{refused}");
+
     std::fs::write(path("replaced"), replaced).expect("restored");
     operate(&cluster, "cut-over").expect("cut over");
+
     // The keystore loses a key after the migration has ended. The cluster still has a copy.
     for node in &mut cluster.nodes {
         node.set_keystore(&keystore, false);
@@ -197,6 +209,7 @@ async fn a_cut_over_compares_all_keys_again() {
     std::fs::remove_file(path("lost")).expect("a key");
     let restored = cluster.nodes[0].kes(&["key", "restore", "lost", "-k"]);
     assert!(restored.status.success(), "{restored:?}");
+
     for (name, made) in data_keys {
         let body = json!({ "ciphertext": made["ciphertext"] }).to_string();
         let decrypt = Request::new("PUT", &format!("/v1/key/decrypt/{name}")).body(body);

@@ -143,6 +143,7 @@ async fn undecryptable_stored_keys_are_not_client_errors() {
     let config = encrypted_fs("master", "AES256");
     let server = start(&run, &config).expect("a server");
     let dial = ClientSettings::named(server.port, "admin");
+
     let generate = Request::new("PUT", "/v1/key/generate/predefined-key").body("{}");
     let data_key = dial.request(&generate).await.expect("an answer").json();
     let create = Request::new("PUT", "/v1/key/create/spoiled");
@@ -164,6 +165,7 @@ async fn undecryptable_stored_keys_are_not_client_errors() {
         let refusal = reload_refused(&server, config);
         assert!(refusal.contains(text), "{text}: {refusal}");
     }
+
     // A damaged file is a keystore error (502), and doesn't affect other keys.
     let file = run.path("sealed").join("spoiled");
     let mut content = std::fs::read(&file).expect("a file");
@@ -175,6 +177,7 @@ async fn undecryptable_stored_keys_are_not_client_errors() {
     assert_eq!(answer.status, 502, "{}", answer.text());
     let named = format!("masterKeyPath '{}'", run.path("master").display());
     server.until_logged(&["'spoiled'", &named]);
+
     // A valid ciphertext with the wrong context is still a client error (400).
     let decrypt = Request::new("PUT", "/v1/key/decrypt/predefined-key")
         .body(json!({ "ciphertext": data_key["ciphertext"], "context": "eA==" }).to_string());
@@ -187,6 +190,7 @@ async fn undecryptable_stored_keys_are_not_client_errors() {
         let output = start(&run, config).err().expect("it does not start");
         assert!(output.contains(text), "{text}: {output}");
     }
+
     let server = start(&run, &config).expect("a server");
     let dial = ClientSettings::named(server.port, "admin");
     let decrypt = Request::new("PUT", "/v1/key/decrypt/predefined-key")

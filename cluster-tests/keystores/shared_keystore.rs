@@ -59,12 +59,14 @@ async fn client(number: usize, dial: ClientSettings, history: Arc<History>) {
             400 if answer["message"] == "key already exists" => {}
             _ => panic!("create {name}: {status} {answer}"),
         }
+
         {
             let mut created = history.created.lock().expect("created");
             let entry = created.entry(name.clone()).or_default();
             entry.0 += usize::from(status == 200);
             entry.1 |= was_lost;
         }
+
         let generate = Request::new("PUT", &format!("/v1/key/generate/{name}")).body("{}");
         let (status, answer, _) = request_with_retries(&dial, &generate).await;
         assert_eq!(status, 200, "generate {name}: {answer}");
@@ -97,6 +99,7 @@ async fn concurrent_creates_of_a_name_produce_one_key() {
         let dial = cluster.nodes[number % 3].dial();
         clients.spawn(client(number, dial, Arc::clone(&history)));
     }
+
     for round in 1..=4 {
         until_response_count(&history, round * NAMES).await;
         let leader = cluster.leader().await;
@@ -112,6 +115,7 @@ async fn concurrent_creates_of_a_name_produce_one_key() {
             cluster.nodes[victim].server().signal(Signal::CONT);
         }
     }
+
     clients.join_all().await;
     for (name, (times, was_lost)) in &*history.created.lock().expect("created") {
         assert!(*times == 1 || (*times == 0 && *was_lost), "{name}: {times}");
@@ -120,6 +124,7 @@ async fn concurrent_creates_of_a_name_produce_one_key() {
     let mut expected: HashSet<String> = (0..NAMES).map(|at| format!("n{at}")).collect();
     expected.insert("predefined-key".to_owned());
     assert_eq!(stored_key_names(&directory), expected);
+
     let data_keys = history.data_keys.lock().expect("data keys").clone();
     assert_eq!(data_keys.len(), 6 * NAMES);
     for node in &cluster.nodes {
@@ -154,11 +159,13 @@ async fn a_delete_reaches_the_caches_of_all_nodes() {
     let [first, second, third] = &cluster.nodes[..] else {
         panic!("three nodes");
     };
+
     assert_eq!(first.call("PUT", "/v1/key/create/k").await.status, 200);
     let before = hmac(third, "k").await;
     for node in &cluster.nodes {
         assert_eq!(hmac(node, "k").await, before);
     }
+
     assert_eq!(second.call("DELETE", "/v1/key/delete/k").await.status, 200);
     assert!(!stored_key_names(&directory).contains("k"));
     for node in &cluster.nodes {
@@ -167,6 +174,7 @@ async fn a_delete_reaches_the_caches_of_all_nodes() {
             wait.retry(format!("{} still has it", node.name)).await;
         }
     }
+
     assert_eq!(third.call("PUT", "/v1/key/create/k").await.status, 200);
     let after = hmac(first, "k").await;
     assert_ne!(after, before);
@@ -250,13 +258,16 @@ async fn without_a_quorum_keys_are_read_and_nothing_is_changed() {
     let create = cluster.nodes[0].call("PUT", "/v1/key/create/k").await;
     assert_eq!(create.status, 200);
     let known = hmac(&cluster.nodes[0], "k").await;
+
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
     let last = &cluster.nodes[2];
+
     // Even if the node never heard of the key, it finds the key in the directory.
     assert_eq!(hmac(last, "k").await, known);
     let absent = last.call("GET", "/v1/key/describe/absent").await;
     assert_eq!(absent.status, 404, "{}", absent.text());
+
     let create = last.call("PUT", "/v1/key/create/new").await;
     assert_eq!(create.status, 503, "{}", create.text());
     assert_eq!(create.header("retry-after"), Some("1"));
@@ -265,6 +276,7 @@ async fn without_a_quorum_keys_are_read_and_nothing_is_changed() {
     assert!(
         stored_key_names(&directory).contains("k") && !stored_key_names(&directory).contains("new")
     );
+
     // Retry the failed create. It takes effect exactly once.
     cluster.nodes[0].start();
     cluster.nodes[0].until_ready().await;

@@ -36,6 +36,7 @@ async fn keys_rotate_and_the_last_good_ones_survive_an_outage_and_a_reload() {
     let (issuer, server) = start_with_key_set(&run, &published);
     let status = async |key: &IssuerKey| log_in(server.port, &key.sign(&claims())).await.status;
     let token = token_of(&log_in(server.port, &old.sign(&claims())).await);
+
     *published.lock().expect("a key") = new.jwk();
     assert_eq!((status(&new).await, status(&old).await), (200, 400));
 
@@ -56,6 +57,7 @@ async fn keys_rotate_and_the_last_good_ones_survive_an_outage_and_a_reload() {
         String::from_utf8_lossy(&diagnosis.stdout).contains(problem),
         "{diagnosis:?}"
     );
+
     let request = Request::new("GET", "/v1/metrics").header("Accept", "text/plain");
     let metrics = ClientSettings::named(server.port, "admin")
         .request(&request)

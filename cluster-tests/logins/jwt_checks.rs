@@ -40,6 +40,7 @@ async fn each_failed_check_is_logged_without_the_jwt() {
         PEM_ISSUER,
         &format!("{ROLE}, claims: {{ /git/ref: [main, 'tags/*'], protected: true }}"),
     );
+
     let mut valid = claims();
     (valid["git"], valid["protected"]) = (json!({"ref": "main"}), json!(true));
     let with = |name: &str, value: Value| {
@@ -51,6 +52,7 @@ async fn each_failed_check_is_logged_without_the_jwt() {
             .retain(|_, value| !value.is_null());
         key.sign(&claims)
     };
+
     let accepted = [
         with("exp", json!(now() - 5)),
         with("nbf", json!(now() + 50)),
@@ -116,6 +118,7 @@ async fn each_failed_check_is_logged_without_the_jwt() {
         wait_for(reason, WAIT_TIMEOUT, || (count() > before).then_some(()));
         secrets.push(jwt);
     }
+
     for (body, status) in [
         (json!({"jwt": accepted[1]}), 400),
         (json!({"role": "app"}), 400),
@@ -131,6 +134,7 @@ async fn each_failed_check_is_logged_without_the_jwt() {
         );
     }
     server.until_logged(&["invalid role name"]);
+
     let written = server.stderr() + &server.stdout() + &run.read("audit.jsonl");
     for part in secrets
         .iter()

@@ -86,11 +86,13 @@ async fn a_reload_ends_a_token_on_an_open_connection_only_if_its_role_or_secret_
     generate_root_key(&run, "next.key");
     let server = start(&run, PEM_ISSUER, ROLE);
     let config = run.read("server.yml");
+
     let reload = |from: &str, to: &str| {
         assert!(config.contains(from), "{from}");
         run.write("server.yml", config.replace(from, to));
         server.reload();
     };
+
     let token = token_of(&log_in(server.port, &key.sign(&claims())).await);
     let request = Request::new("GET", "/v1/auth/token/lookup-self").header("X-Vault-Token", &token);
     for (from, to, status) in [
@@ -117,6 +119,7 @@ async fn a_reload_ends_a_token_on_an_open_connection_only_if_its_role_or_secret_
                 .status,
             200
         );
+
         reload(from, to);
         assert_eq!(
             connection
@@ -128,6 +131,7 @@ async fn a_reload_ends_a_token_on_an_open_connection_only_if_its_role_or_secret_
             "{to}"
         );
     }
+
     // The role changes while the server waits for the last byte of a body.
     let request =
         Request::new("PUT", "/v1/transit/encrypt/predefined-key").header("X-Vault-Token", &token);
@@ -150,6 +154,7 @@ async fn a_reload_ends_a_token_on_an_open_connection_only_if_its_role_or_secret_
     let signed_by_first = token_of(&log_in(server.port, &key.sign(&claims())).await);
     reload("token.key", "next.key");
     assert_eq!(encrypt(server.port, &signed_by_first).await, 200);
+
     reload(
         "enabled: true",
         "enabled: true\n  require_certificate: true",
@@ -194,6 +199,7 @@ async fn a_token_is_audited_and_gains_neither_time_nor_rights() {
         claims["sub"] = json!(subject);
         token_of(&log_in(server.port, &key.sign(&claims)).await)
     };
+
     let like_admin = client(server.port, &token_for(&identity("admin")).await);
     assert_eq!(
         like_admin
@@ -218,6 +224,7 @@ async fn a_token_is_audited_and_gains_neither_time_nor_rights() {
             .take()
     };
     assert!(expiry(&parent.token).await.is_string());
+
     for path in [
         "auth/token/create",
         "auth/token/renew-self",
@@ -235,6 +242,7 @@ async fn a_token_is_audited_and_gains_neither_time_nor_rights() {
             Some(600..=900)
         ));
     }
+
     let child = token_of(
         &parent
             .send("POST", "auth/token/create", &json!({"ttl": 1}))

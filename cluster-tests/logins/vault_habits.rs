@@ -36,6 +36,7 @@ async fn mounts_may_be_paths_and_only_login_tokens_are_renewable() {
         "  login:\n    ci:",
         "  mount: [transit, team/sops]\n  login:\n    ci/prod:",
     );
+
     let login = client(server.port, "")
         .send(
             "POST",
@@ -44,6 +45,7 @@ async fn mounts_may_be_paths_and_only_login_tokens_are_renewable() {
         )
         .await;
     assert_eq!(login.json()["auth"]["renewable"], true);
+
     for (token, is_renewable) in [(token_of(&login), true), (api_key("admin"), false)] {
         let client = client(server.port, &token);
         assert_eq!(
@@ -59,6 +61,7 @@ async fn mounts_may_be_paths_and_only_login_tokens_are_renewable() {
                 .json()["auth"]["renewable"],
             is_renewable
         );
+
         let encrypted = client
             .send_ok(
                 "POST",

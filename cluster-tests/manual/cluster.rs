@@ -31,6 +31,7 @@ impl Operator<'_> {
             .to_string();
         let backups = self.reader.run.path("backups").display().to_string();
         let (api, peers) = (self.port, self.port + 1);
+
         let mut places = NODES
             .map(|node| {
                 (
@@ -166,17 +167,20 @@ fn everyday_operation(operator: &mut Operator<'_>) {
     ] {
         operator.follow(page, start);
     }
+
     operator.reader.assert_works("kes key create my-key");
     operator.follow("use/keys.md", "kes key rotate my-key");
     operator.follow("use/keys.md", "kes key info my-key");
     operator.follow("use/keys.md", "kes key version rm my-key");
     operator.follow("use/keys.md", "kes key disable my-key");
+
     let manual = operator.reader.manual;
     let one_of_these = manual.block("use/keys.md", "kes key restore --add my-key");
     for command in one_of_these.lines() {
         let commands = format!("kes key rm my-key; kes key create my-key; {command}");
         operator.reader.assert_works(&commands);
     }
+
     operator.follow("use/keys.md", "kes key rm my-key");
     operator.follow("use/keys.md", "kes cluster erase");
 }
@@ -241,6 +245,7 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
     let secrets = aws_secrets(operator);
     operator.follow("operate/backup.md", "kes cluster snapshot save");
     rehearse_restore(&operator.reader);
+
     operator.reader.stop_servers();
     for node in 1..=3 {
         for name in ["data", "data.old"] {
@@ -255,21 +260,25 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
             "aws_kms:\n  enabled: false",
         );
     }
+
     operator.start(&[1, 2, 3]);
     operator.until_status(|status| status.contains("healthy"));
     operator.follow("operate/restore.md", RESTORE);
     let keys = operator.reader.assert_works("kes key ls");
     assert!(keys.contains("saved"), "{keys}");
+
     let after = aws_secrets(operator);
     assert_eq!(
         after, secrets,
         "clients of the AWS KMS API have other secrets"
     );
+
     operator
         .reader
         .assert_works("kes key rm aws-kms-clients && kes key create aws-kms-clients");
     let replaced = aws_secrets(operator);
     assert_ne!(replaced, secrets, "the secrets come from the former key");
+
     let identity = operator
         .reader
         .assert_works("kes identity of archive-access/apikey");

@@ -20,6 +20,7 @@ pub(super) fn follow(manual: &Manual) {
     reader
         .places
         .extend(places.map(|(text, replacement)| (text.to_owned(), replacement.to_owned())));
+
     let printed = reader.run_block(
         PAGE,
         "kes cluster root-key split --shares 5 --threshold 3 --out",
@@ -28,6 +29,7 @@ pub(super) fn follow(manual: &Manual) {
         .split_whitespace()
         .filter(|word| word.starts_with("kes:share:"))
         .collect::<Vec<_>>();
+
     reader.assert_works(&format!(
         "kes init; cp root.key kes-cluster/node1/
          sed -i 's/127.0.0.1:7373/{api}/; s/127.0.0.1:7374/{peers}/' kes-cluster/node1/config.yml kes-cluster/admin.env

@@ -69,6 +69,7 @@ impl Manual {
             if SKIPPED_PAGES.iter().any(|start| page.starts_with(start)) {
                 continue;
             }
+
             let text = String::from_utf8(text).expect("a page");
             let mut parts = text.split("```").skip(1);
             while let (Some(block), Some(_)) = (parts.next(), parts.next()) {
@@ -86,6 +87,7 @@ impl Manual {
                 });
             }
         }
+
         Self {
             blocks: Mutex::new(blocks),
             overwriting: Mutex::default(),
@@ -155,6 +157,7 @@ impl<'a> Reader<'a> {
         assert_isolated();
         let run = TestDirectory::new();
         let program = env!("CARGO_BIN_EXE_kes");
+
         for (name, script) in FAKE_PROGRAMS
             .iter()
             .copied()
@@ -165,10 +168,12 @@ impl<'a> Reader<'a> {
             let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
             std::fs::set_permissions(run.path(&path), mode).expect("an executable");
         }
+
         std::fs::create_dir(run.path("here")).expect("a directory");
         let path = std::env::var("PATH").unwrap_or_default();
         run.set_variable("PATH", &format!("{}:{path}", run.path("bin").display()));
         run.set_variable("KES", program);
+
         Self {
             manual,
             run,

@@ -74,9 +74,11 @@ fn migrate_into_cluster(reader: &mut Reader<'_>) {
     reader.assert_works(&format!(
         "kes cluster root-key new --out a.key; echo \"{cluster}\" >>config.yml"
     ));
+
     reader.start_server("config.yml");
     reader.until_cluster_status("Level *6");
     reader.assert_works("until kes status --check ready; do sleep 0.1; done");
+
     reader.run_block("operate/migration.md", "kes cluster migrate into-cluster");
     reader.until_cluster_status(": complete");
     reader.run_block("operate/migration.md", "kes cluster migrate cut-over");
@@ -88,6 +90,7 @@ fn migrate_into_cluster(reader: &mut Reader<'_>) {
             .lines()
             .any(|name| name == "my-key")
     );
+
     // Only keys in a cluster can be rotated.
     reader.assert_works("kes key rotate my-key");
 }
@@ -106,6 +109,7 @@ fn root_keys(reader: &mut Reader<'_>, port: u16) {
         "cluster:",
         "cluster:\n  name: node1\n  advertise: localhost:1\n  path: data",
     );
+
     reader.places.extend([
         (
             "https://kes.example.org:7373".to_owned(),
@@ -120,6 +124,7 @@ fn root_keys(reader: &mut Reader<'_>, port: u16) {
     reader.assert_works(&format!(
         "export KES_UNSEAL_API_KEY=$KES_API_KEY\nsed '/^keystore:/,$d' config.yml >unseal.yml\ncat >>unseal.yml <<'EOF'\n{services}\nEOF"
     ));
+
     reader.places.insert(
         0,
         ("/etc/kes/config.yml".to_owned(), "unseal.yml".to_owned()),
@@ -131,9 +136,11 @@ fn root_keys(reader: &mut Reader<'_>, port: u16) {
             "--out wrapped.key".to_owned(),
         ),
     );
+
     reader.run_block(page, "kes cluster root-key new --out root.key");
     reader.run_block(page, "kes cluster root-key wrap --key root.key");
     reader.run_block(page, "kes cluster root-key new --out new.key");
+
     for start in [
         "kes cluster root-key split --shares 5 --threshold 3 --out",
         "kes cluster root-key split --shares 5 --threshold 3 --config",

@@ -88,6 +88,7 @@ impl<'a> Site<'a> {
         site.reader
             .places
             .push(("/etc/kes/".to_owned(), "kes-cluster/node1/".to_owned()));
+
         let ports = [7373, 7374, 7383, 7384, 7393, 7394]
             .map(|port| format!("s/:{port}\\b/:{}/;", free_port()))
             .concat();
@@ -95,11 +96,13 @@ impl<'a> Site<'a> {
             "kes init --nodes 3; sed -i '{ports} s/^  root_key:/&\\n    unseal:/' kes-cluster/*/config.yml kes-cluster/admin.env
              . kes-cluster/admin.env"
         ));
+
         site.add_service(0, "frankfurt");
         site.add_service(1, "office");
         site.split(SHARES, "--out root.key");
         site.reader
             .assert_works("tee kes-cluster/*/root.key <root.key");
+
         site.start();
         site.reader
             .assert_works("kes cluster status --wait; kes key create my-key");

@@ -30,12 +30,14 @@ pub(super) fn follow(manual: &Manual) {
             .places
             .push((format!("site {command}"), format!("site {command} --yes")));
     }
+
     reader.assert_works(&format!(
         "kes init --nodes 3 --port {}; . kes-cluster/admin.env",
         free_ports(60)
     ));
     (1..=3).for_each(|node| reader.start_server(&config(node)));
     reader.until_cluster_status("Level *6");
+
     reader.run_block(PAGE, "kes cluster save-id");
     let settings = format!("\n{}\n", manual.block(PAGE, "cluster:").trim());
     for node in 1..=3 {
@@ -48,14 +50,17 @@ pub(super) fn follow(manual: &Manual) {
         reader.start_server(&config(node));
         reader.until_cluster_status("healthy");
     }
+
     for node in 4..=6 {
         run_and_start(&mut reader, "kes cluster add", node);
     }
     reader.assert_works(". kes-cluster/admin.env");
     reader.until_cluster_status("west: node4, node5, node6");
+
     reader.run_block(PAGE, "kes cluster site switch");
     reader.assert_works("kes cluster site switch --yes east");
     reader.until_cluster_status("node6; up to date");
+
     take_over_without_a_key(&mut reader);
     return_first_site(&mut reader);
 }
@@ -99,6 +104,7 @@ fn return_first_site(reader: &mut Reader<'_>) {
         .find_map(|line| line.split_once("snapshot merge "))
         .expect("a command")
         .1;
+
     reader.places.push((
         "/var/lib/kes/node1-5d0c1b7e92a4f368.snapshot".to_owned(),
         file.to_owned(),
@@ -107,6 +113,7 @@ fn return_first_site(reader: &mut Reader<'_>) {
         PAGE,
         "sudo --preserve-env -u kes kes cluster snapshot merge",
     );
+
     reader.run_block(PAGE, "kes cluster site end-takeover");
     reader.run_block(PAGE, "kes cluster site switch east");
     reader.until_cluster_status("node[123] *leader");

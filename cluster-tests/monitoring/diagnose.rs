@@ -46,6 +46,7 @@ async fn failing_members_are_named_until_the_quorum_is_lost() {
     }
     cluster.start_all();
     cluster.until_all_ready().await;
+
     let [first, second, third] = &mut cluster.nodes[..] else {
         panic!("three nodes")
     };
@@ -79,6 +80,7 @@ async fn failing_members_are_named_until_the_quorum_is_lost() {
             .to_string()
             .contains("without a shutdown")
     );
+
     for _ in 0..3 {
         third.kill();
         third.start();
@@ -89,6 +91,7 @@ async fn failing_members_are_named_until_the_quorum_is_lost() {
     third.server().pause();
     until_finding(server, "member_unreachable", "node3");
     until_finding(server, "failure_tolerance", "no further failure");
+
     third.kill();
     second.kill();
     until_finding(server, "member_stopped", "is not running");
@@ -96,6 +99,7 @@ async fn failing_members_are_named_until_the_quorum_is_lost() {
         until_finding(server, "no_quorum", "1 of 3")["nodes"],
         json!(["node2", "node3"])
     );
+
     let deadline = "stops serving keys in";
     until_finding(server, "node_without_quorum", deadline);
     server.until_logged(&[deadline, "not in sync with the cluster"]);
@@ -199,6 +203,7 @@ async fn an_unusable_key_is_named_with_its_client_and_the_command_that_helps() {
     )
     .await;
     rotate(&admin, "my-app").await;
+
     for (change, status, code, advice) in [
         (
             "key version disable my-app 1",
@@ -242,6 +247,7 @@ async fn an_unusable_key_is_named_with_its_client_and_the_command_that_helps() {
             status == 404
         );
     }
+
     until_finding(server, "removed_key", "restore --add my-app");
     assert_eq!(printed(server, "key restore --add my-app"), "");
     assert_eq!(
@@ -364,14 +370,17 @@ async fn a_bundle_has_the_files_of_all_nodes_and_no_secret() {
     cluster.nodes[2].run.set_variable("PASSWORD", PLANTED);
     cluster.start_all();
     cluster.until_all_ready().await;
+
     import(&cluster.nodes[0], "canary").await;
     let secrets = use_key_and_collect_secrets(&cluster).await;
+
     let reloading = cluster.nodes[1].server();
     reloading
         .run
         .write("server.yml", format!("version: {PLANTED}"));
     reloading.signal(Signal::HUP);
     reloading.until_logged(&["Failed to reload"]);
+
     let server = &*cluster.nodes[0].server();
     // An API key that is sent as a name gets into the reason of a denial.
     let mistake = format!("generate/{}", api_key("app"));
@@ -386,11 +395,13 @@ async fn a_bundle_has_the_files_of_all_nodes_and_no_secret() {
         kes(server, "admin", command);
         Some(server.run.read("support.tar")).filter(|text| text.matches("/error.log").count() == 3)
     });
+
     let root_key = server.run.read("root.key");
     let refused = kes(server, "admin", "cluster diagnose --bundle root.key");
     let complaint = String::from_utf8_lossy(&refused.stderr);
     assert!(complaint.contains("not a support bundle"), "{complaint}");
     assert!(server.run.read("root.key") == root_key);
+
     assert_eq!(
         path.metadata().expect("a file").permissions().mode() & 0o777,
         0o600
@@ -449,6 +460,7 @@ async fn files_that_would_prevent_a_start_and_a_failed_reload_are_reported() {
     let (run, config) = (&server.run, server.run.read("server.yml"));
     generate_root_key(run, "other.key");
     let other_id = format!("{config}  id: {}\n", "ab".repeat(16));
+
     for (file, content, code, text) in [
         ("server.key", "", "cannot_restart", "tls.key"),
         (
@@ -465,6 +477,7 @@ async fn files_that_would_prevent_a_start_and_a_failed_reload_are_reported() {
         until_finding(server, code, text);
         run.write(file, original);
     }
+
     run.write("server.yml", "{");
     server.signal(Signal::HUP);
     server.until_logged(&["level=ERROR", "the reload has failed"]);
@@ -479,6 +492,7 @@ async fn files_that_would_prevent_a_start_and_a_failed_reload_are_reported() {
             .text()
             .contains("kes_config_reload_failed 1")
     );
+
     server.reload();
     wait_for("the end of the findings", WAIT_TIMEOUT, || {
         let text = printed(server, "diagnose --json");

@@ -39,6 +39,7 @@ fn certificates_in_the_files_of_any_section_are_announced() {
         "edge.yml",
         &edge_config(&[central.port], "trusted.crt", &api_key(EDGE)),
     );
+
     for (file, code, setting) in [
         (
             "trusted.crt",
@@ -51,6 +52,7 @@ fn certificates_in_the_files_of_any_section_are_announced() {
         until_finding(&edge, code, setting);
         edge.until_logged(&[&format!("{setting} expires at")]);
     }
+
     let checked = output_within(
         &mut run.command(&["server", "--config", "edge.yml", "--check"]),
         WAIT_TIMEOUT,
@@ -132,12 +134,15 @@ async fn the_last_use_has_the_time_of_most_members() {
     );
     run.set_variable("FAKETIME_NO_CACHE", "1");
     run.set_variable("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+
     cluster.start_all();
     cluster.until_all_ready().await;
+
     for (key, offset) in [("ahead", "+10h"), ("behind", "-10h")] {
         cluster.nodes[0].kes_ok(&format!("key create {key}"));
         run.write("clock", offset);
         cluster.nodes[2].kes_ok(&format!("key dek {key}"));
+
         let info = format!("key info --json {key}");
         cluster.nodes[0].until_printed(&info, "last_use");
         let info: serde_json::Value =

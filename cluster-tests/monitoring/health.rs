@@ -211,10 +211,12 @@ async fn a_node_without_a_quorum_for_too_long_is_stale() {
 async fn timed_a_draining_node_reports_its_phase_and_finishes_requests_in_progress() {
     let mut server = Server::with_recorded_config("http.yml");
     let dial = ClientSettings::named(server.port, "admin");
+
     // During shutdown, each open connection gets one more response, with `Connection: close`.
     let (mut asking, mut open) = (connect(&dial).await, connect(&dial).await);
     let ready = request_readiness(&mut open).await.expect("an answer");
     assert_eq!(ready.status, 200);
+
     // An unfinished request delays the shutdown.
     let mut busy = connect(&dial).await;
     let create = Request::new("PUT", "/v1/key/create/my-key");
@@ -222,6 +224,7 @@ async fn timed_a_draining_node_reports_its_phase_and_finishes_requests_in_progre
     let head =
         "PUT /v1/key/generate/my-key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n";
     busy.send(head.as_bytes()).await;
+
     server.begin_stop().await;
     let status = Request::new("GET", "/v1/status");
     let status = asking
@@ -240,6 +243,7 @@ async fn timed_a_draining_node_reports_its_phase_and_finishes_requests_in_progre
         "{}",
         ready.text()
     );
+
     busy.send(b"{}").await;
     let answer = busy
         .read_head(tokio::time::Instant::now() + WAIT_TIMEOUT)

@@ -25,6 +25,7 @@ fn check_schema(line: &str) -> Value {
         levels.contains(&record["level"].as_str().unwrap_or("")),
         "{line}"
     );
+
     for (name, value) in record.as_object().expect("an object") {
         match value {
             Value::String(_) => {}
@@ -79,23 +80,27 @@ async fn an_idle_cluster_logs_nothing_beyond_its_start() {
     cluster.remove_predefined_keys();
     cluster.start_all();
     cluster.until_all_ready().await;
+
     for index in 0..30 {
         let node = &cluster.nodes[index % 3];
         let created = node.call("PUT", &format!("/v1/key/create/k{index}")).await;
         assert_eq!(created.status, 200);
     }
+
     // Wait for the feature level to be raised, because the leader logs that too.
     let wait = Wait::up_to(WAIT_TIMEOUT);
     while cluster.nodes[0].status().await.expect("a status")["level"] != FEATURE_LEVEL {
         wait.assert_time_left("the final feature level");
         pace(Duration::from_millis(50)).await;
     }
+
     let mut before = Vec::new();
     for node in &mut cluster.nodes {
         before.push(records(&node.server().stderr()).len());
     }
     // Stay idle long enough for probes, heartbeats and watchers to run.
     pace(Duration::from_secs(12)).await;
+
     for (node, before) in cluster.nodes.iter_mut().zip(before) {
         let stderr = node.server().stderr();
         let records = records(&stderr);
@@ -125,6 +130,7 @@ async fn a_node_that_waits_for_its_cluster_logs_no_failure() {
     cluster.enable_json_logs();
     cluster.remove_predefined_keys();
     cluster.nodes[0].start();
+
     // The keystore is probed every 10 s, and failures since the last probe are logged then.
     let end = tokio::time::Instant::now() + Duration::from_secs(12);
     while tokio::time::Instant::now() < end {
@@ -134,8 +140,10 @@ async fn a_node_that_waits_for_its_cluster_logs_no_failure() {
         assert_eq!(created.status, 503);
         pace(Duration::from_millis(500)).await;
     }
+
     cluster.start_all();
     cluster.until_all_ready().await;
+
     for node in &mut cluster.nodes {
         let stderr = node.server().stderr();
         for record in records(&stderr) {
@@ -156,6 +164,7 @@ async fn log_levels_change_per_module_by_reload_and_temporarily_by_command() {
     let stranger = ClientSettings::named(server.port, "unknown");
     let denied = Request::new("GET", "/v1/status")
         .header("traceparent", &format!("00-{TRACE}-00f067aa0ba902b7-01"));
+
     let told = || {
         records(&server.stderr())
             .into_iter()
@@ -172,10 +181,12 @@ async fn log_levels_change_per_module_by_reload_and_temporarily_by_command() {
         assert!(done.status.success(), "{done:?}");
         String::from_utf8_lossy(&done.stdout).into_owned()
     };
+
     deny().await;
     let changed = kes(&["log", "level", "-k", "api=debug", "--for", "1h"]);
     assert!(changed.contains("DEBUG for "), "{changed}");
     assert_eq!(told(), Vec::<Value>::new());
+
     deny().await;
     let seen = wait_for("a record", WAIT_TIMEOUT, || told().pop());
     assert_eq!(seen["trace"]["id"], TRACE, "{seen}");
@@ -188,6 +199,7 @@ async fn log_levels_change_per_module_by_reload_and_temporarily_by_command() {
     let shown = kes(&["log", "level", "-k"]);
     assert_eq!(shown, "*          INFO\n");
     deny().await;
+
     let levels = config.replace("format: json", "format: json\n  levels: {api: debug}");
     run.write("server.yml", run.fill_placeholders(&levels, server.port));
     server.reload();
@@ -196,6 +208,7 @@ async fn log_levels_change_per_module_by_reload_and_temporarily_by_command() {
     wait_for("a second record", WAIT_TIMEOUT, || {
         (told().len() == 2).then_some(())
     });
+
     let stranger_sets = Request::new("PUT", "/v1/log/level").body("{}");
     let refused = stranger.request(&stranger_sets).await.expect("an answer");
     assert_eq!(refused.status, 403);
@@ -208,10 +221,12 @@ async fn a_failed_request_is_one_record_with_its_identifiers() {
     let config = recorded_config("http.yml").replace("error: on", "error: on\n  format: json");
     let server = Server::with_config(&run, "server.yml", &config);
     let admin = ClientSettings::named(server.port, "admin");
+
     let broken = Request::new("PUT", "/v1/key/encrypt/predefined-key")
         .body("{bad")
         .header("traceparent", &format!("00-{TRACE}-00f067aa0ba902b7-01"));
     assert_eq!(admin.request(&broken).await.expect("an answer").status, 400);
+
     let of_request = || {
         records(&server.stderr())
             .into_iter()
@@ -221,6 +236,7 @@ async fn a_failed_request_is_one_record_with_its_identifiers() {
     wait_for("a record", WAIT_TIMEOUT, || {
         (!of_request().is_empty()).then_some(())
     });
+
     // Any further records of the first request are written before the response to the next one.
     assert_eq!(
         admin.get("/v1/status").await.expect("an answer").status,

@@ -63,9 +63,11 @@ async fn audit_events_contain_the_identity_and_the_operation() {
             ChunkedLineBuffer::default(),
         ),
     ];
+
     change(&admin, "PUT", "/v1/key/create/first").await;
     change(&app, "POST", "/v1/key/create/my-app-second").await;
     change(&admin, "DELETE", "/v1/key/delete/first").await;
+
     let expected = [
         ("/v1/key/create/first", "admin"),
         ("/v1/key/create/my-app-second", "app"),
@@ -89,6 +91,7 @@ async fn audit_events_contain_the_identity_and_the_operation() {
             assert!(clock.len() >= 20 && clock.contains('T'), "{event}");
         }
     }
+
     let of_app = format!("req.identity={}", identity("app"));
     for part in ["msg=\"secret key 'first' created\"", &of_app] {
         wait_for(part, WAIT_TIMEOUT, || {
@@ -136,10 +139,12 @@ async fn broken_handshakes_and_refused_bodies_are_error_events() {
 async fn a_denied_request_is_logged_once_with_the_missing_permission() {
     let server = Server::with_recorded_config("http.yml");
     let app = ClientSettings::named(server.port, "app");
+
     for path in ["one", "one", "two"].map(|name| format!("/v1/key/create/{name}")) {
         let refused = app.request(&Request::new("PUT", &path)).await;
         assert_eq!(refused.expect("an answer").status, 403, "{path}");
     }
+
     server.until_logged(&["/v1/key/create/two"]);
     let log = server.stderr();
     let told: Vec<&str> = log
@@ -202,6 +207,7 @@ async fn a_stream_over_http2_begins_at_once_and_carries_events() {
         .await
         .expect("handshake");
     let driver = tokio::spawn(driver);
+
     let mut client = client.ready().await.expect("ready");
     let request = http::Request::get("https://127.0.0.1/v1/log/audit")
         .body(())
@@ -212,6 +218,7 @@ async fn a_stream_over_http2_begins_at_once_and_carries_events() {
         .expect("head at once")
         .expect("head");
     assert_eq!(answer.status(), 200);
+
     let mut body = answer.into_body();
     change(&admin, "PUT", "/v1/key/create/over-h2").await;
     let data = timeout(WAIT_TIMEOUT, body.data())
@@ -234,6 +241,7 @@ async fn a_subscriber_that_does_not_read_blocks_no_requests() {
     let before = server.resident_bytes();
     let request = Request::new("GET", "/v1/key/describe/predefined-key");
     let witness = BackgroundClient::start(admin.clone(), request);
+
     let mut connection = admin.connect().await.expect("connect");
     for number in 0..1500 {
         let (verb, method) = if number % 2 == 0 {
@@ -245,6 +253,7 @@ async fn a_subscriber_that_does_not_read_blocks_no_requests() {
         let answer = connection.exchange(&request).await.expect("answer");
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
+
     witness
         .assert_served("beside a deaf subscriber", BLOCKED_THRESHOLD)
         .await;
@@ -271,9 +280,11 @@ async fn exceed_subscribers(path: &'static str) {
     for _ in 0..SUBSCRIBERS_MAX {
         deaf.push(subscribe(&admin, path).await);
     }
+
     let before = server.resident_bytes();
     let request = Request::new("GET", "/v1/key/describe/predefined-key");
     let witness = BackgroundClient::start(admin.clone(), request);
+
     // Refused clients keep their connection and retry on it.
     let mut clients = tokio::task::JoinSet::new();
     for _ in 0..8 {
@@ -288,6 +299,7 @@ async fn exceed_subscribers(path: &'static str) {
         });
     }
     clients.join_all().await;
+
     change(&admin, "PUT", "/v1/key/create/beside-subscribers").await;
     witness
         .assert_served("beside 5,000 subscribers", BLOCKED_THRESHOLD)

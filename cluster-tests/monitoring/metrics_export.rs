@@ -88,6 +88,7 @@ async fn exported_metrics_match_scraped_metrics() {
     cluster.append_config_section(&export_config(&endpoint, "    protocol: grpc\n"));
     cluster.start_all();
     cluster.until_all_ready().await;
+
     let leader = cluster.leader().await;
     assert_eq!(
         cluster.nodes[leader]
@@ -96,6 +97,7 @@ async fn exported_metrics_match_scraped_metrics() {
             .status,
         200
     );
+
     for (index, requests) in [(leader, 7), ((leader + 1) % 3, 4)] {
         let node = &cluster.nodes[index];
         generate(node, requests).await;
@@ -103,12 +105,14 @@ async fn exported_metrics_match_scraped_metrics() {
         let before = scrape(&node.dial()).await;
         let exported = next_export(&receiver, &node.name).await;
         let told = scrape(&node.dial()).await;
+
         let still = |name: &str| {
             name.contains(ROUTE) || name.starts_with("kes_raft_role") || name.contains("_members")
         };
         // Expect at least 21 buckets, four roles and the member counts.
         let compared = assert_export_matches_scrapes(&before, &exported, &told, still);
         assert!(compared > 25, "{compared}");
+
         let count = format!("kes_request_seconds_count{{{ROUTE},code=\"2xx\"}}");
         assert_eq!(exported[&count], requests as f64);
         let leads = if index == leader { 1.0 } else { 0.0 };

@@ -151,6 +151,7 @@ impl MonitoredSetup {
         }
         cluster.start_all();
         cluster.until_all_ready().await;
+
         let leader = cluster.leader().await;
         let central = &cluster.nodes[leader];
         let ca = central.run.path("server.crt");
@@ -165,8 +166,10 @@ impl MonitoredSetup {
             "edge.yml",
             &config.replace(OPS, SCRAPER),
         );
+
         let config = config_with_audit_log("best-effort", "{RUN}/audit.jsonl");
         let audited = Server::with_config(&TestDirectory::new(), "server.yml", &config);
+
         let ops = TestDirectory::new();
         let mut ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
         ports.extend([edge.port, audited.port]);
@@ -183,10 +186,12 @@ impl MonitoredSetup {
         edge.run.write("soon.key", &key);
         authorities.push_str(&certificate);
         ops.write("ca.crt", authorities);
+
         let (certificate, key) = client_pem("ops");
         ops.write("prometheus.crt", certificate);
         ops.write("prometheus.key", key);
         ops.write("alerts.yml", shorten_alert_durations(RULES));
+
         let textfile = ops.path("kes-backup.prom");
         let exporter = FakeServer::start(move |_: &FakeRequest| {
             FakeResponse::text(200, &std::fs::read_to_string(&textfile).unwrap_or_default())
@@ -197,6 +202,7 @@ impl MonitoredSetup {
             exporter.url().trim_start_matches("http://")
         );
         ops.write("prometheus.yml", configuration(&ports) + &exporter_job);
+
         let prometheus = Prometheus::start(&ops);
         Self {
             cluster,
@@ -416,6 +422,7 @@ async fn trigger_edge_alerts(stage: &mut MonitoredSetup) {
     stage
         .until_firing(&["KesCertificateExpiring", "KesCertificateDue"])
         .await;
+
     let leader = stage.leader;
     for _ in 0..60 {
         stage.cluster.nodes[leader].server().signal(Signal::STOP);
@@ -461,6 +468,7 @@ async fn trigger_audit_log_alerts(stage: &mut MonitoredSetup) {
     let log = run.path("audit.jsonl");
     std::fs::remove_file(&log).expect("removed");
     stage.until_firing(&["KesAuditLogChanged"]).await;
+
     for number in 0.. {
         std::fs::rename(&log, run.path(&format!("moved-{number}"))).expect("moved");
         // Retry if the server has already created a new log file.
@@ -468,6 +476,7 @@ async fn trigger_audit_log_alerts(stage: &mut MonitoredSetup) {
             break;
         }
     }
+
     let is_over = Arc::new(AtomicBool::new(false));
     // Audit records escape each of these path bytes as six characters, so the queue fills sooner.
     let path = format!("/v1/key/list/{}", "%01".repeat(500));
@@ -476,6 +485,7 @@ async fn trigger_audit_log_alerts(stage: &mut MonitoredSetup) {
         let dial = ClientSettings::named(stage.audited.port, "empty");
         stage.load.spawn(repeat(dial, denied, Arc::clone(&is_over)));
     }
+
     stage
         .until_firing(&["KesAuditNotWritable", "KesAuditRecordsLost"])
         .await;
@@ -594,6 +604,7 @@ async fn lose_nodes(stage: &mut MonitoredSetup) {
     let up_time = format!("kes_system_up_time{{instance=\"127.0.0.1:{port}\"}}");
     // The uptime alone would also count the orderly restarts of earlier steps.
     let restarts = format!("resets({up_time}[100s]) > 2 and kes_cluster_recent_crashes > 2");
+
     // Prometheus detects a restart only if the uptime decreases between two scrapes. Retry, because it can miss a
     // restart on a busy machine.
     for _ in 0..10 {
@@ -615,12 +626,15 @@ async fn lose_nodes(stage: &mut MonitoredSetup) {
             .await;
     }
     stage.until_firing(&["KesCrashLooping"]).await;
+
     stage.cluster.nodes[restarted].kill();
     stage.until_firing(&["KesDown", "KesFollowerLagging"]).await;
+
     let leader = stage.cluster.leader().await;
     stage.cluster.nodes[leader].kill();
     // Wait for these alerts now, because the remaining node may have to be paused next.
     stage.until_firing(&["KesNoLeader", "KesNoQuorum"]).await;
+
     // The edge server uses the original leader, so pause that node if it is still running.
     if leader != stage.leader && stage.cluster.nodes[stage.leader].is_running() {
         stage.cluster.nodes[stage.leader]
@@ -636,6 +650,7 @@ async fn lose_nodes(stage: &mut MonitoredSetup) {
             "KesCacheOffline",
         ])
         .await;
+
     let blamed = r#"ALERTS{alertname=~"KesKeystoreUnreachable|KesCacheOffline"} and on (instance) kes_raft_term"#;
     assert!(
         stage.prometheus.query(blamed).is_empty(),
@@ -681,6 +696,7 @@ async fn overload(stage: &mut MonitoredSetup) {
     let node = &mut stage.cluster.nodes[survivor];
     let name = format!("  name: {}\n", node.name);
     node.replace_in_config(&name, &format!("{name}  timing: {{ election: 5s }}\n"));
+
     // Retry, because the clients may connect too late on a busy machine.
     for _ in 0..6 {
         if fill_audit_queue(stage, survivor).await {
@@ -688,6 +704,7 @@ async fn overload(stage: &mut MonitoredSetup) {
         }
     }
     stage.until_firing(&["KesAuditQueueFillingUp"]).await;
+
     let dial = stage.cluster.nodes[survivor].dial();
     let is_over = Arc::new(AtomicBool::new(false));
     for _ in 0..LOG_SUBSCRIBERS {
@@ -705,9 +722,11 @@ async fn overload(stage: &mut MonitoredSetup) {
 async fn every_query_has_data_and_every_alert_fires() {
     let began = Instant::now();
     let mut stage = MonitoredSetup::set_up().await;
+
     stage.start_load();
     assert_dashboard_has_data(&stage.prometheus).await;
     eprintln!("all queries have data after {:?}", began.elapsed());
+
     // On a busy machine, alerts may fire because of the slow start. Wait for them to clear.
     let wait = Wait::up_to(LIMIT).every(Duration::from_millis(100));
     while !stage.prometheus.firing_alerts().is_empty() && !wait.is_over() {
@@ -716,6 +735,7 @@ async fn every_query_has_data_and_every_alert_fires() {
 
     let quiet = stage.prometheus.firing_alerts();
     assert_eq!(quiet, BTreeSet::new(), "of a cluster that is well");
+
     cause_denials_and_failed_handshakes(&mut stage).await;
     use_unusable_keys(&mut stage).await;
     trigger_edge_alerts(&mut stage).await;
@@ -724,19 +744,23 @@ async fn every_query_has_data_and_every_alert_fires() {
     reject_a_certificate(&mut stage).await;
     create_many_keys(&mut stage).await;
     restart_with_little_memory(&mut stage).await;
+
     let job = format!("backup copies --metrics {}", stage.textfile.display());
     stage.cluster.nodes[stage.leader].kes_error(&job);
     stage.until_firing(&["KesBackupTooOld"]).await;
+
     schedule_snapshots_without_a_directory(&mut stage);
     lose_a_root_key(&mut stage).await;
     stage
         .until_firing(&["KesSnapshotFailing", "KesSnapshotTooOld"])
         .await;
+
     pause_leaders(&mut stage).await;
     lose_nodes(&mut stage).await;
     overload(&mut stage).await;
     start_sealed_node(&mut stage).await;
     lose_sites(&mut stage).await;
+
     assert_eq!(stage.seen, stage.prometheus.rules());
     eprintln!("{} alerts fired in {:?}", stage.seen.len(), began.elapsed());
     stage.is_over.store(true, Ordering::Relaxed);

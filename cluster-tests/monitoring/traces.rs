@@ -95,6 +95,7 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
             send_traced_request(follower, "PUT", &format!("/v1/key/create/{name}"), flags).await
         });
     assert_eq!(join_all(creates).await, [200; 9]);
+
     let spans = receiver.trace(TRACE, is_complete_trace).await;
     assert!(is_complete_trace(&spans), "{spans:#?}");
 
@@ -111,6 +112,7 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
         (root.node.as_str(), root.kind),
         (follower.name.as_str(), SERVER)
     );
+
     for (key, value) in [
         ("http.request.method", "PUT"),
         ("http.route", "/v1/key/create/{name}"),
@@ -133,6 +135,7 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
         ("kes.cluster.v1.ControlService/Propose", at_follower),
         ("kes.cluster.v1.ControlService/Propose", at_leader),
     ];
+
     for node in &cluster.nodes {
         let replicated = [
             ("raft.replicate", at_leader),
@@ -155,6 +158,7 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
             assert!(found.nanos.0 <= found.nanos.1, "{found:?}");
         }
     }
+
     let forwarded = spans
         .iter()
         .find(|span| span.kind == CLIENT && span.node == at_follower)
@@ -164,6 +168,7 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
         forwarded.attribute("server.port"),
         leader.cluster_port.to_string()
     );
+
     let authorized = spans.iter().find(|span| span.name == "authorize");
     assert_eq!(
         authorized.expect("the check of the policies").parent,
@@ -190,6 +195,7 @@ async fn a_request_through_an_edge_is_one_tree_with_the_central_server() {
             1,
         )
     };
+
     let config = format!("{}\n{}", central_config(), named("central"));
     let central = Server::with_config(&TestDirectory::new(), "central.yml", &config);
     let ca = central.run.path("server.crt");
@@ -203,12 +209,14 @@ async fn a_request_through_an_edge_is_one_tree_with_the_central_server() {
         .request(&create)
         .await;
     assert_eq!(answer.expect("an answer").status, 200);
+
     let is_root = |span: &Span| span.service == "edge" && span.parent == id_of(CALLER);
     let is_whole = |spans: &[Span]| {
         spans.iter().any(is_root) && spans.iter().any(|span| span.service == "central")
     };
     let spans = receiver.trace(TRACE, is_whole).await;
     assert!(is_whole(&spans), "{spans:#?}");
+
     let served = spans
         .iter()
         .find(|span| span.service == "central" && span.kind == SERVER)
@@ -219,6 +227,7 @@ async fn a_request_through_an_edge_is_one_tree_with_the_central_server() {
         .unwrap_or_else(|| panic!("an orphan: {spans:#?}"));
     assert_eq!((asked.service.as_str(), asked.kind), ("edge", CLIENT));
     assert_eq!(asked.attribute("server.port"), central.port.to_string());
+
     let path: Vec<&str> = path_to(&spans, served)
         .iter()
         .map(|(name, _)| *name)
@@ -424,6 +433,7 @@ fn an_invalid_receiver_setting_is_refused_with_its_line_number() {
         let error = TracedServer::try_start(&section).err();
         (error.unwrap_or_else(|| panic!("accepted: {text}")), lines)
     };
+
     for (text, line, problem) in [
         (
             "    endpoint: jaeger:4317\n",
@@ -451,6 +461,7 @@ fn an_invalid_receiver_setting_is_refused_with_its_line_number() {
             "{text}: {error}"
         );
     }
+
     let (error, _) = refused("    endpoint: https://jaeger:4317\n    tls:\n      ca: absent.crt\n");
     assert!(error.contains("absent.crt"), "{error}");
 }

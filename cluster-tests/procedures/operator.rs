@@ -96,6 +96,7 @@ impl<'a> Operator<'a> {
         let mut nodes = nodes_of(step);
         let how = mistake.map_or("correctly", Mistake::as_str);
         self.site.note(format!("STEP {}: {how}", step.name));
+
         match mistake {
             None => {}
             Some(Mistake::LeftOut) => nodes.clear(),
@@ -119,6 +120,7 @@ impl<'a> Operator<'a> {
                 nodes = rest;
             }
         }
+
         self.perform_on(&step.run, &nodes)?;
         if !self.procedure.stops_clients {
             self.site.try_to_create_key();
@@ -154,6 +156,7 @@ impl<'a> Operator<'a> {
             let Err(error) = self.site.perform(action, node) else {
                 return Ok(());
             };
+
             self.wait.assert_time_left("the messages lead nowhere");
             let advice = match &error {
                 SiteError::Failed(message) => procedure
@@ -164,6 +167,7 @@ impl<'a> Operator<'a> {
                     None => continue,
                 },
             };
+
             if !self.followed.contains(&advice.message.as_str()) {
                 self.followed.push(&advice.message);
             }
@@ -174,6 +178,7 @@ impl<'a> Operator<'a> {
                 &advice.on[..]
             };
             self.perform_on(&advice.run, nodes)?;
+
             match &advice.then {
                 Continuation::Skip => return Ok(()),
                 Continuation::Retry => self.site.pause(Duration::from_millis(300)),

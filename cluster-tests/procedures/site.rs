@@ -232,6 +232,7 @@ impl Site {
             .expect("a directory")
             .display();
         let script = format!("PATH={programs}:$PATH; {script}");
+
         let mut command = host.run.program("sh", &["-euc", &script]);
         command
             .env("MINIO_KES_SERVER", format!("127.0.0.1:{}", host.port))

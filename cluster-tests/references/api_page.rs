@@ -21,12 +21,14 @@ pub(super) fn render(description: &Value) -> String {
         paragraphs: Vec::new(),
         linked: BTreeSet::new(),
     };
+
     page.add(format!("{GENERATED_NOTICE}\n# HTTP API"));
     page.add(text(&description["info"]["description"]));
     page.add(
         "[Applications](../use/applications.md) has examples in curl, Python and Go. To generate a client, use the \
          OpenAPI 3.1 description `proto/openapi/kes.json` of the repository.",
     );
+
     let (tags, all) = (items(&description["tags"]), operations(description));
     let of_tag = |tag: &Value| {
         let name = tag["name"].clone();
@@ -100,6 +102,7 @@ impl<'a> Page<'a> {
                 self.add(format!("`{{{name}}}`: {meaning}"));
             }
         }
+
         let (request, response) = (&operation["requestBody"], &operation["responses"]["200"]);
         let mut examples = Vec::new();
         for (role, body) in [("request", request), ("response", response)] {
@@ -121,6 +124,7 @@ impl<'a> Page<'a> {
                 examples.extend(schema["examples"].get(0).map(|body| (role, body)));
             }
         }
+
         if let [_, _] = examples[..] {
             let lines = examples
                 .iter()
@@ -128,6 +132,7 @@ impl<'a> Page<'a> {
                 .collect::<String>();
             self.add(format!("```json\n{lines}```"));
         }
+
         let errors = entries(&operation["responses"])
             .filter_map(|(code, error)| Some([code, error["x-cause"].as_str()?].map(String::from)));
         self.table(["error", "cause"], errors);
@@ -203,6 +208,7 @@ fn conditions(operation: &Value) -> String {
         "configured-admin" => "Configured admin only".to_owned(),
         _ => "Needs no policy".to_owned(),
     }];
+
     if operation["x-may-skip-auth"] == true {
         parts.push("`skip_auth` can open it".to_owned());
     }
@@ -219,6 +225,7 @@ fn conditions(operation: &Value) -> String {
         seconds if seconds == 0 => "no timeout".to_owned(),
         seconds => format!("timeout {seconds} s"),
     });
+
     parts.join(" · ")
 }
 

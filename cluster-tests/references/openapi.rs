@@ -72,6 +72,7 @@ struct RouteText {
 pub(super) fn describe() -> Value {
     let source = std::fs::read_to_string(in_checkout("proto/openapi/source.toml"));
     let source: Source = toml::from_str(&source.expect("the source")).expect("a valid source");
+
     let mut undescribed = kes_routes().iter().collect::<Vec<_>>();
     let (mut paths, mut tags) = (Map::new(), Vec::new());
     for group in &source.group {
@@ -89,6 +90,7 @@ pub(super) fn describe() -> Value {
         }
         tags.push(json!({"name": group.name, "description": group.description}));
     }
+
     let undescribed = undescribed
         .iter()
         .map(|route| route.path)
@@ -106,11 +108,13 @@ pub(super) fn describe() -> Value {
         .collect::<Map<_, _>>();
     responses["503"]["headers"] = json!({"Retry-After": {"schema": {"type": "integer"}}});
     responses.insert("Other".to_owned(), error("Another error."));
+
     let mut schemas = derived_schemas();
     for (name, mut schema) in source.schemas {
         schema["type"] = "object".into();
         assert!(schemas.insert(name, schema).is_none(), "a repeated name");
     }
+
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -137,6 +141,7 @@ fn operation(source: &Source, group: &Group, text: &RouteText, route: &Route) ->
     for code in source.statuses.keys() {
         responses[code] = shared(code);
     }
+
     let of_group = group
         .errors
         .iter()
@@ -148,6 +153,7 @@ fn operation(source: &Source, group: &Group, text: &RouteText, route: &Route) ->
         }
         responses[code]["x-cause"] = cause.as_str().into();
     }
+
     if let Some(body) = &text.response {
         responses["200"]["content"] = content(body);
         if let Some(code) = &text.error_with_response {
@@ -177,6 +183,7 @@ fn operation(source: &Source, group: &Group, text: &RouteText, route: &Route) ->
     if let Some(description) = &text.description {
         operation["description"] = description.as_str().into();
     }
+
     assert_eq!(
         text.request.is_some(),
         route.body_bytes_max > 0,
@@ -187,6 +194,7 @@ fn operation(source: &Source, group: &Group, text: &RouteText, route: &Route) ->
         let required = !text.is_request_optional;
         operation["requestBody"] = json!({"required": required, "content": content(body)});
     }
+
     let in_path = text.path.split(['{', '}']).skip(1).step_by(2).map(|name| {
         let (schema, description) = (json!({"type": "string"}), &source.parameters[name]);
         json!({"name": name, "in": "path", "required": true, "description": description, "schema": schema})
@@ -233,6 +241,7 @@ fn derived_schemas() -> Map<String, Value> {
     let settings = SchemaSettings::draft2020_12()
         .with(|settings| settings.definitions_path = "/components/schemas".into())
         .with_transform(RecursiveTransform(simplify));
+
     macro_rules! schemas {
         ($settings:expr; $($body:ty),* $(,)?) => {{
             let mut generator = $settings.into_generator();
@@ -240,6 +249,7 @@ fn derived_schemas() -> Map<String, Value> {
             generator.take_definitions(true)
         }};
     }
+
     let mut requests = schemas!(settings.clone().for_deserialize();
         aws_secrets::AwsSecretsRequest, cluster::JoinRequest, cluster::MemberChangeRequest,
         key::KeyEditRequest, key::KeyVersionChangeRequest, key::RestoreOrPurgeRequest,

@@ -106,10 +106,12 @@ impl Client<'_> {
             .expect(id);
         let prefix = path.split('{').next().unwrap_or_default();
         let request = Request::new(&method, &format!("{prefix}{rest}")).body(body);
+
         let mut connection = settings.connect().await.expect("a connection");
         connection.send(&request.encode()).await;
         let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut response = connection.read_head(deadline).await.expect("a response");
+
         if response.header("content-type") == Some(JSON_LINES) {
             // An invalid body adds a line to the error log, and a change adds an audit event.
             let change = Request::new("PUT", &format!("/v1/key/create/{id}"));
@@ -130,6 +132,7 @@ impl Client<'_> {
 
         assert_eq!(response.status, status, "{call}: {}", response.text());
         assert_eq!(checker.check(operation, &response), Ok(()), "{call}");
+
         if status == 200 {
             let expected = &operation["requestBody"];
             assert!(!body.is_empty() || expected["required"] != true, "{call}");
@@ -215,14 +218,17 @@ async fn use_keys(admin: &Client<'_>) {
     admin.ok("createKey key").await;
     admin.fails("createKey key", 400).await;
     admin.fails("beginRestore", 409).await;
+
     for (bytes, status) in [(31, 406), (32, 200)] {
         let import = json!({"key": encode_base64(&vec![1; bytes]), "cipher": "ChaCha20"});
         admin.expect("importKey imported", import, status).await;
     }
+
     admin.ok("generateDataKey key").await;
     admin
         .expect("hmac key", json!({"message": "aGk="}), 200)
         .await;
+
     let schemas = &admin.0.description["components"]["schemas"];
     let example = |name: &str| schemas[name]["examples"][0].clone();
     admin
@@ -236,6 +242,7 @@ async fn use_keys(admin: &Client<'_>) {
     let decrypted = admin.expect("decrypt key", encrypted.clone(), 200).await;
     assert_eq!(decrypted, example("Plaintext"));
     admin.expect("rewrap key", encrypted.clone(), 200).await;
+
     for (call, status) in [
         ("disableKey", 200),
         ("generateDataKey", 403),
@@ -245,6 +252,7 @@ async fn use_keys(admin: &Client<'_>) {
             .expect(&format!("{call} key"), Value::Null, status)
             .await;
     }
+
     for id in [
         "generateDataKey",
         "encrypt",
@@ -292,9 +300,11 @@ async fn change_keys(admin: &Client<'_>) {
     admin
         .expect("scheduleRotation key", json!({"every_hours": 720}), 200)
         .await;
+
     let edit = json!({"description": "text", "tags": {"team": "a"}, "deletion_allowed": false});
     admin.expect("editKey key", edit, 200).await;
     admin.fails("deleteKey key", 409).await;
+
     let first = || json!({"version": 1});
     admin.expect("removeKeyVersion key", first(), 409).await;
     for id in [
@@ -305,6 +315,7 @@ async fn change_keys(admin: &Client<'_>) {
     ] {
         admin.expect(&format!("{id} key"), first(), 200).await;
     }
+
     // Generated clients give a flag a value.
     for (query, is_set) in [
         ("", false),
@@ -315,6 +326,7 @@ async fn change_keys(admin: &Client<'_>) {
         let key = admin.ok(&format!("describeKey key{query}")).await;
         assert_eq!(key["versions"].is_array(), is_set, "{query}");
     }
+
     admin.ok("deleteKey imported").await;
     let removed = admin.ok("listRemovedKeys *").await;
     admin
@@ -336,10 +348,12 @@ async fn change_policies(admin: &Client<'_>, client: &Client<'_>) {
     admin
         .expect("assignPolicy policy", json!({"identity": assignee}), 200)
         .await;
+
     client.ok("describeSelf").await;
     admin.fails("deletePolicy policy?unused=true", 409).await;
     admin.ok("listPolicies *").await;
     admin.ok("listIdentities *").await;
+
     for (name, ids) in [
         (&*assignee, &["describeIdentity", "deleteIdentity"][..]),
         ("policy", &["readPolicy", "describePolicy", "deletePolicy"]),
@@ -350,6 +364,7 @@ async fn change_policies(admin: &Client<'_>, client: &Client<'_>) {
         }
     }
     client.fails("describeSelf", 404).await;
+
     admin.ok("createKey aws-kms-clients").await;
     let replace = json!({"replace": true, "keep_old_seconds": 60});
     admin.expect("changeAwsSecrets", replace, 200).await;
@@ -375,6 +390,7 @@ async fn real_responses_fit_the_description() {
     for name in ["node2", "node3"] {
         cluster.add(name, free_port(), "");
     }
+
     cluster.remove_predefined_keys();
     cluster.append_config_section("api:\n  /v1/live:\n    skip_auth: true\n");
     cluster.append_config_section(KV_API);
@@ -386,12 +402,14 @@ async fn real_responses_fit_the_description() {
     );
     writer.replace_in_config("\ncluster:\n", &schedule);
     cluster.start_all();
+
     let [first, second, third] = &cluster.nodes[..] else {
         panic!("three nodes")
     };
     first.until_ready().await;
     let admin = Client(&checker, first.dial());
     let stranger = Client(&checker, ClientSettings::named(first.port, "unknown"));
+
     admin.ok("raiseFeatureLevel").await;
     restore_and_merge(&admin).await;
     use_keys(&admin).await;
@@ -411,6 +429,7 @@ async fn real_responses_fit_the_description() {
     admin
         .expect("promoteMember node2", json!({"force": true}), 200)
         .await;
+
     for id in [
         "version",
         "live",
@@ -432,10 +451,12 @@ async fn real_responses_fit_the_description() {
     admin
         .expect("searchAuditLog", json!({"key": "my-key"}), 200)
         .await;
+
     for call in ["bootstrapCluster", "rotateRootKey", "migrateKeys cut-over"] {
         admin.fails(call, 409).await;
     }
     admin.send("unseal", b"no share", 400).await;
+
     for call in [
         "transferLeadership node1",
         "demoteMember node3",
@@ -449,16 +470,20 @@ async fn real_responses_fit_the_description() {
         admin.ok("clusterStatus").await;
         admin.fails(&format!("{id} missing"), 404).await;
     }
+
     admin.ok("replaceMember node3").await;
     admin.fails("replaceMember missing", 404).await;
+
     for (identity, status) in [("a", 200), ("b", 409)] {
         let body = json!({"identity": identity.repeat(64)});
         admin.expect("addAdmin alice", body, status).await;
     }
     admin.ok("listPolicies *").await;
+
     admin.fails("removeMember missing", 404).await;
     admin.ok("removeMember node3").await;
     waiting.ok("leaveCluster").await;
+
     let secret = json!({"versions": [{"created_at": "2027-01-01T00:00:00Z", "data": {"v": 1}}]});
     admin.expect("importSecret secret/a", secret, 200).await;
     admin.ok("listSecrets").await;
@@ -468,6 +493,7 @@ async fn real_responses_fit_the_description() {
         KvClient::admin(first).change("destroy", "a", &[1]).await;
         admin.expect(id, json!({"version": 1}), 200).await;
     }
+
     admin.ok("eraseDeletedKeys").await;
     admin.ok("reload").await;
     first.run.write("server.yml", "{");

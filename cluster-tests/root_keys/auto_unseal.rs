@@ -32,12 +32,14 @@ async fn a_node_waits_for_its_unseal_service_while_the_others_serve() {
     for node in &mut cluster.nodes {
         node.replace_in_config(PLAIN_ROOT_KEY, &settings);
     }
+
     assert!(has_root_key(&cluster.nodes[0], &cluster.root_key));
     let wrapped = cluster.nodes[0].wrapped_root_key("wrap", "other");
     assert!(wrapped.starts_with("kes:wrapped:v1:"), "{wrapped}");
     for node in &cluster.nodes {
         node.run.write("root.key", &wrapped);
     }
+
     cluster.start_all();
     cluster.until_all_ready().await;
     let dials = cluster.dials();
@@ -47,6 +49,7 @@ async fn a_node_waits_for_its_unseal_service_while_the_others_serve() {
     service.kill();
     // A reload doesn't need the service for a root key that is already in memory.
     cluster.nodes[0].reload();
+
     let mut away = cluster.nodes.pop().expect("a node");
     away.kill();
     let (run, log) = (Arc::clone(&away.run), format!("{}.err", away.port));
@@ -60,6 +63,7 @@ async fn a_node_waits_for_its_unseal_service_while_the_others_serve() {
     for dial in &dials[..2] {
         assert_decrypts(dial, "k", &ciphertext).await;
     }
+
     let _service = restart_central(&service.run, service.port);
     let back = tokio::task::spawn_blocking(|| starting.join().expect("a node"));
     cluster.nodes.push(back.await.expect("a node"));
@@ -103,6 +107,7 @@ async fn the_service_is_changed_while_clients_use_keys() {
     let dials = cluster.dials();
     send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
     let ciphertext = encrypt(&dials[0], "k").await;
+
     let is_over = Arc::new(AtomicBool::new(false));
     let users: Vec<_> = dials
         .iter()
@@ -122,6 +127,7 @@ async fn the_service_is_changed_while_clients_use_keys() {
         for node in &mut cluster.nodes {
             node.replace_in_config(&before, &during);
         }
+
         let new = cluster.nodes[0].wrapped_root_key("new", name);
         rotate_root_key(&mut cluster, &current, &new);
         for node in &mut cluster.nodes {
@@ -131,6 +137,7 @@ async fn the_service_is_changed_while_clients_use_keys() {
         }
         (settings, current) = (after, new);
     }
+
     is_over.store(true, Ordering::Relaxed);
     for user in users {
         assert!(user.await.expect("no failed request") > 0);

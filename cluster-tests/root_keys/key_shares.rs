@@ -132,6 +132,7 @@ async fn nodes_are_sealed_until_enough_shares_are_submitted() {
         let text = answer.text();
         assert_eq!(answer.status, 503, "{text}");
         assert!(text.contains("has 0 of 3 key shares"), "{text}");
+
         let diagnosis = people.kes(dial.port, &api_key("admin"), &["diagnose", "-k"]);
         let findings = String::from_utf8_lossy(&diagnosis.stdout);
         assert!(
@@ -139,6 +140,7 @@ async fn nodes_are_sealed_until_enough_shares_are_submitted() {
             "{diagnosis:?}"
         );
         assert_eq!(dial.get("/v1/live").await.expect("alive").status, 200);
+
         // A sealed node responds with 503, never 403 or 404: the cluster may have the key or allow the request.
         let stranger = ClientSettings::named(dial.port, "unknown");
         for (method, path) in [
@@ -163,6 +165,7 @@ async fn nodes_are_sealed_until_enough_shares_are_submitted() {
     let mistyped = shares[0].replace("kes:share:v1:", "kes:share:v1:A");
     let refused = unseal(&people, &dials, &mistyped).expect_err("no share");
     assert!(refused.contains("line 1: invalid key share"), "{refused}");
+
     for (share, count) in [(&shares[4], 1), (&shares[4], 1), (&shares[1], 2)] {
         let entered = unseal(&people, &dials, share).expect("a share");
         for server in entered.as_array().expect("three servers") {
@@ -173,6 +176,7 @@ async fn nodes_are_sealed_until_enough_shares_are_submitted() {
         }
     }
     assert_eq!(decrypt(&dials[0], "k", &ciphertext).await.status, 503);
+
     unseal(&people, &dials, &shares[2]).expect("a share");
     let mut cluster = start.await.expect("a cluster");
     cluster.until_all_ready().await;
@@ -186,6 +190,7 @@ async fn nodes_are_sealed_until_enough_shares_are_submitted() {
     let start = start_in_background(cluster);
     until_sealed(&dials[2]).await;
     assert_decrypts(&dials[0], "k", &ciphertext).await;
+
     for share in &shares[..3] {
         unseal(&people, &dials[2..], share).expect("a share");
     }
@@ -253,13 +258,16 @@ async fn shares_can_be_submitted_to_different_nodes() {
     use_join_secret(&mut cluster, &new_secret(&TestDirectory::new())).await;
     let (people, shares) = share_root_key(&mut cluster);
     let (_, others) = split(&people, &[]);
+
     Node::kill_together(&mut cluster.nodes);
     let start = start_in_background(cluster);
     for dial in &dials {
         assert_eq!(until_sealed(dial).await.status, 503);
     }
+
     let refused = unseal(&people, &dials[1..2], &others[0]).expect_err("another key");
     assert!(refused.contains("belongs to root key"), "{refused}");
+
     for (dial, share) in dials.chunks(1).zip(&shares) {
         unseal(&people, dial, share).expect("a share");
     }
@@ -280,6 +288,7 @@ async fn shares_can_be_submitted_to_different_nodes() {
         cluster = start.await.expect("a cluster");
         cluster.until_all_ready().await;
     }
+
     for (node, dial) in cluster.nodes.iter().zip(&dials) {
         assert_decrypts(dial, "k", &ciphertext).await;
         assert!(!has_root_key(node, &cluster.root_key), "{}", node.name);
@@ -303,11 +312,13 @@ async fn running_nodes_accept_shares_of_the_next_root_key() {
         refused.contains("no shares of that key configured"),
         "{refused}"
     );
+
     let is_over = Arc::new(AtomicBool::new(false));
     let users: Vec<_> = dials
         .iter()
         .map(|dial| tokio::spawn(use_key(dial.clone(), Arc::clone(&is_over))))
         .collect();
+
     let both = format!("{}{line}", cluster.root_key);
     for node in &mut cluster.nodes {
         node.run.write("root.key", &both);
@@ -317,12 +328,14 @@ async fn running_nodes_accept_shares_of_the_next_root_key() {
     for share in &shares[..3] {
         unseal(&people, &dials, share).expect("a share");
     }
+
     let current = cluster.root_key.clone();
     rotate_root_key(&mut cluster, &current, &line);
     for node in &mut cluster.nodes {
         node.run.write("root.key", &line);
         node.reload();
     }
+
     is_over.store(true, Ordering::Relaxed);
     for user in users {
         assert!(user.await.expect("no failed request") > 0);
@@ -344,6 +357,7 @@ async fn nodes_that_lack_the_new_shares_are_named_and_not_cut_off() {
         node.server().signal(Signal::HUP);
         node.server().until_logged(&["needs 3 of its 5 key shares"]);
     }
+
     for share in &shares[..3] {
         unseal(&people, &dials[..1], share).expect("a share");
     }
@@ -355,6 +369,7 @@ async fn nodes_that_lack_the_new_shares_are_named_and_not_cut_off() {
     first
         .server()
         .until_logged(&["is not loaded on: node", "keeps authenticating"]);
+
     send_ok(&dials[0], "PUT", "/v1/key/create/l", &Value::Null).await;
     let rotate = ["cluster", "root-key", "rotate", "-k"];
     let refused = String::from_utf8(first.kes(&rotate).stderr).expect("text");
@@ -374,10 +389,12 @@ async fn nodes_that_lack_the_new_shares_are_named_and_not_cut_off() {
     cluster.nodes[1..].iter_mut().for_each(Node::reload);
     let rotated = cluster.nodes[0].kes(&rotate);
     assert!(rotated.status.success(), "{rotated:?}");
+
     for node in &mut cluster.nodes[1..] {
         node.run.write("root.key", &new);
         node.reload();
     }
+
     let create = Request::new("PUT", "/v1/key/create/m");
     let (status, answer, was_retried) = request_with_retries(&dials[0], &create).await;
     assert!(status == 200 || status == 400 && was_retried, "{answer}");
@@ -442,15 +459,18 @@ async fn a_share_that_a_full_audit_disk_blocks_is_reported_with_that_cause() {
         "audit: {{ file: {{ path: '{}/log.jsonl' }} }}\n",
         disk.display()
     ));
+
     let node = &cluster.nodes[0];
     let (line, shares) = split(&node.run, &[]);
     node.run.write("root.key", line);
     node.write_current_config();
     let server = Server::start_listening(&node.run, node.port);
     until_sealed(&node.dial()).await;
+
     // Ignore the result: the server may notice the lack of space only when it writes the first record.
     let _ = unseal(&node.run, &[node.dial()], &shares[0]);
     server.until_logged(&["failed to write the audit log"]);
+
     let output = unseal(&node.run, &[node.dial()], &shares[1]).expect_err("no audit record");
     assert!(
         output

@@ -33,6 +33,7 @@ fn no_way_to_open_the_root_key_disappears_silently() {
     node.run.write("plain.key", &cluster.root_key);
     let (line, shares) = split(&node.run, &["--key", "plain.key", "--config", "server.yml"]);
     node.run.write("root.key", &line);
+
     for flags in ["", " --key plain.key"] {
         let command = format!("cluster root-key wrap --config server.yml --service east{flags}");
         assert_reports(
@@ -57,6 +58,7 @@ fn no_way_to_open_the_root_key_disappears_silently() {
         node.run.write("root.key", &line);
         node.reload();
         unseal(&node.run, &[node.dial()], &shares[0]).expect("a share of the file");
+
         node.run.write("root.key", &without_shares);
         let refusal = |node: &Node| unseal(&node.run, &[node.dial()], &shares[0]).err();
         if reloads {
@@ -65,6 +67,7 @@ fn no_way_to_open_the_root_key_disappears_silently() {
         }
         wait_for("a refusal", WAIT_TIMEOUT, || refusal(node));
     }
+
     assert_reports(
         &node.run,
         "server --config server.yml --check",
@@ -72,14 +75,17 @@ fn no_way_to_open_the_root_key_disappears_silently() {
         &["opens only with service 'east'", "'west' did not wrap"],
     );
     until_finding(node.server(), "unseal_service_unused", "west");
+
     node.run.write(
         "server.yml",
         node.run.read("server.yml").replace("east:", "north:"),
     );
     until_finding(node.server(), "cannot_restart", "lacks service 'east'");
+
     node.run.write("root.key", line + &cluster.root_key);
     until_finding(node.server(), "root_key_repeated", "plain line");
     until_finding(node.server(), "unseal_service_missing", "east");
+
     node.run.write("root.key", split(&node.run, &[]).0);
     assert_reports(
         &node.run,
@@ -123,9 +129,11 @@ fn a_finished_rotation_causes_a_snapshot_and_a_restore_that_undoes_it_is_reporte
         "\ncluster:\n  snapshots: { directory: snapshots, interval: 1h }\n",
     );
     node.start();
+
     node.kes_ok("key create k");
     node.kes_ok("cluster snapshot save older");
     node.until_printed("cluster snapshot ls", ".snapshot");
+
     assert_reports(
         &node.run,
         "cluster root-key new --out new.key",
@@ -135,12 +143,14 @@ fn a_finished_rotation_causes_a_snapshot_and_a_restore_that_undoes_it_is_reporte
     node.run
         .write("root.key", node.run.read("new.key") + &cluster.root_key);
     until_finding(node.server(), "root_key_rotation", "kes reload");
+
     node.reload();
     node.kes_ok("cluster root-key rotate");
     assert!(
         node.kes_error("cluster root-key rotate")
             .contains("kes cluster snapshot save")
     );
+
     wait_for("a snapshot with the new root key", WAIT_TIMEOUT, || {
         let mut files = std::fs::read_dir(node.run.path("snapshots"))
             .expect("a directory")
@@ -189,6 +199,7 @@ async fn each_step_towards_a_join_secret_is_named() {
         "\ncluster:\n",
         "\ncluster:\n  join_secret: { file: join.secret }\n",
     );
+
     for (lines, next) in [
         (format!("root-key\n{secret}"), "step 3"),
         (format!("{secret}root-key\n"), "step 4"),
@@ -198,6 +209,7 @@ async fn each_step_towards_a_join_secret_is_named() {
         node.reload();
         until_finding(node.server(), "join_secret_rotation", next);
     }
+
     node.run.write("join.secret", secret);
     node.reload();
     node.until_printed("diagnose", "No problems found");

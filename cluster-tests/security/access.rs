@@ -172,6 +172,7 @@ async fn the_audit_log_shows_what_the_server_does_by_itself() {
     let config = format!("{}  keep_deleted: 1h{AUDIT}", single_node_config(&run));
     let server = Server::with_config(&run, "server.yml", &config);
     let admin = ClientSettings::named(server.port, "admin");
+
     for name in ["rotated", "removed"] {
         post(&admin, &format!("/v1/key/create/{name}"), &json!({})).await;
     }
@@ -184,6 +185,7 @@ async fn the_audit_log_shows_what_the_server_does_by_itself() {
         post(&admin, &format!("/v1/key/{operation}/rotated"), &body).await;
     }
     send_ok(&admin, "DELETE", "/v1/key/delete/removed", &Value::Null).await;
+
     for (path, cause, version) in [
         ("/v1/key/create/predefined-key", "configuration", None),
         ("/v1/key/rotate/rotated", "schedule", Some("3")),
@@ -256,6 +258,7 @@ async fn a_long_path_is_truncated_in_the_error_log() {
 async fn the_audit_log_shows_what_was_granted_to_whom() {
     let run = TestDirectory::new();
     let (_server, admin) = start(&run);
+
     grant(&admin, "/v1/key/*").await;
     let client = identity("unknown");
     let message = encode_base64(format!("aws-kms:{client}").as_bytes());
@@ -264,6 +267,7 @@ async fn the_audit_log_shows_what_was_granted_to_whom() {
     for _ in 0..2 {
         post(&admin, "/v1/transit/keys/data", &json!({})).await;
     }
+
     let written = &records_of(&run, "/v1/policy/write/app", 1)[0];
     assert_eq!(written["allow"], json!(["/v1/key/*"]));
     assert_eq!(

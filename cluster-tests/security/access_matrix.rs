@@ -87,6 +87,7 @@ impl Caller {
             }
             (FrontEnd::Kes | FrontEnd::Transit, None) => {}
         }
+
         let mut connection = dial.connect().await.expect("a connection");
         connection.send(&request.encode()).await;
         let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -291,12 +292,14 @@ async fn no_route_decides_for_the_cluster_on_a_removed_node_or_without_a_quorum(
     let mut cluster = start(true).await;
     let (mut guarded, _) = guarded_and_open_routes();
     guarded.retain(|route| route.access == Access::Authorized);
+
     let stored = Caller::named(&cluster.nodes[0], STORED).await;
     let configured = Caller::named(&cluster.nodes[0], CONFIGURED).await;
     grant(&cluster.nodes[0], &rules("*")).await;
     for node in &cluster.nodes {
         stored.until(node, Verdict::Handled(200)).await;
     }
+
     let (changes, reads): (Vec<_>, Vec<_>) = guarded.iter().cloned().partition(needs_quorum);
     let usual = configured.call_all(cluster.nodes[0].port, &reads).await;
     let unavailable = |_, _: &ListedRoute, verdict| verdict == Verdict::Unavailable;
@@ -310,6 +313,7 @@ async fn no_route_decides_for_the_cluster_on_a_removed_node_or_without_a_quorum(
     cluster.nodes[1].kill();
     let node = &cluster.nodes[0];
     stored.until(node, Verdict::Unavailable).await;
+
     let as_usual = |index: usize, _: &ListedRoute, verdict| verdict == usual[index];
     // A client that may run a diagnosis keeps the routes that only show the node's state.
     let shows_state = [
@@ -331,6 +335,7 @@ async fn no_route_decides_for_the_cluster_on_a_removed_node_or_without_a_quorum(
             verdict == Verdict::Unavailable
         }
     };
+
     tokio::join!(
         stored.expect("no quorum", node, &guarded, as_monitor),
         configured.expect("no quorum, configured rights", node, &reads, as_usual),

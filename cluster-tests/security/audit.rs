@@ -47,12 +47,14 @@ fn verify(run: &TestDirectory) -> Value {
             .exists()
             .then(|| "audit.jsonl".to_owned()),
     );
+
     let key = output_within(
         &mut run.command(&["audit", "key", "audit.jsonl.key"]),
         WAIT_TIMEOUT,
     );
     assert!(key.status.success(), "{key:?}");
     let key = String::from_utf8_lossy(&key.stdout).trim().to_owned();
+
     let mut args = ["audit", "verify", "--json", "--key", &key]
         .map(str::to_owned)
         .to_vec();
@@ -205,6 +207,7 @@ fn assert_recorded(found: &HashMap<String, Vec<Value>>, case: &Case, times: usiz
 async fn each_request_that_reaches_authentication_leaves_one_record() {
     let run = TestDirectory::new();
     let mut server = Server::with_config(&run, "server.yml", &config("required", ""));
+
     for (who, method, path, body, status, _) in CASES {
         let request = Request::new(method, path).body(*body);
         let request = match *path {
@@ -220,9 +223,11 @@ async fn each_request_that_reaches_authentication_leaves_one_record() {
             .expect("answer");
         assert_eq!(answer.status, *status, "{method} {path}: {}", answer.text());
     }
+
     let over_h2 = Request::new("PUT", "/v1/key/generate/predefined-key").body("{}");
     let dial = ClientSettings::named(server.port, "admin").alpn(&["h2"]);
     assert_eq!(dial.h2_request(&over_h2).await.expect("answer").status, 200);
+
     abort_requests_mid_body(&server).await;
     let gone = || requests(&run).contains_key("/v1/key/encrypt/gone-1");
     wait_for("the record of who went away", WAIT_TIMEOUT, || {
@@ -232,6 +237,7 @@ async fn each_request_that_reaches_authentication_leaves_one_record() {
 
     let report = verify(&run);
     assert_eq!(report["ok"], true, "{report}");
+
     let found = requests(&run);
     for case in CASES {
         assert_recorded(&found, case, 1);
@@ -244,6 +250,7 @@ async fn each_request_that_reaches_authentication_leaves_one_record() {
         assert_eq!(records.len(), 1, "{records:?}");
         assert_eq!(records[0]["outcome"], "failed", "{records:?}");
     }
+
     let all: usize = found.values().map(Vec::len).sum();
     assert_eq!(report["requests"], all, "{report}");
     for file in ["audit.jsonl", "audit.jsonl.head"] {
@@ -260,6 +267,7 @@ async fn a_secret_passed_as_a_name_is_never_logged() {
     let key = api_key("app");
     let (_, secret) = key.rsplit_once(':').expect("a key");
     let encoded = utf8_percent_encode(&key, NON_ALPHANUMERIC);
+
     for who in ["admin", "unknown"] {
         for route in ["identity/describe", "key/describe"] {
             let path = format!("/v1/{route}/{encoded}");
@@ -271,6 +279,7 @@ async fn a_secret_passed_as_a_name_is_never_logged() {
             assert!(!answer.text().contains(secret), "{}", answer.text());
         }
     }
+
     stop_server(&mut server);
     let found = requests(&run);
     assert_eq!(found["/v1/identity/describe/kes:v1:…"].len(), 2);
@@ -330,6 +339,7 @@ async fn a_change_in_progress_at_shutdown_is_recorded() {
     let audit = "audit:\n  file:\n    path: {RUN}/audit.jsonl\n";
     let text = format!("{}{audit}", single_node_config(&run));
     let mut server = Server::with_config(&run, "server.yml", &text);
+
     // Simulate a new member that accepts the connection but never responds.
     let member = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = member.local_addr().expect("an address");
@@ -344,6 +354,7 @@ async fn a_change_in_progress_at_shutdown_is_recorded() {
     );
     connection.send(request.as_bytes()).await;
     let (called, _) = member.accept().await.expect("a call");
+
     server.signal(Signal::TERM);
     let _ = connection.read_all(Instant::now() + WAIT_TIMEOUT).await;
     // Wait, so that a node that had lost track of the request would close its audit log too early.
@@ -354,6 +365,7 @@ async fn a_change_in_progress_at_shutdown_is_recorded() {
         "{}",
         server.stderr()
     );
+
     let found = requests(&run);
     let records = found.get("/v1/cluster/join").expect("a record");
     assert_eq!(records.len(), 1, "{records:?}");
@@ -381,6 +393,7 @@ async fn nothing_succeeds_without_a_record_when_writes_fail() {
     let command = run.shell_command("trap '' XFSZ", &args);
     let mut server = Server::try_command(&run, port, command).expect("a server");
     server.limit_file_size(60_000);
+
     let mut clients = JoinSet::new();
     for client in 0..4 {
         let dial = ClientSettings::named(port, "admin");
@@ -402,10 +415,12 @@ async fn nothing_succeeds_without_a_record_when_writes_fail() {
             seen
         });
     }
+
     let seen: Vec<String> = clients.join_all().await.into_iter().flatten().collect();
     assert!(seen.len() > 10, "{}", seen.len());
     let told = server.stderr();
     assert!(told.contains("failed to write the audit log"), "{told}");
+
     server.kill();
     let found = requests(&run);
     for path in &seen {
@@ -480,6 +495,7 @@ async fn kill_repeatedly(sync: &str, method: &'static str, route: &'static str) 
     let rotating = "    rotate:\n      size: 100KiB\n    compress: none\n";
     let text = config("required", &format!("{rotating}{sync}"));
     let mut seen: Vec<String> = Vec::new();
+
     for round in 0..6 {
         let mut server = Server::with_config(&run, "server.yml", &text);
         let mut clients = JoinSet::new();
@@ -516,9 +532,11 @@ async fn kill_repeatedly(sync: &str, method: &'static str, route: &'static str) 
         pace(Duration::from_millis(130 * round)).await;
         server.kill();
         seen.extend(clients.join_all().await.into_iter().flatten());
+
         let report = verify(&run);
         assert_eq!(report["ok"], true, "round {round}: {report}");
     }
+
     let found = requests(&run);
     for path in &seen {
         assert_eq!(

@@ -49,6 +49,7 @@ impl Load {
                         let answer = connection.exchange(filler).await.expect("an answer");
                         assert!([400, 503].contains(&answer.status), "{}", answer.status);
                     }
+
                     let path = format!("/v1/key/list/load-{client}-{number}");
                     let answer = connection.exchange(&Request::new("GET", &path)).await;
                     match answer.expect("an answer").status {
@@ -139,16 +140,21 @@ async fn a_full_disk_loses_no_record_and_recovers_when_space_is_freed() {
     // The server preallocates 24 MiB, and another 24 MiB when half of that is used.
     let _mount = Mount::tmpfs(&disk, "size=52m");
     std::fs::write(disk.join("ballast"), vec![0; 20 << 20]).expect("ballast");
+
     let text = config_with_audit_log("required", "{RUN}/disk/audit.jsonl");
     let server = Server::with_config(&run, "server.yml", &text);
+
     let filler = format!("/v1/key/describe/{}", "x".repeat(600));
     let load = Load::start(server.port, Some(&filler));
     load.until_refused("a full disk").await;
+
     std::fs::remove_file(disk.join("ballast")).expect("room");
     load.until_served("with room again").await;
+
     load.until_refused("full once more").await;
     let told = assert_unwritable_is_reported(server.port).await;
     assert!(told.contains("kes_audit_writable 0"), "{told}");
+
     let seen = load.end().await;
     // Check while the disk is still full: no record may be waiting for space.
     assert_all_recorded(&disk, &seen);

@@ -118,19 +118,23 @@ async fn planted_keys_are_found_nowhere() {
         traces.port
     ));
     cluster.append_config_section(AUDIT);
+
     cluster.nodes[0].start();
     cluster.nodes[0].until_ready().await;
+
     import(&cluster.nodes[0], "canary").await;
     until_snapshot(&cluster.nodes[0]).await;
     grow(&mut cluster, &taps).await;
     import(&cluster.nodes[1], "canary-of-a-follower").await;
     let secrets = use_key_and_collect_secrets(&cluster).await;
+
     let saved = cluster.nodes[1].kes(&["cluster", "snapshot", "save", "cluster.backup", "-k"]);
     assert!(saved.status.success(), "{saved:?}");
     let mut metrics = Vec::new();
     for node in &cluster.nodes {
         metrics.extend(fetch_metrics(node).await);
     }
+
     cluster.nodes[0].kill();
     for node in &mut cluster.nodes[1..] {
         node.stop();
@@ -153,6 +157,7 @@ async fn planted_keys_are_found_nowhere() {
         name: "traces".to_owned(),
         content: traces.raw_trace_bytes(),
     });
+
     assert_search_works(&artefacts, &secrets);
     for ClusterOutput { name, content } in &artefacts {
         for secret in &secrets {
@@ -162,6 +167,7 @@ async fn planted_keys_are_found_nowhere() {
             }
         }
     }
+
     let bytes: usize = artefacts
         .iter()
         .map(|artefact| artefact.content.len())
@@ -181,6 +187,7 @@ fn assert_search_works(artefacts: &[ClusterOutput], secrets: &[Secret]) {
             .filter(|artefact| contains_bytes(&artefact.content, marker))
             .count()
     };
+
     // The name of the key is not secret, so it serves as a marker.
     assert!(marked("/data/db/db", b"canary") >= 3, "databases");
     assert!(marked(".snap", b"canary") >= 3, "snapshots");
@@ -216,12 +223,14 @@ fn assert_search_works(artefacts: &[ClusterOutput], secrets: &[Secret]) {
         marked("root.key", secrets[3].forms[0].1.as_slice()) >= 3,
         "root key"
     );
+
     for secret in secrets {
         for (form, bytes) in &secret.forms {
             let planted = [&b"before"[..], bytes, b"after"].concat();
             assert!(secret.found_in(&planted).is_some(), "{form}");
         }
     }
+
     let raw = decode_base64(CANARY);
     for offset in 0..3 {
         let text = base64(&[&vec![9; offset], &raw[..], b"tail"].concat());

@@ -31,13 +31,16 @@ async fn an_edge_and_its_central_server_use_renewed_certificates() {
         run.write("edge.crt", certificate);
     };
     use_identity(EDGE);
+
     let ca = central.run.path("server.crt").display().to_string();
     let config = edge_config(&[central.port], &ca, "API-KEY");
     let (before, _) = config.split_once("    credentials:").expect("credentials");
     let config = format!("{before}    tls: {{ key: edge.key, cert: edge.crt, ca: {ca} }}\n");
     let edge = Server::with_config(&run, "edge.yml", &config);
+
     let generate = Request::new("PUT", "/v1/key/generate/predefined-key").body("{}");
     let client = BackgroundClient::start(ClientSettings::named(edge.port, "admin"), generate);
+
     for _ in 0..2 {
         use_identity(EDGE);
         for server in [&central, &edge] {

@@ -47,6 +47,7 @@ async fn every_key_type_has_the_identity_of_its_public_key() {
     );
     let config = recorded_config("http.yml").replace("policy:\n", &format!("policy:\n{policy}"));
     let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
+
     let mut wrong = Vec::new();
     for (name, client) in clients {
         for (tls, dial) in
@@ -148,6 +149,7 @@ async fn two_client_certificates_are_refused_but_trailing_ca_certificates_are_ac
             "{\"message\":\"tls: received more than one client certificate\"\n}"
         );
     }
+
     for name in ["chain", "old"] {
         for (way, dial) in tls_version_variants(&ClientSettings::named(server.port, name)) {
             let answer = dial
@@ -185,6 +187,7 @@ async fn without_a_certificate_the_handshake_fails() {
             other => panic!("{way}: {other:?}"),
         }
     }
+
     assert_eq!(
         ClientSettings::named(server.port, "unknown")
             .get("/version")
@@ -221,6 +224,7 @@ async fn malformed_certificates_only_cause_an_error() {
     cut.truncate(good.len() / 2);
     let mut junk = vec![0x30, 0x84, 0xff, 0xff, 0xff, 0xff];
     junk.extend_from_slice(&[0x41; 3000]);
+
     for der in [cut, junk, b"not a certificate".to_vec(), vec![0x30, 0]] {
         let length = der.len();
         let chain = vec![
@@ -238,6 +242,7 @@ async fn malformed_certificates_only_cause_an_error() {
             );
         }
     }
+
     assert_eq!(
         ClientSettings::named(server.port, "admin")
             .get("/v1/status")
@@ -335,6 +340,7 @@ async fn a_certificate_of_version_1_is_verified() {
         "ca.pem",
         include_str!("../../src/crypto/testdata/pem/v1-ca.pem"),
     );
+
     for (config, is_known) in [(&with_ca, true), (&config, false)] {
         let server = Server::with_config(&run, "server.yml", config);
         let mut command = run.command(&["identity", "info", "-k"]);

@@ -23,6 +23,7 @@ pub(super) fn services_of(node: &Node) -> [String; 3] {
         node.run.path("server.crt"),
     );
     let (ca, admin, key) = (ca.display(), identity("admin"), api_key("admin"));
+
     let credentials = node.kes(&["identity", "aws", "-k", &admin]).stdout;
     let credentials = String::from_utf8(credentials).expect("text");
     let variable = |name: &str| {
@@ -37,6 +38,7 @@ pub(super) fn services_of(node: &Node) -> [String; 3] {
         variable("AWS_ACCESS_KEY_ID"),
         variable("AWS_SECRET_ACCESS_KEY"),
     );
+
     [
         format!(
             "kes: {{ endpoint: '{endpoint}', key: predefined-key, credentials: {{ key: '{key}' }}, tls: {{ ca: {ca} }} }}"
@@ -146,6 +148,7 @@ async fn a_start_that_fails_on_files_of_another_user_names_the_remedy() {
     cluster.until_all_ready().await;
     let node = &mut cluster.nodes[0];
     node.stop();
+
     for (file, remedy) in [
         ("data/db/db", "chown -R"),
         ("audit.jsonl.head", "audit.jsonl'*"),

@@ -112,6 +112,7 @@ async fn permissions_granted_only_by_a_wildcard_cause_a_warning() {
     );
     let config = single_node_config(&run).replace("policy:\n", &auditor);
     let server = Server::with_config(&run, "server.yml", &config);
+
     let told = |name: &str| {
         let text = format!("policy '{name}': {RULE}");
         server.stderr().matches(&text).count()
@@ -119,6 +120,7 @@ async fn permissions_granted_only_by_a_wildcard_cause_a_warning() {
     wait_for("the warning", WAIT_TIMEOUT, || {
         (told("auditor") == 1).then_some(())
     });
+
     // The rule still grants access, because existing configurations may rely on it.
     let mut client = ClientSettings::named(server.port, "unknown")
         .connect()
@@ -134,6 +136,7 @@ async fn permissions_granted_only_by_a_wildcard_cause_a_warning() {
     wait_for("the other", WAIT_TIMEOUT, || {
         (told("late") == 1).then_some(())
     });
+
     let denied = config.replace(
         "allow: [ /v1/policy/* ]",
         "allow: [ /v1/policy/* ]\n    deny: [ /v1/policy/write/*, /v1/policy/assign/*, /v1/policy/delete/* ]",
@@ -143,11 +146,13 @@ async fn permissions_granted_only_by_a_wildcard_cause_a_warning() {
     assert_eq!(told("auditor"), 1, "{}", server.stderr());
     let refused = send(client, &write_policy_request("late", json!({"allow": []}))).await;
     assert_eq!(refused.status, 403, "{}", refused.text());
+
     run.write("server.yml", run.fill_placeholders(&config, server.port));
     server.reload();
     wait_for("the warning again", WAIT_TIMEOUT, || {
         (told("auditor") == 2).then_some(())
     });
+
     // Policies stored in the cluster are also checked at startup, because they may predate the warning.
     drop(server);
     let server = Server::with_config(&run, "server.yml", &config);
@@ -300,6 +305,7 @@ async fn configured_policies_cannot_be_changed_through_the_api() {
     let run = TestDirectory::new();
     let server = Server::with_config(&run, "server.yml", &single_node_config(&run));
     let (mut admin, stranger) = (admin(&server).await, UnconfiguredClient::new());
+
     let policy =
         "policy 'my-app' is defined in the configuration file and can be changed only there";
     for request in [
@@ -309,6 +315,7 @@ async fn configured_policies_cannot_be_changed_through_the_api() {
     ] {
         assert_refused(&send(&mut admin, &request).await, 409, policy);
     }
+
     assert_succeeded(&send(&mut admin, &write_policy_request("late", "{}")).await);
     let app = identity("app");
     let assigned = format!(
@@ -317,6 +324,7 @@ async fn configured_policies_cannot_be_changed_through_the_api() {
     for request in [assign("late", &app), delete_identity(&app)] {
         assert_refused(&send(&mut admin, &request).await, 409, &assigned);
     }
+
     let dial = ClientSettings::named(server.port, "allowall");
     let mut allowed = dial.connect().await.expect("connect");
     let root = identity("admin");
@@ -335,6 +343,7 @@ async fn configured_policies_cannot_be_changed_through_the_api() {
         400,
         "cannot delete system admin",
     );
+
     let mut client = ClientSettings::named(server.port, "app")
         .connect()
         .await
@@ -347,6 +356,7 @@ async fn invalid_requests_change_no_policy() {
     let run = TestDirectory::new();
     let server = Server::with_config(&run, "server.yml", &single_node_config(&run));
     let (mut admin, stranger) = (admin(&server).await, UnconfiguredClient::new());
+
     let id = &stranger.identity;
     let path = |name| format!("/v1/policy/assign/{name}");
     let to_nobody = |body: &str| Request::new("POST", &path("late")).body(body);
@@ -354,6 +364,7 @@ async fn invalid_requests_change_no_policy() {
     let bad_name = "policy name 'a.b' is empty, too long or contains invalid characters";
     let bad_identity = "identity 'a.b' is empty, too long or contains invalid characters";
     let rules = json!({"allow": ["/v1/x".repeat(4000)]});
+
     for (request, status, message) in [
         (write_policy_request("late", ""), 400, invalid),
         (write_policy_request("late", "[]"), 400, invalid),
@@ -397,6 +408,7 @@ async fn invalid_requests_change_no_policy() {
     ] {
         assert_refused(&send(&mut admin, &request).await, status, message);
     }
+
     // The server stops reading an oversized body and closes the connection, so use a new one each time.
     for request in [
         write_policy_request("late", " ".repeat((1 << 20) + 1)),
@@ -406,6 +418,7 @@ async fn invalid_requests_change_no_policy() {
         let answer = dial.request(&request).await.expect("an answer");
         assert_refused(&answer, 400, invalid);
     }
+
     let names = list_names(&mut admin, "/v1/policy/list/late*", "names").await;
     assert!(names.is_empty(), "{names:?}");
 }
@@ -503,6 +516,7 @@ async fn policies_are_changed_on_the_command_line() {
     let run = TestDirectory::new();
     let server = Server::with_config(&run, "server.yml", &single_node_config(&run));
     let (one, other) = (UnconfiguredClient::new(), UnconfiguredClient::new());
+
     let kes = |args: &[&str]| {
         let output = run.kes(server.port, &api_key("admin"), args);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -510,8 +524,10 @@ async fn policies_are_changed_on_the_command_line() {
         (output.status.code(), stdout, stderr)
     };
     let done = (Some(0), String::new(), String::new());
+
     run.write("late.json", r#"{"allow": ["/v1/key/create/a*"]}"#);
     assert_eq!(kes(&["policy", "create", "-k", "late", "late.json"]), done);
+
     // Identities copied from a configuration file may include quotes and spaces.
     let quoted = format!(" \"{}\" ", other.identity);
     let assigned = kes(&["policy", "assign", "-k", "late", &one.identity, &quoted]);
@@ -548,6 +564,7 @@ async fn policies_are_changed_on_the_command_line() {
     assert_eq!(kes(&["identity", "rm", "-k", &quoted]), done);
     let refusal = |message: &str| (Some(1), String::new(), format!("Error: {message}\n"));
     let whose = format!("1 identity: {}", other.identity);
+
     // On a terminal, removing an assigned policy is refused: the user may not know that identities depend on it.
     let mut by_hand = run.command(&["policy", "rm", "-k", "late"]);
     by_hand
@@ -562,12 +579,14 @@ async fn policies_are_changed_on_the_command_line() {
         "{screen}"
     );
     assert_eq!(create(&mut client, "a2").await, 200, "nothing has changed");
+
     assert_eq!(kes(&["policy", "rm", "-k", "late", "copy"]), done);
     assert_eq!(create(&mut client, "a3").await, 403);
     let record = format!("policy 'late' deleted, and unassigned from {whose}");
     wait_for(&record, WAIT_TIMEOUT, || {
         server.stdout().contains(&record).then_some(())
     });
+
     assert_eq!(
         kes(&["policy", "rm", "-k", "late"]),
         refusal("failed to remove policy \"late\": policy does not exist")
@@ -579,6 +598,7 @@ async fn policies_are_changed_on_the_command_line() {
             other.identity
         ))
     );
+
     run.write("wrong.json", r#"{"allow": [], "denny": []}"#);
     assert_eq!(
         kes(&["policy", "create", "-k", "late", "wrong.json"]),

@@ -47,12 +47,14 @@ async fn a_syslog_server_receives_a_copy_of_the_audit_log() {
         move || receive(&listener, tls, &lines)
     });
     let copied = || lines.lock().unwrap_or_else(PoisonError::into_inner).clone();
+
     let audit = format!(
         "audit:\n  file:\n    path: '{{RUN}}/audit.jsonl'\n  syslog:\n    \
          address: tls://localhost:{port}\n    ca: '{{RUN}}/server.crt'\n    app_name: keys\n"
     );
     let config = format!("{}{audit}", recorded_config("http.yml"));
     let mut server = Server::with_config(&run, "server.yml", &config);
+
     for (who, status) in [("admin", 200), ("app", 403)] {
         let dial = ClientSettings::named(server.port, who);
         let mut connection = dial.connect().await.expect("connect");
@@ -62,6 +64,7 @@ async fn a_syslog_server_receives_a_copy_of_the_audit_log() {
             assert_eq!(answer.status, status, "{}", answer.text());
         }
     }
+
     wait_for("all copies", WAIT_TIMEOUT, || {
         let file = run.read("audit.jsonl");
         (file.lines().count() > 100 && file == copied()).then_some(())

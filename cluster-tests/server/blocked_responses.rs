@@ -22,6 +22,7 @@ async fn a_client_that_reads_no_responses_is_disconnected() {
         .await
         .expect("connect");
     let sent = deaf.stream.get_ref().0.local_addr().expect("address");
+
     let requests = "GET /v1/metrics HTTP/1.1\r\nHost: x\r\n\r\n".repeat(5_000);
     let pour = async {
         // The write blocks when the server stops reading, and fails when the server closes the connection.
@@ -36,6 +37,7 @@ async fn a_client_that_reads_no_responses_is_disconnected() {
             wait.retry("still open").await;
         }
     };
+
     tokio::select! {
         () = pour => {}
         () = gone => {}
@@ -104,6 +106,7 @@ async fn a_closed_flow_control_window_resets_the_stream() {
     let mut raw = RawH2::connect(&ClientSettings::named(server.port, "admin"))
         .await
         .expect("connect");
+
     // SETTINGS_INITIAL_WINDOW_SIZE (4) of zero.
     let closed = frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]);
     let request = request_block("GET", "/v1/metrics");
@@ -111,6 +114,7 @@ async fn a_closed_flow_control_window_resets_the_stream() {
     raw.send(&[closed, frame(SETTINGS, 1, 0, &[]), open].concat())
         .await
         .expect("send");
+
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let ended = loop {
         match raw.next(deadline).await {

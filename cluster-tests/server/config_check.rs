@@ -73,6 +73,7 @@ fn unwritable_files_are_reported() {
     let audit = |file: &str, key: &str| {
         format!("audit:\n  key: {{RUN}}/{key}\n  file:\n    path: {{RUN}}/{file}\n")
     };
+
     let checked = |more: &str| {
         run.write(
             "server.yml",
@@ -90,15 +91,18 @@ fn unwritable_files_are_reported() {
         assert!(stderr.starts_with("Error: "), "{stderr}");
         assert!(stderr.contains(problem), "{more}: {stderr}");
     };
+
     accepted(&audit("audit.jsonl", "audit.key"));
     // The `data` directory may be missing, because the server creates it at startup.
     accepted(&audit("data/audit.jsonl", "audit.key"));
     for name in ["data", "audit.jsonl", "audit.key"] {
         assert!(!run.path(name).exists(), "a check creates no {name}");
     }
+
     let missing = "no such file or directory";
     refused(&audit("logs/audit.jsonl", "audit.key"), missing);
     refused(&audit("audit.jsonl", "keys/audit.key"), missing);
+
     run.write("no.key", "precious");
     refused(&audit("audit.jsonl", "no.key"), "no.key");
     run.write("begun.jsonl", "precious");

@@ -130,6 +130,7 @@ fn nodes_with_these_secrets_become_ready() {
         assert!(config.contains(&listed), "{config}");
         config = config.replace(&listed, &format!("{node}: 127.0.0.1:{port}"));
     }
+
     let start = |(index, port): (usize, &u16)| {
         let name = format!("node{}", index + 1);
         let own = config
@@ -139,6 +140,7 @@ fn nodes_with_these_secrets_become_ready() {
         Server::with_config(&run, &format!("{name}.yml"), &own)
     };
     let servers: Vec<Server> = ports.iter().enumerate().map(start).collect();
+
     let path = |name: &str| run.path(name).to_str().expect("path").to_owned();
     let (key, certificate) = (path("node/health.key"), path("node/health.crt"));
     let trusted = path("node/server.crt");
@@ -153,6 +155,7 @@ fn nodes_with_these_secrets_become_ready() {
             output.status.success().then_some(())
         });
     }
+
     // The console of the object store lists all keys, so its identity must be allowed to.
     let mut list = run.command(&["key", "ls"]);
     list.env("KES_SERVER", servers[0].address().to_string())
@@ -182,6 +185,7 @@ fn the_files_of_docker_compose_agree() {
         assert!(services.contains(&node), "{services:?}");
         assert!(COMPOSE.contains(&format!("KES_NODE: {node} }}")), "{node}");
     }
+
     // Each path that the Dockerfile copies exists and is in the build context.
     let copied = DOCKERFILE
         .lines()
@@ -193,6 +197,7 @@ fn the_files_of_docker_compose_agree() {
         let reaches = IGNORED.lines().any(|line| line == format!("!{path}"));
         assert!(reaches, "{path} is not in .dockerignore");
     }
+
     // Each service that the documentation uses exists.
     let mut commands = 0;
     for line in MANUAL.lines() {

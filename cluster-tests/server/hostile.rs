@@ -54,6 +54,7 @@ async fn warm_up(server: &Server) {
 async fn assert_withstands<T>(server: &Server, what: &str, attack: impl Future<Output = T>) -> T {
     let before = server.resident_bytes();
     let witness = start_background_client(server);
+
     let mut highest = before;
     let mut attack = std::pin::pin!(attack);
     let outcome = loop {
@@ -64,6 +65,7 @@ async fn assert_withstands<T>(server: &Server, what: &str, attack: impl Future<O
     };
     highest = highest.max(server.resident_bytes());
     witness.assert_served(what, SERVED_WITHIN).await;
+
     let growth = highest - before;
     eprintln!(
         "{what}: {} KiB before, {} KiB more at most",
@@ -93,6 +95,7 @@ async fn timed_five_hundred_slow_header_connections_do_not_keep_a_good_client_ou
     allow_many_sockets();
     let server = Server::with_two_workers(recorded_config("http.yml"));
     let dial = ClientSettings::named(server.port, "unknown");
+
     let mut slow = JoinSet::new();
     for number in 0..500 {
         let dial = dial.clone();
@@ -105,6 +108,7 @@ async fn timed_five_hundred_slow_header_connections_do_not_keep_a_good_client_ou
                 // Refusing the connection is also a valid defense.
                 Err(_) => return Ok(()),
             };
+
             connection
                 .send(b"GET /version HTTP/1.1\r\nHost: x\r\nX-Slow: ")
                 .await;
@@ -118,11 +122,13 @@ async fn timed_five_hundred_slow_header_connections_do_not_keep_a_good_client_ou
             }
         });
     }
+
     let witness = start_background_client(&server);
     let ended = slow.join_all().await;
     witness
         .assert_served("500 slow clients", SERVED_WITHIN)
         .await;
+
     let wrong: Vec<String> = ended.into_iter().filter_map(Result::err).collect();
     assert!(
         wrong.is_empty(),
@@ -141,6 +147,7 @@ async fn timed_a_trickle_of_header_bytes_does_not_extend_the_timeout() {
         .connect()
         .await
         .expect("connect");
+
     let began = Instant::now();
     connection
         .send(b"GET /version HTTP/1.1\r\nHost: x\r\nX-Slow: ")
@@ -155,6 +162,7 @@ async fn timed_a_trickle_of_header_bytes_does_not_extend_the_timeout() {
             other => break other,
         }
     };
+
     let closed = match &end {
         Ok(answer) => answer.status == 408,
         Err(end) => *end != ConnectionEnd::Open,
@@ -196,6 +204,7 @@ async fn timed_garbage_instead_of_a_handshake_closes_the_connection() {
         &[21, 3, 3, 0, 2, 2, 40],
         &[99, 3, 3, 0, 1, 0],
     ];
+
     let address = server.address();
     let witness = start_background_client(&server);
     let mut clients = JoinSet::new();
@@ -207,6 +216,7 @@ async fn timed_garbage_instead_of_a_handshake_closes_the_connection() {
     for _ in 0..60 {
         clients.spawn_blocking(move || closes_after(address, &[], Duration::from_secs(25)));
     }
+
     let ended = clients.join_all().await;
     witness
         .assert_served("garbage handshakes", SERVED_WITHIN)
@@ -226,6 +236,7 @@ async fn timed_oversized_heads_are_refused() {
     let server = Server::with_two_workers(recorded_config("http.yml"));
     warm_up(&server).await;
     let dial = ClientSettings::named(server.port, "unknown");
+
     let filler = "a".repeat(4 * 1024 * 1024);
     let heads = [
         (
@@ -244,6 +255,7 @@ async fn timed_oversized_heads_are_refused() {
             ),
         ),
     ];
+
     let attack = async {
         for (what, head) in heads {
             let mut connection = dial.connect().await.expect("connect");
@@ -273,12 +285,14 @@ async fn timed_a_stalled_body_fails_at_the_route_timeout() {
         "Transfer-Encoding: chunked\r\n\r\n5\r\n{\"pla\r\n",
     ];
     let dial = ClientSettings::named(server.port, "admin");
+
     for head in heads {
         let mut connection = dial.connect().await.expect("connect");
         let began = Instant::now();
         let text = format!("PUT /v1/key/encrypt/predefined-key HTTP/1.1\r\nHost: x\r\n{head}");
         connection.send(text.as_bytes()).await;
         let (answers, end) = connection.read_all(began + Duration::from_secs(12)).await;
+
         let refused = answers.iter().all(|answer| answer.status >= 400);
         let waited = began.elapsed();
         assert!(
@@ -303,6 +317,7 @@ async fn timed_endless_bodies_are_cut_at_the_limit() {
         request.chunked = chunked;
         Arc::new(request.encode())
     });
+
     let attack = async {
         let mut clients = JoinSet::new();
         for number in 0..16 {
@@ -319,6 +334,7 @@ async fn timed_endless_bodies_are_cut_at_the_limit() {
         }
         clients.join_all().await;
     };
+
     assert_withstands(&server, "endless bodies", attack).await;
 }
 
@@ -385,6 +401,7 @@ impl FloodVolumeTracker {
             if raw.send(opening).await.is_err() {
                 continue;
             }
+
             let mut number = 0;
             let next = || {
                 let block = (!self.is_over()).then(|| blocks(number)).flatten()?;
@@ -438,6 +455,7 @@ async fn assert_withstands_floods(
 ) {
     let server = Server::with_two_workers(recorded_config(config));
     warm_up(&server).await;
+
     for (method, path) in ROUTES {
         let what = format!("empty DATA as {who}: {method} {path}, one connection, one stream");
         let (flood, dial, routes) = (FloodVolumeTracker::new(), dial(&server), [(method, path)]);
@@ -445,6 +463,7 @@ async fn assert_withstands_floods(
         assert_withstands(&server, &what, attack).await;
         flood.assert_was_large_enough(&what);
     }
+
     for (connections, streams) in [(1, 32), (8, 1), (8, 16)] {
         let what = format!("empty DATA as {who}: {connections} connections, {streams} streams");
         let flood = Arc::new(FloodVolumeTracker::new());
@@ -460,6 +479,7 @@ async fn assert_withstands_floods(
             }
             clients.join_all().await;
         };
+
         assert_withstands(&server, &what, attack).await;
         flood.assert_was_large_enough(&what);
     }
@@ -586,6 +606,7 @@ async fn timed_broken_frames_end_the_connection() {
             frame(CONTINUATION, END_HEADERS, 1, &[]),
         ),
     ];
+
     for (what, bytes) in broken {
         let mut raw = RawH2::connect(&dial).await.expect("connect");
         let _ = raw.send(&bytes).await;
@@ -593,6 +614,7 @@ async fn timed_broken_frames_end_the_connection() {
         let told = go_away.is_some_and(|frame| frame.stream == 0 && frame.flags == 0);
         assert!(told || end != ConnectionEnd::Open, "{what}: {end}");
     }
+
     assert_eq!(dial.get("/v1/status").await.expect("status").status, 200);
 }
 
@@ -612,9 +634,11 @@ async fn a_request_in_raw_frames_gets_a_response() {
     let mut raw = RawH2::connect(&ClientSettings::named(server.port, "admin"))
         .await
         .expect("connect");
+
     raw.send(&[frame(SETTINGS, 1, 0, &[]), open_on(1)].concat())
         .await
         .expect("send");
+
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut body = Vec::new();
     loop {
@@ -626,6 +650,7 @@ async fn a_request_in_raw_frames_gets_a_response() {
             break;
         }
     }
+
     let json: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
     assert!(json["version"].is_string(), "{json}");
     assert!(

@@ -87,6 +87,7 @@ async fn open_streams_and_stalled_requests_do_not_block_shutdown() {
     for signal in [Signal::TERM, Signal::INT] {
         let mut server = Server::with_recorded_config("http.yml");
         let dial = ClientSettings::named(server.port, "admin");
+
         let mut stream = dial.connect().await.expect("connect");
         stream
             .send(b"GET /v1/log/audit HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -96,11 +97,13 @@ async fn open_streams_and_stalled_requests_do_not_block_shutdown() {
             .await
             .expect("head of the stream");
         assert_eq!(head.status, 200);
+
         let mut stalled = dial.connect().await.expect("connect");
         stalled
             .send(b"PUT /v1/key/encrypt/predefined-key HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{")
             .await;
         let idle = dial.connect().await.expect("connect");
+
         let began = Instant::now();
         server.signal(signal);
         let status = server.wait_for_exit(WAIT_TIMEOUT);
@@ -111,6 +114,7 @@ async fn open_streams_and_stalled_requests_do_not_block_shutdown() {
             server.stderr()
         );
         eprintln!("{signal:?}: stopped after {:?}", began.elapsed());
+
         drop(idle);
         let (_, end) = stalled.read_all(Instant::now() + WAIT_TIMEOUT).await;
         assert_ne!(end, ConnectionEnd::Open);
@@ -127,6 +131,7 @@ fn a_port_in_use_is_an_error_before_any_banner() {
         run.fill_placeholders(recorded_config("http.yml"), port),
     );
     let address = format!("127.0.0.1:{port}");
+
     for args in [
         vec!["server", "--config", "server.yml"],
         vec!["server", "--config", "server.yml", "--addr", &address],
@@ -137,6 +142,7 @@ fn a_port_in_use_is_an_error_before_any_banner() {
             String::from_utf8_lossy(&output.stdout).into_owned(),
             String::from_utf8_lossy(&output.stderr).into_owned(),
         );
+
         assert_eq!(
             output.status.code(),
             Some(1),
@@ -173,6 +179,7 @@ fn configuration_errors_abort_startup_before_the_banner() {
             config.replace("  my-app:\n", "  my.app:\n"),
         ),
     ];
+
     for (what, text) in cases {
         assert_ne!(text, config, "{what}: nothing was changed");
         run.write("bad.yml", text);
@@ -180,6 +187,7 @@ fn configuration_errors_abort_startup_before_the_banner() {
         let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+
         assert_eq!(output.status.code(), Some(1), "{what}: {stdout}\n{stderr}");
         assert!(
             stderr.starts_with("Error: ") && stderr.lines().count() == 1,

@@ -17,6 +17,7 @@ async fn a_client_that_reads_gets_every_response() {
     let server = Server::with_recorded_config("http.yml");
     let connection = ClientSettings::named(server.port, "admin").connect().await;
     let (mut reader, mut writer) = tokio::io::split(connection.expect("connect").stream);
+
     let mut requests = Vec::new();
     for number in 0..40 {
         let body = format!(
@@ -40,6 +41,7 @@ async fn a_client_that_reads_gets_every_response() {
         });
     }
     requests.push("GET /v1/live HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".to_owned());
+
     let send = async {
         writer
             .write_all(requests.concat().as_bytes())
@@ -53,6 +55,7 @@ async fn a_client_that_reads_gets_every_response() {
         .await
         .expect("no stall")
         .expect("read");
+
     assert_eq!(responses.matches("HTTP/1.1 200 OK").count(), requests.len());
 }
 
@@ -62,6 +65,7 @@ async fn timed_clients_that_never_read_neither_fill_the_memory_nor_disturb_other
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files).expect("a higher limit");
+
     let requests = "GET /v1/status HTTP/1.1\r\nHost: a\r\n\r\n".repeat(7000);
     for count in [100, 1000] {
         let server = Server::with_two_workers(recorded_config("http.yml"));
@@ -73,6 +77,7 @@ async fn timed_clients_that_never_read_neither_fill_the_memory_nor_disturb_other
             ClientSettings::named(server.port, "unknown"),
             server.peak_bytes(),
         );
+
         let flood = async {
             let mut connections = Vec::new();
             for _ in 0..count {
@@ -83,6 +88,7 @@ async fn timed_clients_that_never_read_neither_fill_the_memory_nor_disturb_other
                     .expect("a response");
                 connections.push(connection);
             }
+
             // Ignore errors: the server may close these connections.
             let writes = connections.iter_mut().map(|connection| {
                 timeout(
@@ -92,6 +98,7 @@ async fn timed_clients_that_never_read_neither_fill_the_memory_nor_disturb_other
             });
             tokio::join!(join_all(writes), pace(Duration::from_secs(5)));
         };
+
         let other_client = async {
             loop {
                 let response = admin.exchange(&Request::new("GET", "/v1/status")).await;
@@ -99,10 +106,12 @@ async fn timed_clients_that_never_read_neither_fill_the_memory_nor_disturb_other
                 pace(Duration::from_millis(50)).await;
             }
         };
+
         tokio::select! {
             () = flood => {}
             () = other_client => {}
         }
+
         let growth = (server.peak_bytes() - before) >> 20;
         assert!(growth < 200, "{growth} MiB with {count} connections");
     }

@@ -166,6 +166,7 @@ async fn requests_wait_for_a_hanging_reload_up_to_a_limit_and_do_not_delay_the_s
     assert!(made.expect("mkfifo").success());
     server.signal(Signal::HUP);
     server.until_logged(&["Reloading configuration"]);
+
     let (admin, request) = (
         ClientSettings::named(server.port, "admin"),
         Request::new("POST", "/v1/reload"),
@@ -179,6 +180,7 @@ async fn requests_wait_for_a_hanging_reload_up_to_a_limit_and_do_not_delay_the_s
         server.stderr().matches("Reloading configuration").count(),
         1
     );
+
     server.signal(Signal::TERM);
     while let Some(response) = requests.next().await {
         assert_eq!(response.expect("a response").status, 503);

@@ -92,6 +92,7 @@ fn a_server_starts_before_the_host_has_its_address() {
         "server.yml",
         run.fill_placeholders(recorded_config("http.yml"), 7373),
     );
+
     // The address is reserved for documentation, so no host has it.
     let mut command = run.command(&[
         "server",
@@ -107,6 +108,7 @@ fn a_server_starts_before_the_host_has_its_address() {
         .stderr(stderr)
         .spawn()
         .expect("a process");
+
     let has_started = wait_for("the start or the exit", WAIT_TIMEOUT, || {
         match server.try_wait().expect("a process") {
             Some(_) => Some(false),
@@ -115,6 +117,7 @@ fn a_server_starts_before_the_host_has_its_address() {
             .then_some(true),
         }
     });
+
     let _ = server.kill();
     server.wait().expect("an exit");
     assert!(has_started, "{}", run.read("err"));

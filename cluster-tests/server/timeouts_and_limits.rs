@@ -103,8 +103,10 @@ async fn idle_connections_are_closed_when_new_clients_need_their_slots() {
     // Half of the open files are for clients.
     let command = run.shell_command("ulimit -n 128", &args);
     let server = Server::try_command(&run, port, command).expect("a server");
+
     let admin = ClientSettings::named(port, "admin");
     let (mut subscriber, _) = subscribe(&admin).await;
+
     let mut idle = Vec::new();
     for _ in 0..100 {
         // The limit tells an eviction from the idle timeout.
@@ -116,6 +118,7 @@ async fn idle_connections_are_closed_when_new_clients_need_their_slots() {
         assert_eq!(response.expect("a response").status, 200);
         idle.push(connection);
     }
+
     server.until_logged(&["has reached its limit of connections"]);
     let (_, end) = idle[0]
         .read_all(Instant::now() + Duration::from_secs(60))
@@ -125,6 +128,7 @@ async fn idle_connections_are_closed_when_new_clients_need_their_slots() {
         ConnectionEnd::Open,
         "the oldest connection is closed first"
     );
+
     // The connection of a log stream is older, but is not idle.
     let (mut lines, deadline) = (ChunkedLineBuffer::default(), Instant::now() + WAIT_TIMEOUT);
     run.write("hkeys/corrupted", "not a key");
@@ -146,12 +150,14 @@ async fn idle_connections_are_closed_when_new_clients_need_their_slots() {
 async fn idle_connections_of_unknown_clients_are_closed_sooner() {
     let config = format!("{}\n{OTHER_APIS}", recorded_config("http.yml"));
     let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
+
     let version = Request::new("GET", "/version");
     let (known, stranger) = (
         ClientSettings::named(server.port, "app"),
         ClientSettings::named(server.port, "unknown"),
     );
     let mut known = known.connect().await.expect("connect");
+
     // An AWS KMS client has no certificate, and is known by its signature.
     let signed = AwsClient::named(server.port, "admin")
         .await
@@ -164,12 +170,14 @@ async fn idle_connections_of_unknown_clients_are_closed_sooner() {
         signer.exchange(&signed).await.expect("an answer").status,
         200
     );
+
     let mut over_h2 = RawH2::connect(&stranger).await.expect("connect");
     let mut stranger = stranger.connect().await.expect("connect");
     for connection in [&mut known, &mut stranger] {
         let answer = connection.exchange(&version).await.expect("an answer");
         assert_eq!(answer.status, 200);
     }
+
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let (_, end) = stranger.read_all(deadline).await;
     assert_ne!(
@@ -178,6 +186,7 @@ async fn idle_connections_of_unknown_clients_are_closed_sooner() {
         "still open after {WAIT_TIMEOUT:?}"
     );
     while over_h2.next(deadline).await.expect("a frame").kind != GO_AWAY {}
+
     let answer = known.exchange(&version).await.expect("an open connection");
     assert_eq!(answer.status, 200);
     signer.exchange(&signed).await.expect("an open connection");
@@ -313,10 +322,12 @@ fn a_server_keeps_its_memory_out_of_core_dumps_and_swap() {
     let args = ["server", "--config", "server.yml", "--addr", &address].map(str::to_owned);
     let command = run.shell_command("ulimit -l 8192", &args);
     let server = Server::try_command(&run, port, command).expect("a server");
+
     assert_eq!(
         limit_of(&server.limits(), "Max core file size"),
         NO_CORE_DUMP
     );
+
     let status = format!("/proc/{}/status", server.pid());
     let status = std::fs::read_to_string(status).expect("status");
     let field = |name: &str| {
@@ -326,6 +337,7 @@ fn a_server_keeps_its_memory_out_of_core_dumps_and_swap() {
             .and_then(|value| value.split_whitespace().next())
             .expect("a value")
     };
+
     // Check for CAP_IPC_LOCK and for CAP_SYS_RESOURCE, which allows raising the limit. Both only count in the initial
     // user namespace.
     let capabilities = u64::from_str_radix(field("CapEff:"), 16).expect("capabilities");

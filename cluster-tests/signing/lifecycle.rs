@@ -98,6 +98,7 @@ async fn a_snapshot_needs_level_5_and_a_merge_keeps_the_versions_of_both_sides()
     node.kes_ok("key create --type mldsa-87 k");
     let first = sign(node.port, "k").await;
     node.kes_ok("cluster snapshot save early");
+
     run_key_commands(node, &["rotate k", "create --type ed25519 late"]);
     let (lost, late) = (sign(node.port, "k").await, sign(node.port, "late").await);
     node.kes_ok("cluster snapshot save late");
@@ -111,10 +112,12 @@ async fn a_snapshot_needs_level_5_and_a_merge_keeps_the_versions_of_both_sides()
         assert_refused(node, line, "level");
     }
     assert_refused(node, "key info k", "does not exist");
+
     found_again(node, 5).await;
     node.kes_ok("cluster snapshot restore early");
     node.kes_ok("key rotate k");
     let (own, public_key) = (sign(node.port, "k").await, node.kes_ok("key public k"));
+
     for _ in 0..2 {
         let merged = node.kes(&["cluster", "snapshot", "merge", "-k", "late"]);
         assert_eq!(merged.status.code(), Some(3), "{merged:?}");
@@ -123,6 +126,7 @@ async fn a_snapshot_needs_level_5_and_a_merge_keeps_the_versions_of_both_sides()
             "{merged:?}"
         );
     }
+
     for (key, signed) in [("k", &first), ("k", &lost), ("k", &own), ("late", &late)] {
         assert!(is_valid(node.port, key, signed).await, "{signed}");
     }

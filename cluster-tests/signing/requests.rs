@@ -30,12 +30,14 @@ async fn transit_reports_the_same_errors_at_a_node_and_at_an_edge_server() {
         post(edge.port, "keys/missing", &json!({"type": "ed25519"})).await,
         "only at a node of a cluster",
     );
+
     for port in [node.port, edge.port] {
         let signed = sign(port, "k").await;
         assert!(
             is_valid(port, "k", &signed).await
                 && !is_valid(port, "k", &with(&signed, "input", "")).await
         );
+
         for (path, field, value, error) in [
             ("sign/missing", "input", json!(""), "signing key not found"),
             (
@@ -119,12 +121,14 @@ async fn transit_reports_the_same_errors_at_a_node_and_at_an_edge_server() {
                 &format!(r#"400 {{"errors":["{error}"#),
             );
         }
+
         let batch = json!({"batch_input": [with(&signed, "reference", "a"), with(&signed, "signature", "vault:v9:AAAA")]});
         let results = json!([{"valid": true, "reference": "a"}, {"valid": false, "error": "invalid signature: version is too new", "reference": ""}]);
         assert_eq!(
             post(port, "verify/k", &batch).await.expect("verified")["batch_results"],
             results
         );
+
         let exported = Client::admin(port)
             .send_ok("GET", "transit/export/public-key/k/latest", &Value::Null)
             .await;
@@ -146,6 +150,7 @@ async fn no_wildcard_grants_signing_and_verify_needs_the_right_for_its_body() {
     node.kes_ok("key create --type ed25519 k");
     node.kes_ok("key create aes");
     let signed = sign(node.port, "k").await;
+
     let (large, hmac) = (
         with(&signed, "input", "A".repeat(100_000)),
         json!({"input": "", "hmac": "vault:v1:AAAA"}),
@@ -154,6 +159,7 @@ async fn no_wildcard_grants_signing_and_verify_needs_the_right_for_its_body() {
         token: api_key("unknown"),
         ..Client::admin(node.port)
     };
+
     for (rule, expected) in [
         ("/v1/*", [403, 200, 200, 200, 400]),
         ("/v1/key/s*", [403; 5]),
@@ -170,6 +176,7 @@ async fn no_wildcard_grants_signing_and_verify_needs_the_right_for_its_body() {
         )
         .await;
         node.kes_ok(&format!("policy assign app {}", identity("unknown")));
+
         let mut statuses = Vec::new();
         for (path, body) in [
             ("sign/k", &signed),
@@ -195,6 +202,7 @@ async fn no_wildcard_grants_signing_and_verify_needs_the_right_for_its_body() {
             .await
             .status,
         );
+
         assert_eq!(statuses, expected, "{rule}");
     }
 }
@@ -208,6 +216,7 @@ async fn aws_uses_version_1_and_reports_its_own_exceptions() {
     node.until_key_exists("aws-kms-clients").await;
     node.kes_ok("key create --type ecdsa-p256 k");
     node.kes_ok("key create aes");
+
     let client = AwsClient::named(node.port, "admin").await;
     let call =
         async |operation: &str, body: &Value| client.send(node.port, operation, body).await.json();
@@ -216,9 +225,11 @@ async fn aws_uses_version_1_and_reports_its_own_exceptions() {
         call("CreateAlias", &with(&request, "TargetKeyId", "k")).await,
         json!({})
     );
+
     let public_key = call("GetPublicKey", &request).await;
     node.kes_ok("key rotate k");
     assert_eq!(call("GetPublicKey", &request).await, public_key);
+
     let request = with(
         &request,
         "Signature",
@@ -261,6 +272,7 @@ async fn aws_uses_version_1_and_reports_its_own_exceptions() {
             "{operation} {value}: {response}"
         );
     }
+
     for (line, text) in [
         ("key version disable k 1", "version 1 of arn:"),
         ("key disable k", "key/k is disabled."),
@@ -274,6 +286,7 @@ async fn aws_uses_version_1_and_reports_its_own_exceptions() {
             );
         }
     }
+
     node.kes_ok("key rm --force k");
     assert_eq!(
         call("DescribeKey", &request).await["KeyMetadata"]["KeySpec"],

@@ -120,12 +120,14 @@ impl Clients {
         let Some(interval) = self.interval else {
             return;
         };
+
         for name in just_changed {
             if self.rng.chance(50) {
                 let node = self.rng.pick(nodes);
                 self.send(node, Call::Read, name);
             }
         }
+
         if now() < self.next_request_at {
             return;
         }
@@ -188,6 +190,7 @@ impl Clients {
         let staleness_max = self.stale_reads
             + STALE_READS_MARGIN
             + u64::from(has_late_heartbeats) * LATE_MESSAGE_DELAY_MAX;
+
         let mut records = self.records.borrow_mut();
         let event = Event {
             node: node.index + node.disks_replaced * NODES_MAX,
@@ -203,6 +206,7 @@ impl Clients {
             value: value.clone(),
             staleness_max,
         });
+
         let records = Rc::clone(&self.records);
         node.spawn(async move {
             let result = perform(&server, call, &key_name(name), value, is_listing).await;
@@ -247,6 +251,7 @@ impl Clients {
             let CallResponse::Sum(value) = &read.answer else {
                 continue;
             };
+
             let creation = operations
                 .iter()
                 .find(|operation| operation.value.as_ref() == Some(value));
@@ -258,6 +263,7 @@ impl Clients {
                     format!("node {} serves {value}, which was not created", read.node),
                 ));
             };
+
             if creation.event.answer != CallResponse::Done {
                 continue;
             }
@@ -269,6 +275,7 @@ impl Clients {
             let proofs = later
                 .filter(|event| matches!(event.answer, CallResponse::Done | CallResponse::Absent));
             let deleted = proofs.map(|event| event.end).min().unwrap_or(u128::MAX);
+
             let stale_for = read.start.saturating_sub(deleted) / TICKS_PER_MILLI;
             if stale_for > u128::from(*staleness_max) {
                 let problem = format!(
@@ -336,6 +343,7 @@ fn record_response(
             format_args!("{call:?} {key}: {error}"),
         ),
     };
+
     count("requests with a definite response");
     trace::event(format_args!("{call:?} {key}: {:?}", event.answer));
     if event.answer == CallResponse::Done {

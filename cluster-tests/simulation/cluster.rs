@@ -87,6 +87,7 @@ impl Cluster {
     fn advance(&mut self, end: Millis) {
         let next_planned = self.planned.keys().next().copied().unwrap_or(NEVER);
         timeline::advance(end.min(now() + STEP_INTERVAL / 2).min(next_planned));
+
         while let Some(due) = self
             .planned
             .first_entry()
@@ -97,6 +98,7 @@ impl Cluster {
             }
         }
         self.clients.send_due_requests(&self.nodes);
+
         for index in 0..self.nodes.len() {
             let node = &mut self.nodes[index];
             if node.process.is_none() && node.starts_at <= now() {

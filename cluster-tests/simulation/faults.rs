@@ -27,6 +27,7 @@ pub(crate) fn inject(cluster: &mut Cluster, operator: &mut Operator, fault: Faul
         .clone();
     let duration = rng.within(duration);
     trace::event(format_args!("{fault:?}: node{node}, {duration} ms"));
+
     match fault {
         Fault::Kill => cluster.kill(node, duration),
         Fault::Stop => cluster.stop(node, duration),
@@ -113,6 +114,7 @@ pub(crate) fn inject(cluster: &mut Cluster, operator: &mut Operator, fault: Faul
         Fault::Upgrade => operator.start_upgrade(cluster, rng),
         Fault::Downgrade => operator.downgrade(cluster, node),
     }
+
     if duration > 3 * SECOND {
         look_for_stale_reads(cluster, duration, rng);
     }
@@ -148,6 +150,7 @@ fn partition(cluster: &mut Cluster, node: usize, duration: Millis, rng: &mut Rng
         .map(|other| other == node || rng.chance(35))
         .collect();
     let shape = rng.below(7);
+
     let mut cut = Vec::new();
     network::partition(|from, to| {
         let is_cut = match shape {
@@ -163,6 +166,7 @@ fn partition(cluster: &mut Cluster, node: usize, duration: Millis, rng: &mut Rng
         is_cut
     });
     trace::event(format_args!("cut links: {}", cut.join(" ")));
+
     cluster.later(duration, |_| {
         trace::event(format_args!("the partition ends"));
         network::partition(|_, _| false);

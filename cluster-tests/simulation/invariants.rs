@@ -167,6 +167,7 @@ impl Observer {
             },
             _ => NodeObservation::default(),
         };
+
         let (metrics, data) = (
             server.raft.local().consensus().metrics(),
             server.raft.local().consensus().data_metrics(),
@@ -183,6 +184,7 @@ impl Observer {
             committed: server.storage.history().last_committed(),
             applied: server.storage.applied().load().last_applied,
         };
+
         check_single_node(node, &metrics, &before, &seen);
         if !self.has_old_majority {
             self.check_log(node, server, &before, &seen);
@@ -199,6 +201,7 @@ impl Observer {
                 );
             }
         }
+
         self.nodes[node.index] = seen;
     }
 
@@ -223,6 +226,7 @@ impl Observer {
                 }
             }
         }
+
         let Some(last) = seen
             .committed
             .filter(|_| seen.committed != before.committed)
@@ -241,6 +245,7 @@ impl Observer {
                 self.check_committed(node, (log_id, Some(hash)));
             }
         }
+
         // Each leader commits only entries of its own term directly, so this is the entry's own leader.
         if Some(last.leader_id.node_id) == node.id && seen.vote.leader_id == last.leader_id {
             self.committed_by.insert(last.leader_id, last);
@@ -284,6 +289,7 @@ impl Observer {
             return;
         };
         self.check_committed(node, (last, None));
+
         let earlier_level = self
             .states
             .range(..=last.index)
@@ -300,12 +306,14 @@ impl Observer {
             );
             fail(Invariant::LevelsAreSupported, details);
         }
+
         if let Err(error) = server.seals.check(&applied.state) {
             fail(
                 Invariant::RootKeysAreLoaded,
                 format_args!("node{}: {error}", node.index),
             );
         }
+
         // Comparing whole states is slow, and a difference remains until it is seen.
         let is_from_snapshot = server.storage.history().entry_at(last.index).is_none();
         let is_compared = must_compare || is_from_snapshot || last.index.is_multiple_of(16);
@@ -322,6 +330,7 @@ impl Observer {
             }
             Entry::Occupied(_) => {}
         }
+
         if applied.membership.log_id() > self.membership.log_id() {
             self.membership = applied.membership.clone();
             self.former_members

@@ -64,6 +64,7 @@ pub(crate) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng
     if cluster.observer.state().level() < OLD_RELEASE {
         return;
     }
+
     count("key lifecycle");
     let mut groups: Vec<KeyGroup> = Vec::new();
     for _ in 0..CHANGES {
@@ -74,6 +75,7 @@ pub(crate) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng
             let fault = *rng.pick(FAULTS);
             faults::inject(cluster, operator, fault, rng);
         }
+
         let group = groups.last_mut().expect("a group");
         let (step, node) = (group.random_change(rng), rng.below(cluster.nodes.len()));
         match group.purge_after(step).filter(|_| rng.chance(40)) {
@@ -102,6 +104,7 @@ pub(crate) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng
         }
         compare_with_model(cluster, rng.below(cluster.nodes.len()), group);
     }
+
     operator.restore_health(cluster);
     for group in &mut groups {
         for node in 0..cluster.nodes.len() {
@@ -147,6 +150,7 @@ fn send_change(
         .filter(|key| key.hours.is_some());
     let ids: Vec<u128> = restorable.map(|key| key.id).collect();
     expect_allowed(node, group.record_removed_keys(of, &ids));
+
     let change = match model_changes::change_of(step, group.id_for(step)) {
         Change::Restore(key, RestoreMode::As(to)) => {
             Change::Restore(key, RestoreMode::As(group.name(&to)))
@@ -157,6 +161,7 @@ fn send_change(
     let response = cluster.call(node, REQUEST_TIMEOUT, async move |server| {
         server.store.change(&command).await
     });
+
     let result = match response {
         Some(Ok(_)) => ChangeResult::Done,
         Some(Err(error)) if !error.is_transient() => ChangeResult::Rejected(error.to_string()),

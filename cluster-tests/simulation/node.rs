@@ -256,6 +256,7 @@ impl Program {
         seals
             .check(&handle.applied().load().state)
             .map_err(|error| error.to_string())?;
+
         let founder = Arc::clone(&seals);
         let parts = RaftNodeParts {
             storage,
@@ -267,6 +268,7 @@ impl Program {
             can_migrate: Published::new(false),
             found: Arc::new(move || founder.bootstrap_op(false)),
         };
+
         let (failure, mut has_failed) = watch::channel(false);
         let guard = move |component| {
             let failure = failure.clone();
@@ -277,6 +279,7 @@ impl Program {
         let node = ClusterNode::start(parts, &Handle::current(), guard)
             .await
             .map_err(|error| error.to_string())?;
+
         let raft = node.handle().clone();
         status.replace(Status::Serving(Rc::new(Server {
             store: RaftKeyStore::new(raft.clone(), Arc::clone(&seals)).with_rules(self.rules),
@@ -286,6 +289,7 @@ impl Program {
             seals,
             root_key_ids,
         })));
+
         let exit = tokio::select! {
             () = stop.notified() => Exit::Stopped,
             _ = has_failed.wait_for(|has_failed| *has_failed) => Exit::Failed,

@@ -177,6 +177,7 @@ impl Plan {
             keep_deleted_hours: *rng.pick(&[0, 24]),
             raise_level_after: *rng.pick(&[0, 10, 3600]) * SECOND,
         };
+
         // Each run has only some kinds of faults. With all of them, the cluster would rarely get far.
         let share = *rng.pick(&[25, 50, 80]);
         let mut faults = vec![Fault::Partition];
@@ -185,6 +186,7 @@ impl Plan {
                 faults.extend(std::iter::repeat_n(*fault, *weight));
             }
         }
+
         let mut steps: Vec<_> = (0..rng.within(30..70))
             .map(|_| {
                 let kind = if rng.chance(10) {
@@ -208,6 +210,7 @@ impl Plan {
                 rng: rng.fork(),
             });
         }
+
         Self { steps, setup }
     }
 

@@ -37,6 +37,7 @@ pub(crate) fn play(seed: u64, steps: Option<Vec<usize>>, is_trace_printed: bool)
         is_empty,
         "a run replaces files in its working directory, so that directory must be empty"
     );
+
     // The model of the disks keeps removed files open.
     let files = getrlimit(Resource::Nofile).maximum;
     setrlimit(
@@ -47,6 +48,7 @@ pub(crate) fn play(seed: u64, steps: Option<Vec<usize>>, is_trace_printed: bool)
         },
     )
     .expect("a limit");
+
     // Use a new thread, because the standard library seeds the hash maps once per thread.
     let thread = std::thread::Builder::new()
         .stack_size(64 << 20)
@@ -85,12 +87,14 @@ fn play_plan(plan: Plan, selected: Option<&[usize]>, rng: &mut Rng) -> ! {
     let mut cluster = Cluster::new(plan.setup, rng);
     let mut operator = Operator::new();
     cluster.clients.interval = Some(cluster.setup.request_interval);
+
     if rng.chance(10) {
         count("leader change after the founding");
         scenarios::kill_founding_leader(&mut cluster);
     }
     // Some runs have faults while the cluster is being founded.
     cluster.run_for(rng.within(0..6 * SECOND));
+
     for (number, mut step) in plan.steps.into_iter().enumerate() {
         if selected.is_some_and(|selected| !selected.contains(&number)) {
             continue;
@@ -105,6 +109,7 @@ fn play_plan(plan: Plan, selected: Option<&[usize]>, rng: &mut Rng) -> ! {
                 scenarios::play(&mut cluster, &mut operator, scenario, &mut step.rng);
             }
         }
+
         let pause = step
             .rng
             .pick(&[
@@ -116,12 +121,15 @@ fn play_plan(plan: Plan, selected: Option<&[usize]>, rng: &mut Rng) -> ! {
             .clone();
         cluster.run_for(step.rng.within(pause));
     }
+
     operator.restore_health(&mut cluster);
     if cluster.setup.keep_deleted_hours > 0 {
         key_lifecycle::play(&mut cluster, &mut operator, &mut rng.clone().fork());
     }
+
     read_all_keys(&mut cluster);
     cluster.clients.check_history();
+
     if cluster.nodes.iter().any(|node| !node.site.is_empty()) {
         count("takeover with lost keys");
         scenarios::sites::takeover_with_lost_keys(&mut cluster, rng);
@@ -129,6 +137,7 @@ fn play_plan(plan: Plan, selected: Option<&[usize]>, rng: &mut Rng) -> ! {
         count("old majority");
         scenarios::old_majority(&mut cluster, rng);
     }
+
     finish(None)
 }
 

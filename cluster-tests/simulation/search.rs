@@ -80,11 +80,13 @@ impl Search {
                 .map_err(|error| file_error(path, &error))
         };
         let mut file = self.progress.as_deref().map(open).transpose()?;
+
         let mut passed: Vec<Millis> = earlier
             .range(seeds.clone())
             .map(|(_, (simulated, _))| *simulated)
             .collect();
         let (mut counts, mut failures) = (BTreeMap::<String, u64>::new(), Vec::new());
+
         let deadline = self
             .seconds
             .map(|seconds| Instant::now() + Duration::from_secs(seconds));
@@ -92,6 +94,7 @@ impl Search {
             .jobs
             .or_else(|| std::thread::available_parallelism().ok())
             .map_or(1, NonZero::get);
+
         play_all(
             seeds
                 .filter(|seed| !earlier.contains_key(seed) && self.is_selected(*seed))
@@ -125,6 +128,7 @@ impl Search {
                     && deadline.is_none_or(|deadline| Instant::now() < deadline)
             },
         );
+
         let counts: String = counts
             .iter()
             .map(|(what, count)| format!("{count:>10}  {what}\n"))
@@ -155,6 +159,7 @@ fn read_progress(path: &Path) -> Result<Progress, String> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
         text => text.map_err(|error| file_error(path, &error))?,
     };
+
     let parse = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
         [seed, simulated, digest] => Some((
             seed.parse().ok()?,
@@ -174,6 +179,7 @@ fn read_progress(path: &Path) -> Result<Progress, String> {
             })
         })
         .collect::<Result<_, _>>()?;
+
     match progress
         .iter()
         .take(3)

@@ -13,6 +13,7 @@ pub(crate) fn shrink(mut run: Run, mut violation: Violation) -> (Run, Violation)
         .steps
         .clone()
         .unwrap_or_else(|| (0..plan_of(run.seed).0.steps.len()).collect());
+
     let (mut group, mut attempts) = (steps.len().div_ceil(2), 0);
     while group > 0 {
         let before = steps.len();
@@ -34,6 +35,7 @@ pub(crate) fn shrink(mut run: Run, mut violation: Violation) -> (Run, Violation)
             }
             (end, attempts) = (start, attempts + 1);
         }
+
         if group > 1 || steps.len() == before {
             group /= 2;
         }

@@ -74,6 +74,7 @@ pub(crate) fn late_copies_of_rejected_requests(cluster: &mut Cluster, rng: &mut 
     if cluster.observer.state().level() < FINAL_REJECTIONS_LEVEL {
         return;
     }
+
     let quality = LinkQuality {
         repeated_percent: 100,
         late_percent: 50,
@@ -81,6 +82,7 @@ pub(crate) fn late_copies_of_rejected_requests(cluster: &mut Cluster, rng: &mut 
     };
     trace::event(format_args!("link {follower}>{leader}: {quality:?}"));
     network::set_quality(&quality, |from, to| (from, to) == (follower, leader));
+
     for _ in 0..3 {
         if let Some(name) = cluster.clients.old_key(&cluster.nodes[leader]) {
             let node = &cluster.nodes[follower];
@@ -89,6 +91,7 @@ pub(crate) fn late_copies_of_rejected_requests(cluster: &mut Cluster, rng: &mut 
             delete_old_key(cluster, leader);
         }
     }
+
     cluster.end_faults();
     cluster.run_for(LATE_MESSAGE_DELAY_MAX);
 }

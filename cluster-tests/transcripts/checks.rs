@@ -96,8 +96,10 @@ fn check_exact(
             Err(mismatch_message("end", end, got.end()))
         };
     }
+
     let response = got.response()?;
     same_status(recorded, response)?;
+
     let port = got.port.to_string();
     let body = recorded["body"]
         .as_str()
@@ -114,6 +116,7 @@ fn check_exact(
             &normalize::json(&response.text()),
         )?,
     }
+
     if recorded["headers"]["content-type"].is_null() {
         same_text(
             "content-type",
@@ -316,6 +319,7 @@ fn check_metrics(recorded: &Value, response: &Response) -> Result<(), String> {
         let expected = recorded["headers"]["content-type"].to_string();
         return Err(mismatch_message("content-type", expected, kind));
     }
+
     let (expected, bounds) = parse_metric_families(recorded["body"].as_str().unwrap_or(""));
     let text = response.text();
     let (got, got_bounds) = parse_metric_families(&text);
@@ -330,6 +334,7 @@ fn check_metrics(recorded: &Value, response: &Response) -> Result<(), String> {
     if bounds != got_bounds {
         wrong.push(format!("buckets: expected {bounds:?} got {got_bounds:?}"));
     }
+
     // The SDK requires exactly one sample for a family without labels.
     for name in expected
         .keys()
@@ -343,6 +348,7 @@ fn check_metrics(recorded: &Value, response: &Response) -> Result<(), String> {
             wrong.push(format!("{name}: expected one sample got {count}"));
         }
     }
+
     if wrong.is_empty() {
         Ok(())
     } else {
@@ -410,6 +416,7 @@ pub(super) fn check_listing_page(
 ) -> Result<(), String> {
     let response = answer.map_err(|end| format!("expected a listing\n    got {end}"))?;
     same_status(recorded, &response)?;
+
     let json = response.json();
     let names = strings(&json["names"]);
     let got = serde_json::json!({
@@ -445,6 +452,7 @@ pub(super) fn check_key_file(expectation: &Value, path: &Path) -> Result<(), Str
             format!("{:o}", mode & 0o777),
         ));
     }
+
     let message = decode_base64(text.trim_end());
     let fields = parse_protobuf(&message).ok_or("not protobuf")?;
     let key = fields.iter().find(|field| field.0 == 1).ok_or("no key")?;
@@ -454,6 +462,7 @@ pub(super) fn check_key_file(expectation: &Value, path: &Path) -> Result<(), Str
             .find(|field| field.0 == number)
             .map(|field| field.1.clone())
     };
+
     let kind = expectation["type"].as_u64();
     let got = bytes(2)
         .and_then(|bytes| bytes.first().copied())
@@ -467,6 +476,7 @@ pub(super) fn check_key_file(expectation: &Value, path: &Path) -> Result<(), Str
             format!("{got:?}"),
         ));
     }
+
     let material = bytes(1).unwrap_or_default();
     match expectation["key"].as_str() {
         Some(expected) if decode_base64(expected) != material => Err(mismatch_message(
@@ -522,6 +532,7 @@ pub(super) fn check_raw_responses(
             .map(|r| format!("{} {}", r.status, r.text()))
             .collect::<Vec<_>>()
     };
+
     let ends = if expectation["end"].is_array() {
         strings(&expectation["end"])
     } else {
@@ -539,9 +550,11 @@ pub(super) fn check_raw_responses(
             ));
         }
     }
+
     if responses.is_empty() && expectation["none_ok"] == true {
         return Ok(());
     }
+
     if let Some(allowed) = expectation["status"].as_array() {
         if allowed.len() != responses.len() && !(allowed.is_empty() && responses.is_empty()) {
             return Err(mismatch_message(
@@ -564,6 +577,7 @@ pub(super) fn check_raw_responses(
             _ => Ok(()),
         };
     }
+
     if recorded.len() != responses.len() {
         return Err(mismatch_message(
             "answers",

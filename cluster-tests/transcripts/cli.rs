@@ -120,12 +120,14 @@ impl Replay {
                     .fill_placeholders(text.as_str().expect("text"), port),
             );
         }
+
         let fill = |text: &String| {
             self.run
                 .fill_placeholders(&self.resolve_references(text), port)
         };
         let args: Vec<String> = strings(&case["args"]).iter().map(fill).collect();
         let mut command = self.run.command(&args);
+
         if let Some(name) = case["as"].as_str() {
             let known = IDS[name].is_object();
             command.env(
@@ -248,16 +250,19 @@ impl Replay {
         if case["before"][0] == "rm" {
             remove(&self.run, case["before"][1].as_str().expect("path"));
         }
+
         if case["kind"] == "file" {
             let path = self.run.path(case["file"].as_str().expect("file"));
             report.check(name, cli_checks::check_written_file(case, &path));
             return;
         }
+
         let got = self.execute(case);
         if let Ok(json) = serde_json::from_str(&got.stdout) {
             self.outputs
                 .insert(name.trim_start_matches("cli/").to_owned(), json);
         }
+
         let fill = |text: &str| {
             self.run
                 .fill_placeholders(&self.resolve_references(text), got.port)
@@ -309,6 +314,7 @@ fn replay_selected(servers: &[&'static str], is_selected: impl Fn(&Value) -> boo
             Server::with_config(&run, &format!("{name}.yml"), config),
         );
     }
+
     let mut replay = Replay {
         run,
         servers: started,
@@ -393,6 +399,7 @@ fn every_recorded_command_belongs_to_a_group_that_is_replayed() {
         "pagination",
         "extra",
     ];
+
     let mut left: Vec<String> = Vec::new();
     for case in parse_recorded_cases(CASES) {
         let name = case["name"].as_str().expect("name");
@@ -402,6 +409,7 @@ fn every_recorded_command_belongs_to_a_group_that_is_replayed() {
         }
     }
     assert!(left.is_empty(), "never replayed: {left:?}");
+
     let names: Vec<String> = parse_recorded_cases(CASES)
         .iter()
         .map(|case| case["name"].as_str().expect("name").into())
@@ -433,6 +441,7 @@ fn recorded_outputs_compare_equal_with_themselves() {
             stderr: text("stderr"),
             port: 1,
         };
+
         // Resolve references with the recorded output of this case.
         let json: Value = serde_json::from_str(&got.stdout).unwrap_or_default();
         let fill = |text: &str| match text.split_once("@{") {
@@ -448,6 +457,7 @@ fn recorded_outputs_compare_equal_with_themselves() {
             }
             None => run.fill_placeholders(text, 1),
         };
+
         for (name, expectation) in case["expectations"].as_object().expect("expectations") {
             let result = cli_checks::compare(case, expectation, &got, fill);
             match (expectation["class"] == "intended-difference", result) {

@@ -202,6 +202,7 @@ fn help_text(case: &Value, got: &ActualOutput) -> Result<(), String> {
             format!("{:?}, {:?} {:?}", got.exit, got.stdout, got.stderr),
         ));
     }
+
     let text = normalize::strip_escapes(shown);
     let words = strings(&case["args"]);
     let words = words
@@ -297,6 +298,7 @@ fn metric_lines(recorded: &str, got: &ActualOutput) -> Result<(), String> {
         }
         count += 1;
     }
+
     if count >= 2 {
         Ok(())
     } else {
@@ -316,6 +318,7 @@ fn check_banner(
         .map(|p| fill(p))
         .collect();
     check_contains_all(&parts, &text)?;
+
     let line = text
         .lines()
         .find(|line| line.contains("API Key"))
@@ -328,6 +331,7 @@ fn check_banner(
             line,
         ));
     }
+
     let identity = identity_of_key(&key_of_api_key(key));
     check_contains_all(
         &[identity, "=> Server is up and running...".to_owned()],
@@ -400,6 +404,7 @@ fn check_certificate(recorded: &str, pem: &str) -> Result<(), String> {
     };
     let days = (cert.validity().not_after.timestamp() - cert.validity().not_before.timestamp())
         / (24 * 60 * 60);
+
     let usage = cert.key_usage().map_err(|e| e.to_string())?;
     let extended = cert.extended_key_usage().map_err(|e| e.to_string())?;
     let basic = cert.basic_constraints().map_err(|e| e.to_string())?;
@@ -415,6 +420,7 @@ fn check_certificate(recorded: &str, pem: &str) -> Result<(), String> {
                 .collect()
         })
         .unwrap_or_default();
+
     let got = format!(
         "v3 {} Ed25519 {} CN {} issuer {} days {days} usage {:?} client {} server {} ca {:?} names {names:?}",
         cert.version() == X509Version::V3,
@@ -430,6 +436,7 @@ fn check_certificate(recorded: &str, pem: &str) -> Result<(), String> {
             .is_some_and(|usage| usage.value.server_auth),
         basic.map(|basic| (basic.critical, basic.value.ca)),
     );
+
     let names = if recorded.contains("DNS:localhost, IP Address:127.0.0.1") {
         "[\"localhost\", \"127.0.0.1\"]"
     } else {

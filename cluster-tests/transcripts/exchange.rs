@@ -47,6 +47,7 @@ impl ServerSetupSteps {
         };
         let import =
             |path, cipher: &str| put(path, &format!(r#"{{"key":"{KEY}","cipher":"{cipher}"}}"#));
+
         let pending = match name {
             "main" => vec![
                 (
@@ -183,6 +184,7 @@ pub(super) fn request_of(case: &Value, refer: impl Fn(&str) -> String) -> Reques
         Value::Array(parts) => Some(parts.iter().map(body_part).collect()),
         _ => None,
     };
+
     // The client that made the recordings sends `Expect: 100-continue` for a large body, unless that is disabled.
     request.expect_continue = body.as_ref().is_some_and(|body| body.len() > 1_000_000);
     for header in case["headers"].as_array().into_iter().flatten() {
@@ -198,6 +200,7 @@ pub(super) fn request_of(case: &Value, refer: impl Fn(&str) -> String) -> Reques
     if let Some(forwarded) = case["forward"].as_str() {
         request = request.header("X-Tls-Client-Cert", &escaped_certificate(forwarded));
     }
+
     match body {
         Some(body) => request.body(body),
         None => request,

@@ -78,6 +78,7 @@ impl Replay {
         if case["before"][0] == "rm" {
             remove(&self.server.run, case["before"][1].as_str().expect("path"));
         }
+
         match case["kind"].as_str() {
             Some("raw") => self.replay_raw_request(case, report).await,
             Some("page") => {
@@ -114,12 +115,14 @@ impl Replay {
             Some(true) => dial.h2_request(&request).await,
             _ => dial.request(&request).await,
         };
+
         let name = field(case, "name");
         if let Ok(response) = &answer {
             self.known
                 .answers
                 .insert(name.trim_start_matches("http/").to_owned(), response.json());
         }
+
         let got = ActualResponse {
             answer,
             port: self.server.port,
@@ -133,6 +136,7 @@ impl Replay {
         let name = case["name"].as_str().expect("name");
         let dial = self.dial(case["as"].as_str()).alpn(&[]);
         let wait = Duration::from_secs_f64(case["wait"].as_f64().expect("wait"));
+
         let result = match dial.connect().await {
             Err(end) => Err(format!("no connection: {end}")),
             Ok(mut connection) => {
@@ -152,6 +156,7 @@ impl Replay {
                 )
             }
         };
+
         report.check(name, result);
     }
 
@@ -163,6 +168,7 @@ impl Replay {
         let head = format!("GET {} HTTP/1.1\r\nHost: x\r\n\r\n", request.path);
         stream.send(head.as_bytes()).await;
         let prompt = stream.read_head(Instant::now() + WAIT_TIMEOUT).await;
+
         let mut lines = Vec::new();
         if prompt.is_ok() {
             make_log_events(&admin).await;
@@ -177,6 +183,7 @@ impl Replay {
                 }
             }
         }
+
         for (name, expectation) in case["expectations"].as_object().expect("expectations") {
             let result = match expectation["check"].as_str() {
                 Some("stream_lines") => {
@@ -290,6 +297,7 @@ async fn replay_on(name: &str, server: Server) {
         .iter()
         .filter(|case| case["server"] == name)
         .collect();
+
     for cases in cases.chunk_by(|one, next| needs_lost_key(one) && needs_lost_key(next)) {
         let mut attempts = if needs_lost_key(cases[0]) { 10 } else { 1 };
         let lost = std::fs::read_to_string(replay.server.run.path(LOST_KEY));
@@ -306,6 +314,7 @@ async fn replay_on(name: &str, server: Server) {
                 report.add(attempt);
                 break;
             }
+
             let text = lost.as_ref().expect("a key");
             replay.server.run.write(LOST_KEY, text);
             let load = Request::new("PUT", "/v1/key/generate/k1").body("{}");
@@ -313,6 +322,7 @@ async fn replay_on(name: &str, server: Server) {
             assert_eq!(loaded.expect("an answer").status, 200);
         }
     }
+
     steps.assert_all_done();
     report.finish();
 }
@@ -392,6 +402,7 @@ fn recorded_responses_compare_equal_with_themselves() {
         if got.is_null() || case["stream"].is_number() {
             continue;
         }
+
         let name = field(case, "name");
         if name.ends_with("/decrypt-dek") {
             let json = serde_json::from_str(got["body"].as_str().expect("body")).expect("JSON");
@@ -399,6 +410,7 @@ fn recorded_responses_compare_equal_with_themselves() {
                 .answers
                 .insert("key-generate/generate-empty-object".to_owned(), json);
         }
+
         let answer = match got["end"].as_str() {
             Some("response") => Ok(checks::response_of(got)),
             Some("closed") => Err(ConnectionEnd::Closed),
@@ -409,6 +421,7 @@ fn recorded_responses_compare_equal_with_themselves() {
                 rustls::AlertDescription::CertificateRequired,
             )),
         };
+
         let got = ActualResponse { answer, port: 1 };
         for (name, expectation) in case["expectations"].as_object().expect("expectations") {
             let result = checks::compare(&known, case, expectation, &got);

@@ -75,6 +75,7 @@ pub(super) fn output(text: &str) -> String {
         .map(|(rule, replacement)| (pattern(rule), replacement))
         .collect()
     });
+
     let mut text = json(text);
     for (rule, replacement) in RULES.iter() {
         text = rule.replace_all(&text, *replacement).into_owned();

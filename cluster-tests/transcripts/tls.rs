@@ -23,6 +23,7 @@ pub(super) async fn compare(port: u16, case: &Value) -> Result<(), String> {
         ["-tls1_2", "-cipher", "AES128-SHA"] => alert_for(port, client_hello(0x0303, &[0x002f])),
         _ => perform_handshake(port, &args).await?,
     };
+
     let recorded = &case["got"];
     let fields = &case["expectations"][name]["fields"];
     let fields = if fields.is_array() {
@@ -62,6 +63,7 @@ async fn perform_handshake(port: u16, args: &[&str]) -> Result<Value, String> {
             other => return Err(format!("unknown option {other}")),
         }
     }
+
     match dial.connect().await {
         Ok(connection) => {
             let tls = connection.stream.get_ref().1;
@@ -117,6 +119,7 @@ fn client_hello(version: u16, suites: &[u16]) -> Vec<u8> {
     let extension = |kind: u16, body: Vec<u8>| -> Vec<u8> {
         [&kind.to_be_bytes()[..], &with_length(&body)].concat()
     };
+
     let extensions = [
         extension(10, numbers(&[0x001d, 0x0017])),
         extension(11, vec![1, 0]),

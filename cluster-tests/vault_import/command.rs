@@ -59,6 +59,7 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
         bao.put(&format!("transit/keys/{name}"), settings);
     }
     node.kes_ok("key create taken");
+
     let exportable = || {
         let read = |name| bao.root_request("GET", &format!("transit/keys/{name}"), &Value::Null);
         keys.iter()
@@ -66,6 +67,7 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
             .filter(|name| read(*name)["data"]["exportable"] == true)
             .collect::<Vec<_>>()
     };
+
     let reasons = [
         "a.b: would be made",
         "--allow-convergent",
@@ -83,6 +85,7 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
         1,
         &["no key of the source matches"],
     );
+
     let edge = start_edge_server(node);
     assert_import(
         node,
@@ -91,6 +94,7 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
         1,
         &["only at a node of a cluster"],
     );
+
     // The key is protected from deletion, which a client that must not edit keys can't import.
     let policy = json!({"allow": ["/v1/key/*"], "deny": ["/v1/key/edit/*"]});
     send_ok(&node.dial(), "POST", "/v1/policy/write/mover", &policy).await;
@@ -112,6 +116,7 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
         &["Keys: 1 copied, 5 failed"],
     );
     assert_eq!(exportable(), ["a.b"]);
+
     let results = [
         r#""a.b","result":"already copied""#,
         r#""convergent","result":"copied""#,
@@ -132,6 +137,7 @@ async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
     let (node, bao) = (&cluster.nodes[0], start_source(&cluster.nodes[0]));
     let source =
         |path: &str, body: &Value| bao.put(&format!("transit/{path}"), body)["data"].take();
+
     let input = json!({"input": "aGk=", "plaintext": "aGk="});
     let mut retired = None;
     let hmacs = ["keys/k", "keys/k/rotate", "keys/k/rotate"].map(|path| {
@@ -139,6 +145,7 @@ async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
         retired.get_or_insert_with(|| source("encrypt/k", &input));
         source("hmac/k", &input)["hmac"].take()
     });
+
     source(
         "keys/k/config",
         &json!({"min_decryption_version": 2, "min_encryption_version": 3, "deletion_allowed": true}),
@@ -158,6 +165,7 @@ async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
                 .expect("an HMAC")["hmac"],
             hmacs[1]
         );
+
         assert_fails(
             post(port, "hmac/k", &with(&input, "key_version", 4)).await,
             "imported version",
@@ -168,6 +176,7 @@ async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
             assert_eq!(verify(hmac).await, Ok(json!({"valid": is_valid})));
         }
     }
+
     node.kes_ok("key version disable k 2");
     assert_import(node, &bao, "", 3, &["did not decrypt with version 2"]);
 
@@ -180,6 +189,7 @@ async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
             .expect("encrypted"),
     ];
     assert_import(node, &bao, "", 3, &["version 4 is missing"]);
+
     node.kes_ok("key rm k");
     assert_import(node, &bao, "", 0, &["k: copied"]);
     node.kes_ok("key restore --add k");
@@ -196,6 +206,7 @@ async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
         post(node.port, "decrypt/k", &retired.expect("a ciphertext")).await,
         "too old",
     );
+
     node.kes_ok("key version rm k 1");
     assert_import(node, &bao, "", 3, &["version 1 is missing"]);
     node.kes_ok("key version restore k 1");
@@ -222,6 +233,7 @@ async fn conflicts_and_missing_rights_change_nothing_and_a_rate_limit_only_delay
     ] {
         bao.put(path, &json!({}));
     }
+
     let both = "--make-exportable --mount transit --mount sops";
     assert_import(
         node,
@@ -230,10 +242,12 @@ async fn conflicts_and_missing_rights_change_nothing_and_a_rate_limit_only_delay
         1,
         &["conflict", "\"same\" at \"sops\" and \"transit\""],
     );
+
     bao.put(
         "sys/policy/no-backup",
         &json!({"policy": r#"path "transit/keys*" { capabilities = ["list", "read", "update"] }"#}),
     );
+
     for (no_default_policy, reason) in [
         (false, "lack 'read' on 'transit/backup/a'"),
         (true, "failed to read the backup"),
@@ -256,6 +270,7 @@ async fn conflicts_and_missing_rights_change_nothing_and_a_rate_limit_only_delay
             );
         }
     }
+
     bao.put(
         "sys/policy/no-backup",
         &json!({"policy": r#"path "transit/*" { capabilities = ["list", "read"] }"#}),
@@ -267,6 +282,7 @@ async fn conflicts_and_missing_rights_change_nothing_and_a_rate_limit_only_delay
         3,
         &["failed to encrypt"],
     );
+
     assert_import(
         node,
         &bao,
@@ -288,6 +304,7 @@ async fn conflicts_and_missing_rights_change_nothing_and_a_rate_limit_only_delay
         bao.root_request("GET", "transit/keys/a", &Value::Null)["data"]["exportable"],
         false
     );
+
     bao.put(
         "sys/quotas/rate-limit/all",
         &json!({"rate": 7, "interval": "4s"}),
@@ -318,6 +335,7 @@ async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatur
     let mut cluster = cluster_with_transit().await;
     let node = &mut cluster.nodes[0];
     let bao = start_source(node);
+
     // The rig `signing` moves the larger RSA keys, which take long to generate.
     let names = [
         "ecdsa-p256",
@@ -333,12 +351,15 @@ async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatur
         bao.put(&format!("transit/keys/{name}"), &json!({"type": name}));
         bao.put(&format!("transit/keys/{name}/rotate"), &json!({}));
     }
+
     let read = |name: &str| {
         bao.root_request("GET", &format!("transit/keys/{name}"), &Value::Null)["data"].take()
     };
+
     found_again(node, 4).await;
     assert_import(node, &bao, "--make-exportable ed*", 3, &["feature level 5"]);
     assert_eq!(read("ed25519")["exportable"], false);
+
     found_again(node, 5).await;
     assert_import(
         node,
@@ -348,6 +369,7 @@ async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatur
         &["--allow-sign-only", "HMACs do not move", "7 copied"],
     );
     assert_eq!(read("rsa-2048")["exportable"], false);
+
     assert_import(
         node,
         &bao,
@@ -382,6 +404,7 @@ async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatur
                 "{name}"
             );
         }
+
         for options in &options {
             let request = with(options, "input", "A".repeat(43) + "=");
             let theirs = &bao.put(&format!("transit/sign/{name}"), &request)["data"];
@@ -414,6 +437,7 @@ async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatur
         "signature",
         &bao.put("transit/sign/ed25519", &input)["data"]["signature"],
     );
+
     bao.put("transit/keys/ed25519/rotate", &json!({}));
     bao.put(
         "transit/keys/ed25519/config",
@@ -423,6 +447,7 @@ async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatur
         "transit/keys/ed25519/trim",
         &json!({"min_available_version": 2}),
     );
+
     assert_import(node, &bao, "ed*", 3, &["version 3 is missing"]);
     node.kes_ok("key edit --deletion-allowed true ed25519");
     node.kes_ok("key rm --force ed25519");
@@ -432,6 +457,7 @@ async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatur
         post(node.port, "sign/ed25519", &with(&input, "key_version", 2)).await,
         "too old",
     );
+
     node.kes_ok("key restore --as earlier ed25519");
     assert_eq!(
         post(node.port, "verify/earlier", &oldest).await,

@@ -40,6 +40,7 @@ async fn assert_decrypts(port: u16, name: &str, key: &Value) {
         .await;
         results.expect(name)["batch_results"].take()
     };
+
     let mut items = key["items"].as_array().expect("items").clone();
     let rewrapped = run("rewrap", &items).await;
     for index in 0..items.len() {
@@ -50,6 +51,7 @@ async fn assert_decrypts(port: u16, name: &str, key: &Value) {
             &rewrapped[index]["ciphertext"],
         ));
     }
+
     let decrypted = run("decrypt", &items).await;
     for (index, item) in items.iter().enumerate() {
         assert_eq!(
@@ -71,6 +73,7 @@ async fn all_vectors_decrypt_at_an_edge_server_and_after_a_root_key_rotation_a_r
     let mut cluster = cluster_with_transit().await;
     let vectors = vectors();
     let node = &mut cluster.nodes[0];
+
     for (name, key) in &vectors {
         let (path, is_convergent) = (format!("restore/{name}"), name.ends_with("convergent"));
         if is_convergent {
@@ -86,6 +89,7 @@ async fn all_vectors_decrypt_at_an_edge_server_and_after_a_root_key_rotation_a_r
             Ok(Value::Null)
         );
     }
+
     assert_fails(
         post(
             node.port,
@@ -99,6 +103,7 @@ async fn all_vectors_decrypt_at_an_edge_server_and_after_a_root_key_rotation_a_r
         node.kes_ok(&format!("key version enable {version}"));
     }
     node.kes_error("key version enable trimmed 1");
+
     let edge = start_edge_server(node);
     assert_all_decrypt(edge.port).await;
     assert_fails(
@@ -111,6 +116,7 @@ async fn all_vectors_decrypt_at_an_edge_server_and_after_a_root_key_rotation_a_r
     install_root_keys([&mut *node], &keys);
     node.kes_ok("cluster root-key rotate");
     node.kes_ok("cluster snapshot save saved");
+
     for command in ["restore", "merge"] {
         found_again(node, 4).await;
         node.kes_ok(&format!("cluster snapshot {command} saved"));
@@ -145,6 +151,7 @@ async fn all_vectors_decrypt_at_an_edge_server_and_after_a_root_key_rotation_a_r
         .status,
         501
     );
+
     for command in ["restore", "merge"] {
         let error = node.kes_error(&format!("cluster snapshot {command} saved"));
         assert!(error.contains("feature level"), "{error}");
@@ -169,6 +176,7 @@ async fn only_a_derived_key_binds_the_context_in_old_and_new_versions() {
                 .contains("ignored in the transit API"),
             !is_derived
         );
+
         let old = &vectors[name]["items"][1];
         for (port, other) in [(node.port, edge.port), (edge.port, node.port)] {
             let decrypts =
@@ -186,6 +194,7 @@ async fn only_a_derived_key_binds_the_context_in_old_and_new_versions() {
                     !is_derived
                 );
             }
+
             for item in items {
                 assert_eq!(
                     decrypts(with(&item, "context", "b3RoZXI=")).await,
@@ -195,6 +204,7 @@ async fn only_a_derived_key_binds_the_context_in_old_and_new_versions() {
                     !decrypts(with(&item, "associated_data", "")).await && decrypts(item).await
                 );
             }
+
             for (prefix, is_valid) in [
                 (":v0:", true),
                 (":v01:", true),
@@ -212,6 +222,7 @@ async fn only_a_derived_key_binds_the_context_in_old_and_new_versions() {
                 );
             }
         }
+
         // The KES API always binds the context, and the transit API decrypts its ciphertexts.
         let path = |operation: &str| format!("/v1/key/{operation}/{name}");
         let key = send_ok(
@@ -234,6 +245,7 @@ async fn only_a_derived_key_binds_the_context_in_old_and_new_versions() {
                 .expect("decrypted")["plaintext"],
             key["plaintext"]
         );
+
         let of_aws_secret =
             json!({"message": encode_base64(format!("aws-kms:{}", identity("admin")).as_bytes())});
         assert_eq!(
@@ -251,6 +263,7 @@ async fn imported_versions_are_removed_restored_and_erased_but_not_migrated() {
     let key = &vectors()["aes128-gcm96-derived"];
     let node = &mut cluster.nodes[0];
     post(node.port, "restore/k", key).await.expect("restored");
+
     for line in [
         "edit --deletion-allowed true k",
         "rm k",
@@ -259,6 +272,7 @@ async fn imported_versions_are_removed_restored_and_erased_but_not_migrated() {
         node.kes_ok(&format!("key {line}"));
     }
     assert_decrypts(node.port, "moved", key).await;
+
     for change in ["disable", "rm", "purge --force"] {
         node.kes_ok(&format!("key version {change} moved 1"));
     }
@@ -332,6 +346,7 @@ async fn a_rejected_backup_changes_nothing_and_two_imports_can_be_merged() {
         });
         assert_fails(post(node.port, "restore/k", &body).await, error);
     }
+
     let hmac_key = changed_backup(&vectors["xchacha20-poly1305-plain"], |backup| {
         backup["policy"]["key_size"] = json!(32);
     });
@@ -353,6 +368,7 @@ async fn a_rejected_backup_changes_nothing_and_two_imports_can_be_merged() {
         token: api_key("unknown"),
         ..Client::admin(node.port)
     };
+
     for (denied, name, status) in [
         ("schedule", "counter", 403),
         ("edit", "counter", 403),
@@ -372,6 +388,7 @@ async fn a_rejected_backup_changes_nothing_and_two_imports_can_be_merged() {
             "{denied}"
         );
     }
+
     assert_fails(
         post(node.port, "restore/k", &with(key, "force", true)).await,
         "already exists",
@@ -386,6 +403,7 @@ async fn a_rejected_backup_changes_nothing_and_two_imports_can_be_merged() {
         &post(node.port, "encrypt/k", item).await.expect("encrypted")["ciphertext"],
     );
     node.kes_ok("cluster snapshot save saved");
+
     found_again(node, 4).await;
     post(node.port, "restore/k", &vectors["counter"])
         .await
@@ -429,6 +447,7 @@ async fn a_key_with_the_most_versions_fits_into_the_log() {
         "api:\n  /v1/key/import/: { timeout: 2m }\n  /v1/key/decrypt/: { timeout: 2m }\ncache:",
     );
     node.reload();
+
     let body = changed_backup(key, |backup| {
         let versions = backup["archived_keys"]["keys"]
             .as_array_mut()
@@ -436,6 +455,7 @@ async fn a_key_with_the_most_versions_fits_into_the_log() {
         versions.resize(3001, versions[1].clone());
         backup["policy"]["latest_version"] = json!(3000);
     });
+
     // A busy machine may need longer than the cluster waits for a change.
     let restored = post(node.port, &format!("restore/{name}"), &body).await;
     assert!(
@@ -446,9 +466,11 @@ async fn a_key_with_the_most_versions_fits_into_the_log() {
         "{restored:?}"
     );
     node.until_key_exists(&name).await;
+
     node.kill();
     node.start();
     node.until_key_exists(&name).await;
+
     let item = &key["items"][0];
     let item = with(
         item,

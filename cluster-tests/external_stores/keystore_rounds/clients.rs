@@ -107,6 +107,7 @@ impl Shared {
         };
         self.uses.fetch_add(1, Ordering::Relaxed);
         let place = format!("{} at node {}", name.text, node % 3);
+
         if let Some((_, deleted_at)) = name.former.iter().find(|(former, _)| *former == value) {
             assert!(
                 asked_at < *deleted_at + DELETION_DELAY_MAX,
@@ -114,6 +115,7 @@ impl Shared {
             );
             return false;
         }
+
         assert_eq!(
             status,
             if name.exists { 200 } else { 404 },
@@ -160,6 +162,7 @@ impl Shared {
             pace(CLIENT_PAUSE).await;
             let _using = self.using.read().await;
             let changing = self.changing.try_read();
+
             let is_new =
                 changing.is_ok() && names.iter().filter(|name| !name.is_frozen).count() < NAMES;
             if is_new {
@@ -169,12 +172,14 @@ impl Shared {
                     ..Name::default()
                 });
             }
+
             let at = if is_new {
                 names.len() - 1
             } else {
                 rng.below(names.len())
             };
             let (name, node) = (&mut names[at], rng.below(3));
+
             // A key is deleted only when its value is known, so that the value can be recognized later.
             let changes = is_new || (!name.is_frozen && name.exists == name.value.is_some());
             if changes && changing.is_ok() {
@@ -182,6 +187,7 @@ impl Shared {
                 self.changes[client].fetch_add(1, Ordering::Relaxed);
             }
             drop(changing);
+
             // Ask the other nodes right away, while a standby may not have the change yet.
             for node in node + 1..node + 4 {
                 self.use_key(node, name).await;

@@ -171,6 +171,7 @@ impl<'a> Site<'a> {
                 false,
             );
         }
+
         cluster.start_all();
         cluster.until_all_ready().await;
         let clients = Clients::start(cluster.dials(), rng);

@@ -52,6 +52,7 @@ impl AwsClient {
             .settings(SigningSettings::default())
             .build()
             .expect("parameters");
+
         let (target, body) = (format!("TrentService.{operation}"), body.to_string());
         let headers = [("host", "127.0.0.1"), ("x-amz-target", &target)];
         let signable = SignableRequest::new(
@@ -63,6 +64,7 @@ impl AwsClient {
         let (instructions, _) = sign(signable.expect("a request"), &settings.into())
             .expect("signed")
             .into_parts();
+
         let mut request = Request::new("POST", "/").header("x-amz-target", &target);
         for (name, value) in instructions.headers() {
             request = request.header(name, value);

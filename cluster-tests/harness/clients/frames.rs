@@ -148,6 +148,7 @@ impl RawH2 {
                 }
             }
         };
+
         // Stop as soon as reading or writing ends, or at the deadline.
         let _ = timeout_at(deadline, async {
             tokio::select! {

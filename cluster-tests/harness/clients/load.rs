@@ -35,6 +35,7 @@ impl BackgroundClient {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let (report, seen) = oneshot::channel();
+
         let watch = async move {
             let mut seen = Vec::new();
             loop {
@@ -53,6 +54,7 @@ impl BackgroundClient {
                 pace(Duration::from_millis(20)).await;
             }
         };
+
         std::thread::spawn(move || {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             runtime

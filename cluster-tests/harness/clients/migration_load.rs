@@ -67,6 +67,7 @@ impl MigrationLoad {
                 Some(answer) => last = format!("{} {}", answer.status, answer.text()),
                 None => last = format!("node {node} gave no answer"),
             }
+
             if wait.is_over() {
                 break;
             }
@@ -74,6 +75,7 @@ impl MigrationLoad {
             *self.last_failure.lock().expect("a text") = format!("{}: {last}", request.path);
             wait.pause().await;
         }
+
         self.record_problem(format!("{} {}: {last}", request.method, request.path));
         None
     }
@@ -134,6 +136,7 @@ impl MigrationLoad {
     ) -> BTreeSet<String> {
         self.stop.store(true, Ordering::Relaxed);
         clients.join_all().await;
+
         let data_keys = self.data_keys.lock().expect("data keys").clone();
         for (number, dial) in dials.iter().enumerate() {
             let mut connection = dial.connect().await.expect("a connection");
@@ -145,6 +148,7 @@ impl MigrationLoad {
                 assert_eq!(answer.json()["plaintext"], *plaintext, "{name}");
             }
         }
+
         let problems = self.problems.lock().expect("problems").clone();
         let served = self.served.load(Ordering::Relaxed);
         eprintln!(
@@ -225,6 +229,7 @@ impl MigrationLoad {
                 &format!("k{}", (number * 131 + round * 7) % initial_key_count()),
             )
             .await;
+
             // The clients take turns, so that keys are created at all times. Each new key makes the migration longer.
             let turn = round + number;
             if turn.is_multiple_of(12) {
@@ -236,11 +241,13 @@ impl MigrationLoad {
                 self.create(&mut nodes, first, &doomed).await;
                 self.delete(&mut nodes, first + 1, &doomed).await;
             }
+
             let earlier = {
                 let data_keys = self.data_keys.lock().expect("data keys");
                 data_keys[(number * 31 + round * 17) % data_keys.len()].clone()
             };
             self.decrypt(&mut nodes, first + 2, &earlier).await;
+
             round += 1;
             self.rounds[number].fetch_add(1, Ordering::Relaxed);
             pace(PAUSE).await;

@@ -30,8 +30,10 @@ async fn serve(script: Vec<&'static [u8]>) -> u16 {
         .with_single_cert(vec![certificate], key)
         .expect("certificate");
     let acceptor = TlsAcceptor::from(Arc::new(config));
+
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let port = listener.local_addr().expect("address").port();
+
     tokio::spawn(async move {
         let mut script = script.into_iter();
         while let Ok((socket, _)) = listener.accept().await {
@@ -140,6 +142,7 @@ async fn an_early_response_is_read_even_if_the_server_ignores_the_body() {
 async fn the_ways_a_connection_ends_are_distinguished() {
     let head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\none\n\r\n";
     let port = serve(vec![head, b"\0"]).await;
+
     // Connect without a certificate, once per TLS version.
     let nobody = ClientSettings::anonymous(port);
     let refused = nobody.get("/").await.map(|answer| answer.status);
@@ -156,6 +159,7 @@ async fn the_ways_a_connection_ends_are_distinguished() {
         matches!(refused, Err(ConnectionEnd::Alert(_))),
         "{refused:?}"
     );
+
     // Check a stream that stays open, and then a connection without a valid response.
     let mut stream = ClientSettings::named(port, "app")
         .connect()
@@ -175,6 +179,7 @@ async fn the_ways_a_connection_ends_are_distinguished() {
         Err(ConnectionEnd::Open)
     );
     drop(stream);
+
     let mut mute = ClientSettings::named(port, "app")
         .connect()
         .await

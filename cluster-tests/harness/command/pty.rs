@@ -30,6 +30,7 @@ impl Terminal {
         unlockpt(&main).expect("unlockpt");
         let name = ptsname(&main, Vec::new()).expect("ptsname");
         let path = name.to_str().expect("path of the terminal").to_owned();
+
         let open = || {
             OpenOptions::new()
                 .read(true)
@@ -45,6 +46,7 @@ impl Terminal {
             ws_ypixel: 0,
         };
         tcsetwinsize(&main, size).expect("size of the terminal");
+
         let child = command
             .env("TERM", "xterm-256color")
             .stdin(Stdio::from(open()))
@@ -57,6 +59,7 @@ impl Terminal {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
+
         let screen = Arc::new(Mutex::new(Vec::new()));
         let mut output = File::from(main.try_clone().expect("clone"));
         let shown = Arc::clone(&screen);
@@ -70,6 +73,7 @@ impl Terminal {
                     .extend_from_slice(&buffer[..count]);
             }
         });
+
         Self {
             child,
             screen,

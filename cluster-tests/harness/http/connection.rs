@@ -72,6 +72,7 @@ impl Connection {
     ) -> Result<Response, ConnectionEnd> {
         let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
         let mut unread = std::mem::take(&mut self.unread);
+
         let writing = async {
             // Ignore write errors: a server that rejects the body may close early, and its response must still be read.
             let _ = writer.write_all(bytes).await;
@@ -82,6 +83,7 @@ impl Connection {
             let head = final_head(&mut reader, &mut unread, deadline).await?;
             read_body(&mut reader, &mut unread, head, head_only, deadline).await
         };
+
         let answer = tokio::select! {
             answer = reading => answer,
             () = writing => unreachable!("the writer never ends by itself"),
@@ -230,6 +232,7 @@ async fn read_head<R: AsyncRead + Unpin>(
         }
         read_more(reader, unread, deadline).await?;
     };
+
     let text = String::from_utf8_lossy(&unread[..end]).into_owned();
     unread.drain(..end + 4);
     let mut lines = text.split("\r\n");
@@ -238,6 +241,7 @@ async fn read_head<R: AsyncRead + Unpin>(
     if !status_line.starts_with("HTTP/1.") {
         return Err(malformed());
     }
+
     let status = status_line
         .split(' ')
         .nth(1)
@@ -263,6 +267,7 @@ async fn read_body<R: AsyncRead + Unpin>(
     if head_only || matches!(head.status, 100..=199 | 204 | 304) {
         return Ok(head);
     }
+
     if head
         .header("transfer-encoding")
         .is_some_and(|coding| coding.contains("chunked"))
@@ -280,6 +285,7 @@ async fn read_body<R: AsyncRead + Unpin>(
             }
         }
     }
+
     let length = match head.header("content-length") {
         Some(text) => Some(
             text.parse::<usize>()

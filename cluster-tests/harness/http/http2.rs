@@ -33,6 +33,7 @@ async fn h2_send(
         head = head.header(name, value);
     }
     let head = head.body(()).expect("request");
+
     let (answer, mut sender) = client
         .send_request(head, request.body.is_none())
         .map_err(connection_end_from_error)?;
@@ -41,6 +42,7 @@ async fn h2_send(
             .send_data(Bytes::from(body.clone()), true)
             .map_err(connection_end_from_error)?;
     }
+
     let (parts, mut body) = answer
         .await
         .map_err(connection_end_from_error)?
@@ -55,12 +57,14 @@ async fn h2_send(
             )
         })
         .collect();
+
     let mut bytes = Vec::new();
     while let Some(chunk) = body.data().await {
         let chunk = chunk.map_err(connection_end_from_error)?;
         let _ = body.flow_control().release_capacity(chunk.len());
         bytes.extend_from_slice(&chunk);
     }
+
     Ok(Response {
         status: parts.status.as_u16(),
         headers,

@@ -134,6 +134,7 @@ impl ClientSettings {
             provider.cipher_suites = self.suites.clone();
         }
         let provider = Arc::new(provider);
+
         let presented = self.credentials.as_ref().map(|credentials| {
             let key = provider
                 .key_provider
@@ -141,6 +142,7 @@ impl ClientSettings {
                 .expect("client key");
             Arc::new(CertifiedKey::new(credentials.chain.clone(), key))
         });
+
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&self.versions)
             .expect("TLS versions")

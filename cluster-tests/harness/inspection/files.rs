@@ -64,6 +64,7 @@ fn concurrently_removed_files_are_skipped() {
     std::fs::write(directory.path().join("stays"), "here").expect("write");
     let (one, other) = (directory.path().join("one"), directory.path().join("other"));
     let is_over = std::sync::atomic::AtomicBool::new(false);
+
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(std::sync::atomic::Ordering::Relaxed) {
@@ -73,6 +74,7 @@ fn concurrently_removed_files_are_skipped() {
                 std::fs::remove_dir_all(&other).expect("remove");
             }
         });
+
         for _ in 0..2000 {
             let found = files_below(directory.path());
             assert!(

@@ -64,6 +64,7 @@ impl Network {
                     .collect()
             })
             .collect();
+
         let mut proxies = JoinSet::new();
         let mut ports = Vec::new();
         for (from, requests) in ways.iter().enumerate() {
@@ -82,6 +83,7 @@ impl Network {
             }
             ports.push(row);
         }
+
         Self {
             ways,
             ports,
@@ -142,12 +144,14 @@ async fn serve(listener: TcpListener, link: Arc<Link>, mut rng: Rng) {
 impl Link {
     async fn relay(&self, mut near: TcpStream, mut rng: Rng) -> io::Result<()> {
         let (mut requests, mut answers) = (self.requests.clone(), self.answers.clone());
+
         let cut = async {
             tokio::select! {
                 _ = requests.wait_for(|way| *way == LinkMode::Reset) => {}
                 _ = answers.wait_for(|way| *way == LinkMode::Reset) => {}
             }
         };
+
         let pass = async {
             let mut far = TcpStream::connect(self.target).await?;
             far.set_nodelay(true)?;
@@ -160,6 +164,7 @@ impl Link {
                 ended = pump(far_in, near_out, self.answers.clone(), rng.fork()) => ended,
             }
         };
+
         tokio::select! {
             ended = pass => return ended,
             () = cut => {}
@@ -176,6 +181,7 @@ async fn pump(
     mut rng: Rng,
 ) -> io::Result<()> {
     let (chunks, mut due) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
+
     let entrance = way.clone();
     let take = async move {
         let mut last = Instant::now();
@@ -186,6 +192,7 @@ async fn pump(
                 return Ok(());
             }
             chunk.truncate(length);
+
             let now = *entrance.borrow();
             let is_lost = match now {
                 LinkMode::Drop => true,
@@ -196,12 +203,14 @@ async fn pump(
                 drop(chunks);
                 return discard_until_closed(from).await;
             }
+
             last = last.max(Instant::now() + latency(now, &mut rng)) + transfer_time(now, length);
             if chunks.send((last, chunk)).await.is_err() {
                 return Ok(());
             }
         }
     };
+
     let mut exit = way;
     let give = async move {
         while let Some((at, chunk)) = due.recv().await {
@@ -212,6 +221,7 @@ async fn pump(
         // Keep the connection open after data was dropped.
         std::future::pending().await
     };
+
     tokio::select! {
         ended = take => ended,
         ended = give => ended,

@@ -148,6 +148,7 @@ impl KeyGroup {
         self.changes.push(format!("{step:?}: {result:?}"));
         let mut changed = self.model.clone();
         let expected = changed.expect(&step, RETENTION_HOURS);
+
         let is_allowed = match result {
             ChangeResult::Done => {
                 // A key gets a new ID when it is restored under a name of the client's choice.
@@ -168,6 +169,7 @@ impl KeyGroup {
                 true
             }
         };
+
         self.require(is_allowed, || format!("expected {expected:?}"))
     }
 

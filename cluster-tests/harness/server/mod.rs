@@ -260,6 +260,7 @@ impl Server {
         let began = Instant::now();
         let mut server = Self::spawn(run, port, &mut command);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+
         let mut started_in = None;
         let listening = poll(WAIT_TIMEOUT, || {
             if let Some(status) = server.exit_status() {
@@ -271,6 +272,7 @@ impl Server {
             server.stdout().contains("up and running").then_some(Ok(()))
         });
         server.started_in = started_in.unwrap_or_default();
+
         let alive = server.child.try_wait().expect("wait").is_none();
         if listening == Some(Ok(())) && alive {
             return Ok(server);

@@ -107,6 +107,7 @@ impl Receiver {
             }
             TlsAcceptor::from(Arc::new(tls))
         });
+
         match (protocol, tls) {
             ("grpc", None) => {
                 let connections = futures_util::stream::unfold(listener, |listener| async {
@@ -164,6 +165,7 @@ impl Receiver {
             let Some(end) = received.windows(4).position(|four| four == b"\r\n\r\n") else {
                 continue;
             };
+
             let head = String::from_utf8_lossy(&received[..end]).to_lowercase();
             assert!(
                 head.contains("content-type: application/x-protobuf"),
@@ -178,6 +180,7 @@ impl Receiver {
             let Some(body) = received.get(end + 4..end + 4 + length) else {
                 continue;
             };
+
             pace(self.pause).await;
             match head.lines().next() {
                 Some("post /v1/traces http/1.1") => {
@@ -190,6 +193,7 @@ impl Receiver {
                 }
                 other => panic!("{other:?}"),
             }
+
             received.drain(..end + 4 + length);
             let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
             if stream.write_all(answer).await.is_err() {
@@ -344,6 +348,7 @@ fn points(name: &str, data: &Data) -> Vec<(String, f64)> {
             value,
         )
     };
+
     match data {
         Data::Gauge(gauge) => gauge.data_points.iter().map(number).collect(),
         Data::Sum(sum) => {
@@ -373,6 +378,7 @@ fn buckets(name: &str, point: &HistogramDataPoint) -> Vec<(String, f64)> {
         point.explicit_bounds.len() + 1,
         "{name}"
     );
+
     let bounds = point
         .explicit_bounds
         .iter()
@@ -390,6 +396,7 @@ fn buckets(name: &str, point: &HistogramDataPoint) -> Vec<(String, f64)> {
     });
     let mut series: Vec<_> = buckets.collect();
     assert_eq!(below, point.count, "{name}");
+
     let own = |end: &str| series_name(&format!("{name}{end}"), &labels);
     series.push((own("_count"), point.count as f64));
     series.push((own("_sum"), point.sum.expect("a sum")));

@@ -224,6 +224,7 @@ impl Load {
             rest: Arc::default(),
             stop: Arc::default(),
         };
+
         let mut set = JoinSet::new();
         for number in 0..clients {
             let client = Client::new(endpoints, &history);
@@ -282,11 +283,13 @@ async fn run_client<A: Access>(
     let nodes = client.nodes();
     let mut own = 0;
     let mut policy = PolicyUnderTest::new(format!("{}-{number}", job.prefix));
+
     while !job.stop.load(Ordering::Relaxed) {
         if job.rest.load(Ordering::Relaxed) {
             pace(*PAUSE).await;
             continue;
         }
+
         let node = rng.below(nodes);
         match rng.below(20) {
             0 => policy.write(&mut client, node).await,

@@ -118,6 +118,7 @@ async fn check_open(
             acknowledged.vote_term
         ));
     }
+
     let found = storage.handle.applied().load_full();
     if found.state != *reference.state(next_index(found.last_applied))? {
         return Err(format!(
@@ -125,6 +126,7 @@ async fn check_open(
             found.last_applied
         ));
     }
+
     let log = storage.log.get_log_state().await.map_err(text)?;
     let end = log.last_log_id.max(found.last_applied);
     let last = end.map(|last| (last.leader_id.term, last.index));
@@ -134,6 +136,7 @@ async fn check_open(
             acknowledged.last
         ));
     }
+
     let entries = storage.log.try_get_log_entries(..).await.map_err(text)?;
     for entry in &entries {
         let index = usize::try_from(entry.log_id.index).unwrap_or(usize::MAX);
@@ -143,12 +146,14 @@ async fn check_open(
             return Err(format!("entry {} has another content", entry.log_id));
         }
     }
+
     // Start up as Raft does, which reapplies the entries that are known to be committed.
     StorageHelper::new(&mut storage.log, &mut storage.state)
         .get_initial_state()
         .await
         .map_err(text)?;
     apply_acknowledged(storage, acknowledged, &entries).await?;
+
     let applied = storage.handle.applied().load_full();
     if next_index(applied.last_applied) < acknowledged.applied {
         return Err(format!(
@@ -162,6 +167,7 @@ async fn check_open(
             applied.last_applied
         ));
     }
+
     match acknowledged
         .keys
         .iter()

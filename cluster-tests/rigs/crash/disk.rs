@@ -279,6 +279,7 @@ impl Disk {
                 names.change(&change.what);
             }
         }
+
         let place = |path: &str| {
             target.join(
                 path.trim_start_matches(&self.folder)
@@ -291,6 +292,7 @@ impl Disk {
                 std::fs::create_dir_all(place(directory))?;
             }
         }
+
         let mut unfinished: HashMap<FileId, Vec<Content>> = HashMap::new();
         for event in in_progress {
             if let Call::Write { path, offset, data } = &event.call
@@ -304,6 +306,7 @@ impl Disk {
                     .push(Content::Bytes { offset, data });
             }
         }
+
         for (path, file) in &names.files {
             if place(parent(path)).is_dir() {
                 let more = unfinished.remove(file).unwrap_or_default();

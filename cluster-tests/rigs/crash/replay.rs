@@ -54,6 +54,7 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<bool, Failure> {
     let node = folder.join("node").display().to_string();
     let said = folder.join("said").display().to_string();
     let events = read(BufReader::new(File::open(&args.trace)?), &node, &said)?;
+
     let mut all = AcknowledgedState::default();
     let mut acknowledgements = 0;
     for event in &events {
@@ -69,6 +70,7 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<bool, Failure> {
         all.keys.len(),
         all.applied,
     );
+
     let reference = if args.server {
         ExpectedLogStates::of(&folder.join("node")).await?
     } else {
@@ -79,6 +81,7 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<bool, Failure> {
         events,
         reference,
     };
+
     let mut is_well = true;
     for case in cases() {
         let mut findings = Findings::default();
@@ -116,6 +119,7 @@ impl Recording {
     ) -> Result<(), Failure> {
         let events = &self.events;
         let moments = pick_cut_points(events, args.cuts, &mut random);
+
         let mut disk = Disk::new(&self.node, case.rules);
         let mut acknowledged = AcknowledgedState::default();
         let mut played = 0;
@@ -127,6 +131,7 @@ impl Recording {
                 }
                 played += 1;
             }
+
             let in_progress: Vec<&Event> = events[played..]
                 .iter()
                 .filter(|event| event.start <= line)
@@ -161,6 +166,7 @@ fn pick_cut_points(events: &[Event], cuts: usize, random: &mut Random) -> BTreeM
         .flat_map(|event| [event.start, event.end])
         .collect();
     let long_writes = lines_within_long_writes(events);
+
     let mut moments = BTreeMap::new();
     for number in 0..cuts {
         let lines = match number % 4 {

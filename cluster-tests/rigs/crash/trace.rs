@@ -105,6 +105,7 @@ impl Reader {
             self.in_progress.insert(thread.to_owned(), begun);
             return Ok(());
         }
+
         let (start, whole) = match text.strip_prefix("<... ") {
             Some(resumed) => {
                 let (_, rest) = resumed.split_once("resumed>").ok_or("no rest")?;
@@ -117,6 +118,7 @@ impl Reader {
             }
             None => (number, text.to_owned()),
         };
+
         for call in self.call(&whole)? {
             let end = number;
             self.events.push(Event { start, end, call });
@@ -133,6 +135,7 @@ impl Reader {
         if value.starts_with('-') || value == "?" {
             return Ok(Vec::new());
         }
+
         let arguments = split(arguments);
         let argument = |index: usize| arguments.get(index).copied().unwrap_or_default();
         let file = descriptor_path(argument(0));
@@ -144,11 +147,13 @@ impl Reader {
                 .map(|line| Call::Said(line.to_owned()))
                 .collect());
         }
+
         let is_write = matches!(name, "write" | "pwrite64");
         let is_elsewhere = |path: &String| !is_below(path, &self.folder);
         if is_write && file.as_ref().is_none_or(is_elsewhere) {
             return Ok(Vec::new());
         }
+
         let path_at = |directory: usize, path: usize| -> Result<String, Failure> {
             let path = String::from_utf8(decode_quoted(argument(path))?)?;
             let base = descriptor_path(argument(directory)).unwrap_or_default();
@@ -231,6 +236,7 @@ impl Reader {
             }
             _ => Vec::new(),
         };
+
         Ok(calls
             .into_iter()
             .filter(|call| self.is_of_interest(call))

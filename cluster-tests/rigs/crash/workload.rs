@@ -61,6 +61,7 @@ pub(super) fn entry(term: u64, index: u64) -> Entry {
             record: record(term, index),
         }),
     };
+
     let payload = match op {
         None => EntryPayload::Membership(Membership::new(vec![BTreeSet::from([1, 2, 3])], ())),
         Some(op) => {
@@ -144,6 +145,7 @@ pub(super) async fn run(folder: &Path, entries: u64) -> Result<(), Failure> {
     let path = folder.join("node");
     // A second node, which provides snapshots to install. Its writes are not replayed.
     let mut leader = open(&folder.join("leader"))?;
+
     let said = File::options()
         .append(true)
         .create(true)
@@ -156,6 +158,7 @@ pub(super) async fn run(folder: &Path, entries: u64) -> Result<(), Failure> {
         entries,
         next: 0,
     };
+
     let tenth = entries / PARTS;
     for part in 0..PARTS {
         let end = if part == PARTS - 1 {
@@ -180,6 +183,7 @@ pub(super) async fn run(folder: &Path, entries: u64) -> Result<(), Failure> {
         }
         workload.write_until(end).await?;
     }
+
     workload.storage.handle.close().await?;
     Ok(())
 }
@@ -295,8 +299,10 @@ impl Workload {
         let last = log.last().map(|entry| entry.log_id).ok_or("an empty log")?;
         leader.log.blocking_append(log.clone()).await?;
         leader.state.apply(log).await?;
+
         let mut builder = leader.state.get_snapshot_builder().await;
         let snapshot = builder.build_snapshot().await?;
+
         let mut received = self.storage.handle.receive_snapshot()?;
         let mut chunk = vec![0; 20_000];
         let mut offset = 0;
@@ -308,12 +314,14 @@ impl Workload {
             received.append(&chunk[..read])?;
             offset += read as u64;
         }
+
         received.verify(&snapshot.meta)?;
         self.storage
             .state
             .install_snapshot(&snapshot.meta, Box::new(received))
             .await?;
         self.storage.log.purge(last).await?;
+
         self.acknowledge_last_entry(last)?;
         self.acknowledge(&format!("applied {}", last.index))?;
         self.next = end;

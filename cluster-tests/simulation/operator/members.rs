@@ -36,6 +36,7 @@ impl Operator {
         if candidates.is_empty() {
             return;
         }
+
         let (node, as_voter) = (*rng.pick(&candidates), rng.chance(70));
         if cluster.nodes[node]
             .id
@@ -43,6 +44,7 @@ impl Operator {
         {
             reset(cluster, node);
         }
+
         let token = Rc::clone(&self.command_token);
         cluster.later(rng.within(50..500), move |cluster| {
             cluster.request(at, async move |server| {
@@ -82,6 +84,7 @@ impl Operator {
     ) -> Result<(), String> {
         // The cluster may have raised its feature level since the last node with the old release was removed.
         releases::upgrade_outdated_nodes(cluster);
+
         let at = cluster.leader().ok_or("there is no leader")?;
         let view = cluster.nodes[at]
             .server()
@@ -94,6 +97,7 @@ impl Operator {
             .ok_or(format!("node{node} is not running"))?;
         let (id, own_view) = (server.storage.node_id(), server.raft.local().view());
         drop(server);
+
         match view.member(&name_of(node)) {
             Some(member) if member.id != id => self.remove_member(cluster, node)?,
             None if own_view.term > 0 || own_view.is_member() => {
@@ -102,6 +106,7 @@ impl Operator {
             }
             _ => {}
         }
+
         let admitted = cluster.call(at, PROCEDURE_LIMIT, async move |server| {
             server
                 .raft

@@ -38,6 +38,7 @@ impl Operator {
             self.old_records
                 .borrow_mut()
                 .extend(keys.chain(deleted).flat_map(ciphertexts));
+
             self.root_key += 1;
             for node in 0..cluster.nodes.len() {
                 // A node that is not a member gets the key at once, because it may join at any time.
@@ -52,6 +53,7 @@ impl Operator {
                 });
             }
         }
+
         for delay in [500, 1100] {
             cluster.later(delay, move |cluster| {
                 cluster.request(at, async |server| {
@@ -107,6 +109,7 @@ impl Operator {
             }
             (0..cluster.nodes.len()).try_for_each(|node| check_clean(cluster, node))
         });
+
         let mut secrets = self.old_records.take();
         secrets.push(VALUE_PREFIX.into());
         for node in &mut cluster.nodes {

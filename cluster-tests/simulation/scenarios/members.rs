@@ -47,12 +47,14 @@ pub(super) fn restarts_during_member_changes(
             drop(server.admin.remove(&name_of(leader), false).await);
         });
     }
+
     if let [voter] = cluster.members()[..] {
         let learner = (voter + 1) % cluster.nodes.len();
         repeat(cluster, STEP_LIMIT, |cluster| {
             operator.add_member(cluster, learner, false)
         });
         restart_learner(cluster, learner, rng);
+
         // Add the other nodes too, because the next step waits until all nodes have the same log.
         for node in (0..cluster.nodes.len()).filter(|node| ![voter, learner].contains(node)) {
             repeat(cluster, STEP_LIMIT, |cluster| {
@@ -64,6 +66,7 @@ pub(super) fn restarts_during_member_changes(
             drop(server.admin.promote(&name_of(learner), false).await);
         });
     }
+
     operator.restore_health(cluster);
 }
 
@@ -92,17 +95,20 @@ pub(super) fn interrupt(
             })
             .max()
     };
+
     operator.start_command(cluster, at, command);
     for _ in 0..*rng.pick(&[0, 1, 2, 2, 2]) {
         let before = newest_membership(cluster);
         cluster.run_until(3 * SECOND, |cluster| newest_membership(cluster) != before);
     }
+
     // Let the disks complete their writes, but lose the messages.
     if rng.chance(70) {
         network::partition(|_, _| true);
     }
     cluster.run_for(rng.within(0..100));
     restart_some(cluster, rng);
+
     network::partition(|_, _| false);
     operator.wait_for_commands(cluster);
     expect_service(cluster);
@@ -146,6 +152,7 @@ pub(super) fn restarts_during_recovery(
         });
     }
     quiesce(cluster);
+
     let others = (0..cluster.nodes.len()).filter(move |node| *node != survivor);
     for node in 0..cluster.nodes.len() {
         cluster.cut_power(node, NEVER);
@@ -153,6 +160,7 @@ pub(super) fn restarts_during_recovery(
     recover(cluster, survivor, true);
     remove_replaced_database(survivor, copy_disk(survivor));
     cluster.nodes[survivor].starts_at = now();
+
     for node in others.clone() {
         cluster.nodes[node].starts_at = now();
         cluster.run_for(rng.within(0..500));
@@ -167,6 +175,7 @@ pub(super) fn restarts_during_recovery(
         cluster.run_for(SECOND);
         cluster.cut_power(node, NEVER);
     }
+
     network::partition(|from, to| from == survivor || to == survivor);
     for node in others.clone() {
         cluster.nodes[node].starts_at = now();
@@ -183,6 +192,7 @@ pub(super) fn restarts_during_recovery(
             "a node has forgotten its exclusion",
         );
     }
+
     network::partition(|_, _| false);
     for node in others {
         repeat(cluster, STEP_LIMIT, |cluster| {

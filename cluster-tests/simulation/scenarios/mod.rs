@@ -42,6 +42,7 @@ pub(crate) fn play(
     operator.restore_health(cluster);
     let node = rng.below(cluster.nodes.len());
     trace::event(format_args!("{scenario:?}: node{node}"));
+
     match scenario {
         Scenario::Idle => idle(cluster, rng),
         Scenario::UnreachableLeader => members::unreachable_leader(cluster),
@@ -78,6 +79,7 @@ pub(crate) fn play(
             timed_faults::lagging_member_with_higher_vote(cluster, rng);
         }
     }
+
     cluster.clients.interval = Some(cluster.setup.request_interval);
 }
 
@@ -228,6 +230,7 @@ fn outdated_member(cluster: &mut Cluster, operator: &Operator, node: usize) {
     if cluster.nodes.iter().any(|node| node.release != OLD_RELEASE) {
         return;
     }
+
     let copy = copy_disk(node);
     for other in 0..cluster.nodes.len() {
         operator.upgrade(cluster, other);
@@ -241,14 +244,17 @@ fn outdated_member(cluster: &mut Cluster, operator: &Operator, node: usize) {
             other => Err(format!("the level is not raised: {other:?}")),
         }
     });
+
     expect_service(cluster);
     quiesce(cluster);
+
     trace::event(format_args!(
         "node{node} returns to its old disk and its old release"
     ));
     cluster.replace_disk(node, &copy, 0);
     cluster.nodes[node].release = OLD_RELEASE;
     cluster.clients.interval = Some(cluster.setup.request_interval);
+
     for _ in 0..3 {
         cluster.run_for(3 * SECOND);
         let mut others = (0..cluster.nodes.len()).filter(move |other| *other != node);
@@ -260,6 +266,7 @@ fn outdated_member(cluster: &mut Cluster, operator: &Operator, node: usize) {
         let stopped = cluster.leader().or(others.next()).expect("a node");
         cluster.stop(stopped, 0);
     }
+
     cluster.run_for(SECOND);
     expect_service(cluster);
 }
@@ -273,6 +280,7 @@ fn rival_leaders(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
     let Some(first) = cluster.leader().filter(|_| cluster.nodes.len() == 5) else {
         return;
     };
+
     let learner = (first + 1 + rng.below(4)) % 5;
     if operator.remove_member(cluster, learner).is_err() {
         return;
@@ -281,6 +289,7 @@ fn rival_leaders(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
         operator.add_member(cluster, learner, false)
     });
     cluster.run_for(SECOND);
+
     let Some(first) = cluster.leader() else {
         return;
     };
@@ -288,6 +297,7 @@ fn rival_leaders(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
         trace::event(format_args!("the nodes {part:?} are cut off"));
         network::partition(|from, to| part.contains(&from) != part.contains(&to));
     };
+
     split(&[first, learner]);
     cluster.request(first, async move |server| {
         drop(
@@ -298,6 +308,7 @@ fn rival_leaders(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
                 .await,
         );
     });
+
     if cluster.run_until(STEP_LIMIT, |cluster| {
         cluster.leader().is_some_and(|leader| leader != first)
     }) {
@@ -311,6 +322,7 @@ fn rival_leaders(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
         });
         cluster.run_for(rng.within(3 * SECOND..8 * SECOND));
     }
+
     operator.restore_health(cluster);
 }
 
@@ -320,11 +332,13 @@ fn interrupted_join(cluster: &mut Cluster, operator: &Operator, joiner: usize, r
     if cluster.nodes.len() < 4 || operator.remove_member(cluster, joiner).is_err() {
         return;
     }
+
     cluster.replace_disk(joiner, &DiskImage::EMPTY, 0);
     cluster.run_for(2 * SECOND);
     let Some(first) = cluster.leader() else {
         return;
     };
+
     let part = [first, joiner];
     trace::event(format_args!("the nodes {part:?} are cut off"));
     network::partition(|from, to| part.contains(&from) != part.contains(&to));
@@ -336,12 +350,14 @@ fn interrupted_join(cluster: &mut Cluster, operator: &Operator, joiner: usize, r
             .await
     };
     cluster.request(first, async move |server| drop(admit(server).await));
+
     cluster.run_for(rng.within(0..500) >> rng.below(4));
     cluster.kill(first, NEVER);
     repeat(cluster, STEP_LIMIT, |cluster| {
         let leader = cluster.leader().ok_or("there is no leader")?;
         check_service(cluster, leader)
     });
+
     cluster.end_faults();
     repeat(cluster, STEP_LIMIT, |cluster| {
         let leader = cluster.leader().ok_or("there is no leader")?;
@@ -367,6 +383,7 @@ fn interrupted_removal(cluster: &mut Cluster, operator: &Operator, removed: usiz
     let Some(first) = cluster.leader().filter(is_suitable) else {
         return;
     };
+
     let last_index = |cluster: &Cluster| {
         let server = cluster.nodes[removed].server();
         server.map(|server| server.raft.local().view().last_log_index)
@@ -382,6 +399,7 @@ fn interrupted_removal(cluster: &mut Cluster, operator: &Operator, removed: usiz
         );
     });
     cluster.run_until(SECOND, |cluster| last_index(cluster) != before);
+
     cluster.kill(first, NEVER);
     cluster.run_until(10 * SECOND, |cluster| cluster.leader().is_some());
     cluster.run_for(rng.within(0..SECOND));
@@ -390,6 +408,7 @@ fn interrupted_removal(cluster: &mut Cluster, operator: &Operator, removed: usiz
             drop(server.raft.membership().remove(&name_of(first), true).await);
         });
     }
+
     operator.restore_health(cluster);
 }
 
@@ -400,6 +419,7 @@ fn recovery(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
     for node in nodes.clone() {
         cluster.cut_power(node, NEVER);
     }
+
     let newest_release = cluster
         .nodes
         .iter()
@@ -409,6 +429,7 @@ fn recovery(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
     for node in &mut cluster.nodes {
         node.release = newest_release;
     }
+
     let survivor = nodes
         .clone()
         .max_by_key(|node| recover(cluster, *node, false))
@@ -416,6 +437,7 @@ fn recovery(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
     trace::event(format_args!("node{survivor} continues alone"));
     recover(cluster, survivor, true);
     remove_replaced_database(survivor, copy_disk(survivor));
+
     let former_member = (survivor + 1) % nodes.len();
     for node in nodes {
         if node == survivor || node == former_member {
@@ -424,6 +446,7 @@ fn recovery(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
             cluster.replace_disk(node, &DiskImage::EMPTY, 0);
         }
     }
+
     cluster.run_for(rng.within(2 * SECOND..5 * SECOND));
     operator.restore_health(cluster);
 }
@@ -489,6 +512,7 @@ pub(crate) fn old_majority(cluster: &mut Cluster, rng: &mut Rng) {
         .filter(|node| is_old(*node))
         .map(|node| (node, copy_disk(node)))
         .collect();
+
     let current: Vec<usize> = (0..nodes).filter(|node| !is_old(*node)).collect();
     let names: Vec<String> = (0..3).map(|number| format!("newest-{number}")).collect();
     for name in &names {
@@ -497,6 +521,7 @@ pub(crate) fn old_majority(cluster: &mut Cluster, rng: &mut Rng) {
         });
     }
     quiesce(cluster);
+
     trace::event(format_args!(
         "all nodes except {current:?} return to copies of their disks"
     ));
@@ -506,6 +531,7 @@ pub(crate) fn old_majority(cluster: &mut Cluster, rng: &mut Rng) {
         cluster.replace_disk(*node, copy, rng.within(0..SECOND));
     }
     cluster.run_for(5 * SECOND);
+
     let at = *copies.keys().next().expect("a node");
     for number in 0..rng.below(8) {
         // Ignore the error: the scenario is valid with any number of changes.
@@ -517,6 +543,7 @@ pub(crate) fn old_majority(cluster: &mut Cluster, rng: &mut Rng) {
             .for_each(|node| compact_log(cluster, *node, 0));
         cluster.run_for(SECOND);
     }
+
     trace::event(format_args!("the partition ends"));
     network::partition(|_, _| false);
     for _ in 0..40 {
@@ -570,6 +597,7 @@ fn check_newest_key(cluster: &mut Cluster, node: usize, name: String) {
             Err(error) => Err(format!("fails to read {name}: {error}")),
         }
     });
+
     if let Err(problem) = found.unwrap_or_else(|| Err("does not respond".to_owned())) {
         fail(
             Invariant::NewestKeysSurvive,

@@ -78,6 +78,7 @@ pub(super) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng
             Err("the sites are not recorded".to_owned())
         }
     });
+
     for site in [EAST, WEST, EAST] {
         for _ in 0..rng.below(nodes + 2) {
             if let Some(step) = next_step(cluster, site) {
@@ -88,12 +89,15 @@ pub(super) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng
         operator.wait_for_commands(cluster);
         switch(cluster, site);
     }
+
     abandon_takeover(cluster, rng);
     quiesce(cluster);
+
     lose_first_site(cluster, rng);
     take_over(cluster, rng, true);
     let at = members_of(cluster, WEST)[0];
     end_takeover(cluster, at);
+
     cluster.clients.interval = Some(cluster.setup.request_interval);
     return_first_site(cluster, rng);
     operator.restore_health(cluster);
@@ -114,6 +118,7 @@ fn next_step(cluster: &Cluster, site: &str) -> Option<Step> {
         let details = format_args!("only the nodes {:?} are members", cluster.members());
         fail(Invariant::SitesKeepTheirMembers, details);
     }
+
     let voters = cluster
         .observer
         .membership()
@@ -127,6 +132,7 @@ fn next_step(cluster: &Cluster, site: &str) -> Option<Step> {
     let (own, others): (Vec<_>, Vec<_>) =
         (0..cluster.nodes.len()).partition(|node| cluster.nodes[*node].site == site);
     let leads = cluster.leader().is_some_and(|leader| own.contains(&leader));
+
     let promotion = own
         .iter()
         .copied()
@@ -249,6 +255,7 @@ fn take_over_without_newest(cluster: &mut Cluster, rng: &mut Rng) -> bool {
     if newest == older || rng.chance(30) {
         return false;
     }
+
     count("takeovers without the newest log");
     cluster.kill(silent, NEVER);
     let prepared = prepare(cluster, node, true).expect("no objection");
@@ -261,6 +268,7 @@ fn take_over_without_newest(cluster: &mut Cluster, rng: &mut Rng) -> bool {
         bring_back(cluster, &[node]);
         return false;
     }
+
     require(
         start(cluster, node, prepared),
         "a forced takeover needs no silent member",
@@ -268,6 +276,7 @@ fn take_over_without_newest(cluster: &mut Cluster, rng: &mut Rng) -> bool {
     if rng.chance(50) {
         end_takeover(cluster, node);
     }
+
     bring_back(cluster, &[node, silent]);
     cluster.run_for(20 * SECOND);
     let server = cluster.nodes[node].server().expect("a running node");
@@ -292,6 +301,7 @@ fn take_over(cluster: &mut Cluster, rng: &mut Rng, may_end: bool) {
         .iter()
         .filter_map(|node| cluster.nodes[*node].id)
         .collect();
+
     for &node in &silent {
         cluster.kill(node, NEVER);
         require(
@@ -299,6 +309,7 @@ fn take_over(cluster: &mut Cluster, rng: &mut Rng, may_end: bool) {
             "a silent member prevents a takeover",
         );
     }
+
     let prepared = prepare(cluster, newest, !silent.is_empty()).expect("no objection");
     if returns_after == 1 {
         bring_back(cluster, &silent);
@@ -310,9 +321,11 @@ fn take_over(cluster: &mut Cluster, rng: &mut Rng, may_end: bool) {
     if returns_after == 3 && may_end {
         end_takeover(cluster, newest);
     }
+
     bring_back(cluster, &silent);
     cluster.run_for(rng.within(0..8 * SECOND));
     restart_some(cluster, rng);
+
     repeat(cluster, STEP_LIMIT, |cluster| {
         west.iter().try_for_each(|node| {
             let server = cluster.nodes[*node]
@@ -364,6 +377,7 @@ fn return_first_site(cluster: &mut Cluster, rng: &mut Rng) {
 pub(crate) fn takeover_with_lost_keys(cluster: &mut Cluster, rng: &mut Rng) {
     switch(cluster, EAST);
     let (east, west) = (members_of(cluster, EAST), members_of(cluster, WEST));
+
     // Cut the nodes of the second site off one after the other, so that their logs differ.
     for (number, node) in west.iter().enumerate() {
         repeat(cluster, STEP_LIMIT, |cluster| {
@@ -377,18 +391,22 @@ pub(crate) fn takeover_with_lost_keys(cluster: &mut Cluster, rng: &mut Rng) {
                 || (cut.contains(&to) && east.contains(&from))
         });
     }
+
     cluster.run_for(SECOND);
     repeat(cluster, STEP_LIMIT, |cluster| {
         create(cluster, east[0], "lost", b"first site")
     });
+
     cluster.observer.has_old_majority = true;
     lose_first_site(cluster, rng);
     if take_over_without_newest(cluster, rng) {
         return;
     }
     take_over(cluster, rng, false);
+
     network::partition(|_, _| false);
     return_first_site(cluster, rng);
+
     for &node in &west {
         let read = cluster.call(node, STEP_LIMIT, async |server| {
             server
@@ -405,6 +423,7 @@ pub(crate) fn takeover_with_lost_keys(cluster: &mut Cluster, rng: &mut Rng) {
             );
         }
     }
+
     end_takeover(cluster, west[0]);
     for &node in &west {
         repeat(cluster, STEP_LIMIT, |cluster| {

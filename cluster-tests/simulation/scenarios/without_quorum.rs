@@ -29,6 +29,7 @@ pub(super) fn play(cluster: &mut Cluster, operator: &Operator, isolated: usize, 
         cluster.kill(node, 0);
     }
     expect_service(cluster);
+
     for name in [ESSENTIAL, DELETED] {
         repeat(cluster, STEP_LIMIT, |cluster| {
             create(cluster, isolated, name, b"value")
@@ -46,15 +47,18 @@ pub(super) fn play(cluster: &mut Cluster, operator: &Operator, isolated: usize, 
     quiesce(cluster);
     // Let the applied state reach the disk.
     cluster.run_for(6 * SECOND);
+
     let deleted = cluster.call(isolated, STEP_LIMIT, async |server| {
         server.store.delete(key(DELETED)).await
     });
     for node in 0..cluster.nodes.len() {
         cluster.cut_power(node, NEVER);
     }
+
     network::partition(|from, to| from == isolated || to == isolated);
     cluster.nodes[isolated].starts_at = now();
     cluster.run_for(10 * SECOND);
+
     let found = (
         read(cluster, isolated, ESSENTIAL),
         read(cluster, isolated, DELETED),
@@ -65,6 +69,7 @@ pub(super) fn play(cluster: &mut Cluster, operator: &Operator, isolated: usize, 
         fail(Invariant::ReadsWithoutQuorumAreSafe, details);
     }
     count("reads without a quorum");
+
     for node in &mut cluster.nodes {
         node.starts_at = now();
     }
@@ -78,6 +83,7 @@ pub(super) fn play(cluster: &mut Cluster, operator: &Operator, isolated: usize, 
             }
         });
     }
+
     // The wait is often longer than `stale_reads`, after which other keys may be purged.
     cluster.run_for(rng.within(0..25 * SECOND));
     try_to_destroy_essential_key(cluster, isolated);

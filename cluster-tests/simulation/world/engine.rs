@@ -51,6 +51,7 @@ impl Engine for JournalEngine {
             .expect("a data file");
         let mut content = Vec::new();
         file.read_to_end(&mut content).expect("a readable file");
+
         let mut journal = Journal {
             process: self.0,
             file,
@@ -62,6 +63,7 @@ impl Engine for JournalEngine {
             journal.apply(record);
             offset += bytes;
         }
+
         journal
             .file
             .set_len(offset as u64)

@@ -193,6 +193,7 @@ impl Connector for NetworkInterface {
                     io::Error::other("another node responds"),
                 ));
             }
+
             let is_open = session.is_open.subscribe();
             let channel = Channel::new(tower::service_fn(move |request| {
                 Arc::clone(&session).call(request)
@@ -216,6 +217,7 @@ fn shake_hands(
             }
         });
     };
+
     network::send(client.node, to, SMALL_MESSAGE_BYTES, move |has_arrived| {
         let accept = |host: &mut Host| {
             let port = host.port.as_ref()?;
@@ -303,6 +305,7 @@ impl Session {
         let _token = method
             .filter(|method| MEMBERSHIP_METHODS.contains(method))
             .map(|_| MEMBERSHIP_CALL_TOKEN.with(Rc::clone));
+
         let timeout = grpc_timeout(request.headers());
         let mut request = request.map(|body| Body::new(Full::new(body)));
         request.extensions_mut().insert(self.caller);
@@ -313,6 +316,7 @@ impl Session {
         let (head, body) = response.into_parts();
         let response =
             Response::from_parts(head, Body::new(body.collect().await.expect("a response")));
+
         if !timeline::is_running(self.server) {
             return;
         }

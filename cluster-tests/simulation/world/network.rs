@@ -133,6 +133,7 @@ pub(super) fn send(from: usize, to: usize, bytes: usize, arrive: impl FnOnce(boo
             (delay, *is_cut || rng.chance(quality.lost_percent))
         },
     );
+
     timeline::after(delay, move || {
         let is_cut = NETWORK.with_borrow(|network| network.links[from][to].is_cut);
         arrive(!is_lost && !is_cut);

@@ -142,6 +142,7 @@ impl Process {
         if inputs.is_empty() && now < self.stepped_at + STEP_INTERVAL {
             return false;
         }
+
         let missed = std::mem::take(&mut self.missed);
         self.elapsed += missed + Duration::from_micros((now - self.stepped_at) * clock.rate);
         self.stepped_at = now;
@@ -159,6 +160,7 @@ impl Process {
             // The clock only advances when all tasks are idle, so this runs them.
             sleep_until(due.max(Instant::now()) + Duration::from_millis(1)).await;
         };
+
         set_time_of_day(Duration::from_millis(
             (START_OF_RUN + now).saturating_add_signed(clock.offset),
         ));

@@ -133,6 +133,7 @@ impl History {
             start: (asked - self.began).as_nanos(),
             end: self.began.elapsed().as_nanos(),
         };
+
         let mut seen = self.seen.lock().expect("history");
         // A request that was sent before a disk replacement was served from the previous disk.
         let is_before = |(other, at): &&(usize, u128)| *other == node && *at <= event.start;
@@ -141,6 +142,7 @@ impl History {
             node: node + disks * NODES_MAX,
             ..event
         };
+
         let is_read = matches!(call, Call::Read | Call::LastRead);
         let figures = &mut seen.figures;
         match (is_read, event.answer == CallResponse::Unknown) {
@@ -149,6 +151,7 @@ impl History {
             (false, true) => figures.ambiguous += 1,
             (false, false) => figures.changes += 1,
         }
+
         if !(is_read && event.answer == CallResponse::Unknown) {
             seen.by_name.entry(name.to_owned()).or_default().push(event);
         }
@@ -247,6 +250,7 @@ fn check_undeleted_name(events: &[Event]) -> Result<(), String> {
     if events.iter().any(|event| event.call == Call::Delete) {
         return Ok(());
     }
+
     let mut sums = events.iter().filter_map(|event| match &event.answer {
         CallResponse::Sum(sum) => Some(sum),
         _ => None,
@@ -256,6 +260,7 @@ fn check_undeleted_name(events: &[Event]) -> Result<(), String> {
     {
         return Err(format!("I1: two keys, {first} and {other}"));
     }
+
     let there_since = |event: &&Event| match event.answer {
         CallResponse::Done
         | CallResponse::Exists

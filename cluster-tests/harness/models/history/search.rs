@@ -52,6 +52,7 @@ pub(super) fn linearize(events: &[Event]) -> Result<(), Failure> {
         deletes: 0,
         state: State::new(nodes.unwrap_or(0)),
     }];
+
     let mut seen = HashSet::new();
     let mut furthest = 0;
     while let Some(mut configuration) = open.pop() {
@@ -59,6 +60,7 @@ pub(super) fn linearize(events: &[Event]) -> Result<(), Failure> {
         let Some(next) = operations.definite.get(configuration.first) else {
             return Ok(());
         };
+
         configuration.state.prune_before(next.start);
         if !seen.insert(configuration.clone()) {
             continue;
@@ -68,6 +70,7 @@ pub(super) fn linearize(events: &[Event]) -> Result<(), Failure> {
         }
         operations.extend(&configuration, &mut open)?;
     }
+
     Err(Failure::Contradiction(operations.definite[furthest].start))
 }
 
@@ -79,6 +82,7 @@ impl Operations {
             creates: Vec::new(),
             deletes: Vec::new(),
         };
+
         for event in events {
             let answer = StepResponse::of(&event.answer, |sum| {
                 let next = u32::try_from(numbers.len()).expect("a number");
@@ -97,6 +101,7 @@ impl Operations {
                 (None, Call::Read | Call::LastRead) => {}
             }
         }
+
         operations.definite.sort_by_key(|step| step.start);
         operations.creates.sort_unstable();
         operations.deletes.sort_unstable();

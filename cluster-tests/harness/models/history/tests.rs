@@ -48,6 +48,7 @@ fn a_name_has_only_one_key() {
             at(4, 5, 2, Read, sum("b")),
         ],
     );
+
     // A delete that starts after both reads doesn't explain the two keys.
     assert_violates(
         "I4",
@@ -58,6 +59,7 @@ fn a_name_has_only_one_key() {
             at(6, 7, 2, Delete, Done),
         ],
     );
+
     assert_valid(&[
         at(0, 1, 0, Create, Done),
         at(2, 3, 1, Read, sum("a")),
@@ -65,6 +67,7 @@ fn a_name_has_only_one_key() {
         at(6, 7, 2, Import, Done),
         at(8, 9, 2, Read, sum("b")),
     ]);
+
     // A deleted key must not reappear.
     assert_violates(
         "I4",
@@ -89,8 +92,10 @@ fn acknowledged_changes_persist() {
         "I3",
         &[at(0, 1, 0, Create, Done), at(2, 3, 1, Read, Absent)],
     );
+
     // A read that overlaps the create may or may not see the key.
     assert_valid(&[at(0, 3, 0, Create, Done), at(2, 4, 1, Read, Absent)]);
+
     // Once one node has shown the key, no node may report it as absent.
     assert_violates(
         "I3",
@@ -100,6 +105,7 @@ fn acknowledged_changes_persist() {
             at(4, 5, 2, Read, Absent),
         ],
     );
+
     assert_violates(
         "I4",
         &[
@@ -122,12 +128,14 @@ fn a_retried_create_takes_effect_once() {
         at(10, 11, 1, Create, Done),
         at(12, 13, 2, Read, sum("a")),
     ]);
+
     // No operation can have created the key.
     assert_violates("I4", &[at(10, 11, 1, Create, Exists)]);
     assert_violates(
         "I4",
         &[at(0, 1, 0, Create, Done), at(2, 3, 1, Create, Done)],
     );
+
     // If the first create takes effect late, it must not replace the key.
     assert_violates(
         "I1",
@@ -335,6 +343,7 @@ fn histories_of_deliberate_bugs_are_rejected() {
             at(5015, 5017, 2, Read, sum("a")),
         ],
     );
+
     // An unreachable node returned 404 for a missing key without first catching up with the leader (read barrier).
     assert_violates(
         "I3",
@@ -345,6 +354,7 @@ fn histories_of_deliberate_bugs_are_rejected() {
             at(5929, 5930, 0, Read, sum("a")),
         ],
     );
+
     // A delete of a missing key was reported as successful because it was a retry.
     assert_violates(
         "I4",
@@ -371,6 +381,7 @@ fn random_valid_history(rng: &mut Rng, spread: usize, heard: usize) -> Vec<Event
             (Delete | Read | LastRead, None) => Absent,
             (Read | LastRead, Some(key)) => sum(&key.to_string()),
         };
+
         let is_heard = rng.chance(heard);
         if answer == Done && (is_heard || rng.chance(50)) {
             key = (call != Delete).then_some(number);

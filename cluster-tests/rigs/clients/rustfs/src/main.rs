@@ -30,6 +30,7 @@ async fn run(service: &KmsServiceManager, command: &[&str]) -> Result<String> {
     let keys = service.get_manager().await.ok_or("stopped")?;
     let objects = service.get_encryption_service().await.ok_or("stopped")?;
     let context = |object: &str| ObjectEncryptionContext::new("bucket".into(), object.into());
+
     match *command {
         ["probe"] => return Ok(format!("{:?}", probe_result(service).await?)),
         ["list"] => {
