@@ -261,12 +261,11 @@ fn size(key: &str, text: &str, default: u64) -> Result<u64, ConfigError> {
         _ => None,
     };
 
-    shift
-        .and_then(|shift| number.parse::<u64>().ok()?.checked_mul(1 << shift))
-        .ok_or_else(|| {
-            let problem = format!("'{text}' is not a valid size, such as 100MiB");
-            invalid(key, problem)
-        })
+    let bytes = shift.and_then(|shift| number.parse::<u64>().ok()?.checked_mul(1 << shift));
+    bytes.ok_or_else(|| {
+        let problem = format!("'{text}' is not a valid size, such as 100MiB");
+        invalid(key, problem)
+    })
 }
 
 fn invalid(key: &str, problem: String) -> ConfigError {

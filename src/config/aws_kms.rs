@@ -69,30 +69,27 @@ impl RawAwsKmsConfig {
             return Err(ConfigError::AwsHost(host.clone()));
         }
 
-        if is_valid_name(&clients_key) {
-            Ok(AwsKmsConfig {
-                is_enabled: self.enabled,
-                clients_key,
-                address: (!self.address.is_empty()).then_some(self.address),
-                requires_certificate: self.require_certificate,
-                hosts: self.hosts,
-                region: arn_part("region", self.region)?,
-                account: arn_part("account", self.account)?,
-            })
-        } else {
-            Err(ConfigError::AwsClientsKey(clients_key))
+        if !is_valid_name(&clients_key) {
+            return Err(ConfigError::AwsClientsKey(clients_key));
         }
+
+        Ok(AwsKmsConfig {
+            is_enabled: self.enabled,
+            clients_key,
+            address: (!self.address.is_empty()).then_some(self.address),
+            requires_certificate: self.require_certificate,
+            hosts: self.hosts,
+            region: arn_part("region", self.region)?,
+            account: arn_part("account", self.account)?,
+        })
     }
 }
 
 /// Validates the setting `name`, whose value becomes part of ARNs. Returns `None` if it is not set.
 fn arn_part(name: &'static str, value: String) -> Result<Option<String>, ConfigError> {
-    if value
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-    {
-        Ok((!value.is_empty()).then_some(value))
-    } else {
-        Err(ConfigError::AwsArnPart(name, value))
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    if !value.bytes().all(is_allowed) {
+        return Err(ConfigError::AwsArnPart(name, value));
     }
+    Ok((!value.is_empty()).then_some(value))
 }

@@ -62,8 +62,8 @@ pub fn list(text: &str, setting: &[&str]) -> Option<Vec<String>> {
 /// [`EditError`] if `text` is not valid YAML.
 pub fn keys(text: &str, section: &[&str]) -> Result<Vec<String>, EditError> {
     let root = parse_document(text)?.root;
-    Ok(find(&root, section)
-        .map_or(&[][..], entries)
+    let found = find(&root, section).map_or(&[][..], entries);
+    Ok(found
         .iter()
         .filter_map(|(key, _)| Some(key.scalar()?.text.to_string()))
         .collect())

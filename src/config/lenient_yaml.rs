@@ -24,9 +24,9 @@ pub(crate) fn mask_control_chars(text: &str) -> Option<Zeroizing<String>> {
 /// Restores the control characters that [`mask_control_chars`] replaced.
 pub(crate) fn unmask_control_chars(text: &str) -> Zeroizing<String> {
     map_chars(text, |char| {
-        let code = u32::from(char).checked_sub(PLACEHOLDER_BASE);
-        let replaced = code.and_then(char::from_u32);
-        replaced
+        u32::from(char)
+            .checked_sub(PLACEHOLDER_BASE)
+            .and_then(char::from_u32)
             .filter(|replaced| mask_control_char(*replaced) == char)
             .unwrap_or(char)
     })

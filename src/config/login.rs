@@ -173,11 +173,11 @@ fn read_jwt(
             access,
         ),
         (true, None) => {
-            let url = parse_url(&format!(
+            let discovery_url = format!(
                 "{}/.well-known/openid-configuration",
                 issuer.trim_end_matches('/')
-            ))
-            .map_err(|problem| {
+            );
+            let url = parse_url(&discovery_url).map_err(|problem| {
                 format!("without 'public_keys' or 'jwks_url', 'issuer' {problem}")
             })?;
             KeyLocation::Discovery(url, access)
@@ -265,15 +265,14 @@ fn read_claims(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, S
     let restricts = |(name, patterns): (&String, &Patterns)| {
         !matches!(name.trim_start_matches('/'), "iss" | "aud") && !patterns.matches_all()
     };
-    if claims.iter().any(restricts) {
-        Ok(Binding::Claims(claims))
-    } else {
-        Err(
+    if !claims.iter().any(restricts) {
+        return Err(
             "the role binds nothing; set 'subject' or 'claims' to values that only your clients \
              have"
                 .to_owned(),
-        )
+        );
     }
+    Ok(Binding::Claims(claims))
 }
 
 /// Returns why the value `text` of the condition `key` is unlikely to match any JWT, or `None` if

@@ -338,12 +338,11 @@ impl Builder {
                 // The parser reports an omitted value as `~`. Use the empty string, as in the file.
                 let left_out = matches!(style, ScalarStyle::Plain { implicit: true, .. });
                 let text = if left_out { "" } else { &*value };
-                let tag =
-                    tag.and_then(|tag| Tag::of_explicit(&tag))
-                        .unwrap_or_else(|| match style {
-                            ScalarStyle::Plain { .. } => Tag::of_plain(text),
-                            _ => Tag::Str,
-                        });
+                let explicit_tag = tag.and_then(|tag| Tag::of_explicit(&tag));
+                let tag = explicit_tag.unwrap_or_else(|| match style {
+                    ScalarStyle::Plain { .. } => Tag::of_plain(text),
+                    _ => Tag::Str,
+                });
 
                 let text = lenient_yaml::unmask_control_chars(text);
                 let kind = Kind::Scalar(Scalar { text, tag });

@@ -187,8 +187,10 @@ fn placement_advice(name: &str, value: &Node) -> Option<String> {
         return None;
     }
 
-    let mut places = KEY_STORAGE_SECTIONS.into_iter();
-    match places.find(|place| place.eq_ignore_ascii_case(name)) {
+    let meant = KEY_STORAGE_SECTIONS
+        .into_iter()
+        .find(|place| place.eq_ignore_ascii_case(name));
+    match meant {
         Some(place) => Some(format!("use the top-level section '{place}'")),
         None if name == "from" => Some("move it to the top-level section 'migrate'".to_owned()),
         None => None,

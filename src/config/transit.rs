@@ -112,8 +112,9 @@ fn resolve_kv_mounts(
     texts: &[String],
     transit: &BTreeSet<&str>,
 ) -> Result<Vec<String>, ConfigError> {
-    let given = texts.iter().filter(|text| !text.is_empty());
-    let mounts = given
+    let mounts = texts
+        .iter()
+        .filter(|text| !text.is_empty())
         .map(|text| text.trim_matches('/'))
         .collect::<BTreeSet<_>>();
 
@@ -190,12 +191,8 @@ mod tests {
             mounts: vec![mount.to_owned()],
             ..RawTransitConfig::default()
         };
-        Ok(file
-            .resolve()
-            .map_err(|error| error.to_string())?
-            .expect("enabled")
-            .mounts
-            .concat())
+        let resolved = file.resolve().map_err(|error| error.to_string())?;
+        Ok(resolved.expect("enabled").mounts.concat())
     }
 
     #[test]

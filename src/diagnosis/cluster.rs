@@ -57,8 +57,9 @@ fn different_clusters(observed: &Observations<'_>) -> Option<Finding> {
         .surveys
         .iter()
         .map(|survey| &survey.server)
-        .filter_map(|server| Some((&*server.name, &*server.cluster.as_ref()?.cluster_id)));
-    let ids = difference(ids.filter(|(_, id)| !id.is_empty()))?;
+        .filter_map(|server| Some((&*server.name, &*server.cluster.as_ref()?.cluster_id)))
+        .filter(|(_, id)| !id.is_empty());
+    let ids = difference(ids)?;
 
     let message = format!("the servers belong to different clusters: {ids}");
     let action = "give clients and this command the servers of one cluster; keep the disks of both";
@@ -172,16 +173,16 @@ fn slow_links(observed: &Observations<'_>) -> Vec<Finding> {
             .map(move |(to, ms)| (BTreeSet::from([from, to.as_str()]), ms))
     });
 
-    let findings = links
-        .collect::<BTreeMap<_, _>>()
+    let distinct_links = links.collect::<BTreeMap<_, _>>();
+    let action = "check the network and the load of both; see 'Slow networks and disks' in \
+                  deploy/cluster.md";
+    distinct_links
         .into_iter()
         .map(|(nodes, ms)| {
             let message = format!("a round trip between these members takes at least {ms} ms");
-            let action = "check the network and the load of both; see 'Slow networks and disks' in \
-                      deploy/cluster.md";
             Finding::new(Warning, "slow_network", message, action).on(nodes)
-        });
-    findings.collect()
+        })
+        .collect()
 }
 
 fn leader_changes(observed: &Observations<'_>) -> Option<Finding> {

@@ -46,7 +46,7 @@ fn unfinished(observed: &Observations<'_>) -> Option<Finding> {
 }
 
 fn other_copies(observed: &Observations<'_>) -> Vec<Finding> {
-    let findings = observed
+    observed
         .members()
         .filter(|(_, facts)| !facts.other_copies.is_empty())
         .map(|(name, facts)| {
@@ -56,6 +56,6 @@ fn other_copies(observed: &Observations<'_>) -> Vec<Finding> {
             );
             let action = "see 'Remove a key for good' in use/keys.md before you delete such a copy";
             Finding::new(Note, "other_copies", message, action).on([name])
-        });
-    findings.collect()
+        })
+        .collect()
 }

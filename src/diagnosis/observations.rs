@@ -102,14 +102,15 @@ impl<'a> Observations<'a> {
     /// Returns the members that have reported to the member `name`, or to which it has reported.
     pub(crate) fn contacts_of(&self, name: &str) -> impl Iterator<Item = &'a str> {
         let links = self.surveys.iter().flat_map(|survey| {
-            let reached = survey
+            survey
                 .members
                 .iter()
-                .filter(|member| member.report.is_some());
-            reached.map(|member| (&*survey.server.name, &*member.name))
+                .filter(|member| member.report.is_some())
+                .map(|member| (&*survey.server.name, &*member.name))
         });
-        let both_ways = links.flat_map(|(from, to)| [(from, to), (to, from)]);
-        both_ways.filter_map(move |(from, to)| (from == name).then_some(to))
+        links
+            .flat_map(|(from, to)| [(from, to), (to, from)])
+            .filter_map(move |(from, to)| (from == name).then_some(to))
     }
 
     /// Returns the name and facts of each running cluster node.

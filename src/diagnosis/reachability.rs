@@ -141,7 +141,7 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
             format!("rejects the request: {error}"),
             if lacks_policies(error) {
                 "the node may lack its data, or may have been removed: check its volume and \
-                     its log, or repeat this command as the configured admin"
+                 its log, or repeat this command as the configured admin"
             } else {
                 "use the configured admin, or credentials with the preset 'monitor'"
             },
@@ -154,12 +154,12 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
                 CHECK_DATES
             } else if observed.members().any(|(_, facts)| !facts.site.is_empty()) {
                 "if a takeover has excluded it, run 'kes cluster site rejoin' before you start \
-                     it; otherwise see 'KesDown' in repair/alerts.md"
+                 it; otherwise see 'KesDown' in repair/alerts.md"
             } else if error.cause == AbsenceCause::Lookup {
                 CHECK_NAME_SERVERS
             } else {
                 "check that the server runs, and the network and TLS settings; see 'KesDown' \
-                     in repair/alerts.md"
+                 in repair/alerts.md"
             },
         ),
     }
@@ -222,7 +222,7 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
 /// can connect to them.
 fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
     // A node with a hung disk rejects the calls that test the links.
-    let findings = current_surveys(observed)
+    current_surveys(observed)
         .filter(|survey| !has_hung_disk(&survey.server))
         .filter_map(|survey| {
             let failed = survey
@@ -240,8 +240,8 @@ fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
             let action =
                 "check its firewall and its address; see 'Size and ports' in deploy/cluster.md";
             Some(Finding::new(Warning, "one_way_link", message, action).on([&*survey.server.name]))
-        });
-    findings.collect()
+        })
+        .collect()
 }
 
 /// Reports the nodes that use the last addresses of hosts, because lookups are slow or fail.

@@ -18,11 +18,16 @@ pub(crate) const CHECK_DISK: &str =
     "check the disk and what else uses it; see 'Slow networks and disks' in deploy/cluster.md";
 
 pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let of_nodes = observed.nodes.iter().flat_map(|(name, report)| {
-        report.not_ready.iter().filter_map(|(phase, details)| {
-            let finding = not_ready(report, phase, details)?.on([*name]);
+    let mut findings = Vec::new();
+    for (name, report) in &observed.nodes {
+        for (phase, details) in &report.not_ready {
+            let Some(finding) = not_ready(report, phase, details) else {
+                continue;
+            };
+            let finding = finding.on([*name]);
+
             let disks = disks_to_free(observed, report);
-            Some(match Phase::parse(phase) {
+            findings.push(match Phase::parse(phase) {
                 Some(
                     phase @ (Phase::NoQuorum | Phase::Stale | Phase::Starting | Phase::DecryptOnly),
                 ) if !disks.is_empty() && details.is_empty() => {
@@ -32,10 +37,10 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
                     with_silent_leader(observed, name, finding)
                 }
                 _ => finding,
-            })
-        })
-    });
-    of_nodes.collect()
+            });
+        }
+    }
+    findings
 }
 
 /// Returns the nodes whose full disks keep the node of `report` from catching up with its leader.

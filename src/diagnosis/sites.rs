@@ -43,18 +43,19 @@ fn lagging_sites(observed: &Observations<'_>) -> Vec<Finding> {
         .into_iter()
         .filter(|(_, lag)| lag.seconds > 0);
 
-    let findings = lagging.map(|(site, lag)| {
-        let severity = if lag.seconds > SITE_LAG_SECONDS_MAX {
-            Warning
-        } else {
-            Note
-        };
-        let message = format!("site {site} is {}", lag.describe());
-        let action =
-            "a takeover would lack these changes; see 'KesSiteLagging' in repair/alerts.md";
-        Finding::new(severity, "site_lags", message, action)
-    });
-    findings.collect()
+    lagging
+        .map(|(site, lag)| {
+            let severity = if lag.seconds > SITE_LAG_SECONDS_MAX {
+                Warning
+            } else {
+                Note
+            };
+            let message = format!("site {site} is {}", lag.describe());
+            let action =
+                "a takeover would lack these changes; see 'KesSiteLagging' in repair/alerts.md";
+            Finding::new(severity, "site_lags", message, action)
+        })
+        .collect()
 }
 
 fn takeover(observed: &Observations<'_>) -> Option<Finding> {
@@ -73,11 +74,10 @@ fn takeover(observed: &Observations<'_>) -> Option<Finding> {
 /// Describes the risk of voters at exactly two sites, given the site of each voter. With three
 /// sites, one may fail.
 pub fn risk_of_voter_sites<'a>(sites: impl Iterator<Item = &'a str>) -> Option<String> {
-    let sites = Vec::from_iter(
-        sites
-            .filter(|site| !site.is_empty())
-            .collect::<BTreeSet<_>>(),
-    );
+    let distinct = sites
+        .filter(|site| !site.is_empty())
+        .collect::<BTreeSet<_>>();
+    let sites = Vec::from_iter(distinct);
     (sites.len() == 2).then(|| {
         format!(
             "the sites {} both have voters, so changes may wait for the link, and stop if it fails",

@@ -30,13 +30,12 @@ pub(crate) async fn record_working_path(data: &Path, path: &Path) {
     let path = path.to_owned();
     let write = task::spawn_blocking(move || {
         if has_worked(&data, &path) {
-            Ok(())
-        } else {
-            replace_file(
-                &data.join(WORKING_PATH_FILE),
-                path.as_os_str().as_encoded_bytes(),
-            )
+            return Ok(());
         }
+        replace_file(
+            &data.join(WORKING_PATH_FILE),
+            path.as_os_str().as_encoded_bytes(),
+        )
     });
 
     // Ignore the error of a full or failing disk: the next start then needs the log's folder.

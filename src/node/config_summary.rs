@@ -17,17 +17,14 @@ type Settings = Vec<(&'static str, String)>;
 /// Returns the summary of `config`, for a node that starts with it.
 pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
     let cluster = config.cluster.as_ref();
-    let shared = cluster
-        .map(|cluster| {
-            [
-                access_settings(config),
-                login_settings(logins),
-                startup_settings(cluster),
-            ]
-            .concat()
-        })
-        .into_iter()
-        .flatten();
+    let shared = cluster.into_iter().flat_map(|cluster| {
+        [
+            access_settings(config),
+            login_settings(logins),
+            startup_settings(cluster),
+        ]
+        .concat()
+    });
 
     ConfigSummary {
         node: cluster
@@ -45,13 +42,12 @@ pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
 /// Returns the summary of a node that has reloaded its configuration. Settings that need a restart
 /// keep their values.
 pub(crate) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> ConfigSummary {
-    next.shared.extend(
-        running
-            .shared
-            .clone()
-            .into_iter()
-            .filter(|(name, _)| name.starts_with("cluster.") || name == "audit"),
-    );
+    let kept = running
+        .shared
+        .clone()
+        .into_iter()
+        .filter(|(name, _)| name.starts_with("cluster.") || name == "audit");
+    next.shared.extend(kept);
 
     let is_audit = |folder: &Folder| folder.kind == FolderFacts::AUDIT;
     next.resources.folders.retain(|folder| !is_audit(folder));

@@ -36,12 +36,13 @@ impl FolderCheck {
     pub(crate) fn for_folders(folders: &[Folder], mut former: Vec<Self>) -> Vec<Self> {
         folders
             .iter()
-            .map(
-                |folder| match former.iter().position(|check| check.folder == *folder) {
+            .map(|folder| {
+                let position = former.iter().position(|check| check.folder == *folder);
+                match position {
                     Some(index) => former.swap_remove(index),
                     None => Self::new(folder.clone()),
-                },
-            )
+                }
+            })
             .collect()
     }
 

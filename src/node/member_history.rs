@@ -100,10 +100,11 @@ fn serving_nodes(raft: &RaftHandle) -> Option<BTreeMap<String, String>> {
     });
 
     let former = former.into_iter().map(|record| (record.node, record.name));
-    let nodes = view
+    let current = view
         .members
         .iter()
-        .map(|one| (one.id, one.member.name.clone()))
+        .map(|one| (one.id, one.member.name.clone()));
+    let nodes = current
         .chain(former)
         .map(|(id, name)| (format!("{id:016x}"), name));
     view.is_member().then(|| nodes.collect())

@@ -57,18 +57,19 @@ pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<Poli
 
 /// Returns whether a configured policy has a rule that can match requests for keys or KV secrets.
 pub(crate) fn grant_key_access(config: &Config) -> bool {
+    let matches_keys = |rule: &String| {
+        [routes::KEY_PREFIX, SECRET_RIGHTS_PATH].iter().any(|path| {
+            rule.starts_with(path)
+                || rule
+                    .strip_suffix('*')
+                    .is_some_and(|start| path.starts_with(start))
+        })
+    };
     config
         .policies
         .iter()
         .flat_map(|policy| &policy.allow)
-        .any(|rule| {
-            [routes::KEY_PREFIX, SECRET_RIGHTS_PATH].iter().any(|path| {
-                rule.starts_with(path)
-                    || rule
-                        .strip_suffix('*')
-                        .is_some_and(|start| path.starts_with(start))
-            })
-        })
+        .any(matches_keys)
 }
 
 /// Returns a warning for each permission that the policies grant implicitly in a cluster, but not
@@ -103,11 +104,10 @@ pub(crate) fn unmatched_rule_warnings(policies: &PolicySet) -> Vec<String> {
 /// them, because neither older releases nor a restore warn about them.
 fn log_implied_rights(raft: &RaftHandle) {
     let replicated = replicated_policies(&raft.local().state());
-    let mut implied = implied_rights_warnings(
-        replicated
-            .policies()
-            .map(|(name, defined)| (&**name, &*defined.policy)),
-    );
+    let policies = replicated
+        .policies()
+        .map(|(name, defined)| (&**name, &*defined.policy));
+    let mut implied = implied_rights_warnings(policies);
     implied.sort_unstable();
 
     for text in implied {

@@ -125,22 +125,22 @@ pub(crate) fn lost_access_warnings(
 /// Returns a warning for each path in the `api` section that matches no route. The usual cause is a
 /// missing or extra trailing slash.
 pub(crate) fn unmatched_path_warnings(config: &Config) -> Vec<String> {
-    let unknown = config
+    config
         .api
         .iter()
         .map(|api| api.path.as_str())
-        .filter(|path| !RouteSettingsTable::has(path));
-    let told = unknown.map(|path| {
-        let meant = match path.strip_suffix('/') {
-            Some(shorter) => shorter.to_owned(),
-            None => format!("{path}/"),
-        };
-        let hint = if RouteSettingsTable::has(&meant) {
-            format!("; did you mean '{meant}'?")
-        } else {
-            String::new()
-        };
-        format!("'api.{path}' matches no path of the API and has no effect{hint}")
-    });
-    told.collect()
+        .filter(|path| !RouteSettingsTable::has(path))
+        .map(|path| {
+            let meant = match path.strip_suffix('/') {
+                Some(shorter) => shorter.to_owned(),
+                None => format!("{path}/"),
+            };
+            let hint = if RouteSettingsTable::has(&meant) {
+                format!("; did you mean '{meant}'?")
+            } else {
+                String::new()
+            };
+            format!("'api.{path}' matches no path of the API and has no effect{hint}")
+        })
+        .collect()
 }

@@ -478,11 +478,11 @@ impl Batch<'_> {
         sealed: &Sealed,
     ) -> Result<Outcome, Rejection> {
         let mut record = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
-        let Some(resealed) = record
+        let in_key_record = record
             .versions
             .iter_mut()
-            .find(|known| known.version == version)
-        else {
+            .find(|known| known.version == version);
+        let Some(resealed) = in_key_record else {
             return self.reseal_version(name, version, expected, sealed);
         };
 

@@ -455,14 +455,14 @@ impl Op {
             Self::Note { .. } => (&[], None),
         };
 
-        let all = versions
+        // An erased version has an empty ciphertext.
+        versions
             .iter()
             .chain(moved.iter().flat_map(|(_, versions)| versions))
             .map(|version| &version.sealed)
             .chain(single)
-            .chain(merged.iter().flat_map(MergedKey::sealed));
-        // An erased version has an empty ciphertext.
-        all.filter(|sealed| !sealed.is_empty())
+            .chain(merged.iter().flat_map(MergedKey::sealed))
+            .filter(|sealed| !sealed.is_empty())
     }
 
     /// Estimates the encoded size in bytes of a proposal with this operation.

@@ -114,12 +114,8 @@ impl<K: TrackedKinds + Default> RecentChanges<K> {
         if !(self.complete_after..=self.revision).contains(&revision) {
             return None;
         }
-        Some(
-            self.changes
-                .range::<u64, _>(revision.saturating_add(1)..)
-                .flat_map(|(_, ids)| ids)
-                .collect(),
-        )
+        let later = self.changes.range::<u64, _>(revision.saturating_add(1)..);
+        Some(later.flat_map(|(_, ids)| ids).collect())
     }
 }
 

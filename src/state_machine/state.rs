@@ -256,8 +256,8 @@ impl State {
     /// Iterates over the identities assigned to `policy`, in bytewise order.
     pub fn assignees<'a>(&'a self, policy: &'a str) -> impl Iterator<Item = &'a str> {
         let first = (policy.to_owned(), String::new());
-        let from_there = self.assignees.range::<(String, String), _>(first..);
-        from_there
+        self.assignees
+            .range::<(String, String), _>(first..)
             .take_while(move |(assigned, _)| assigned == policy)
             .map(|(_, identity)| identity.as_str())
     }
@@ -459,9 +459,11 @@ impl State {
         let claimed = self.claims.values().filter_map(ClaimRecord::sealed);
 
         let deleted = self.removed_versions.values().map(|version| &version.0);
-        let later = self.versions.values().chain(deleted);
         // An erased version has no ciphertext.
-        let later = later
+        let later = self
+            .versions
+            .values()
+            .chain(deleted)
             .map(|version| &version.sealed)
             .filter(|sealed| !sealed.is_empty());
 
@@ -510,7 +512,8 @@ impl State {
         let name = id.name.as_str();
         match id.kind {
             RecordKind::Header => {
-                self.header = Arc::new(value.map(Header::decode).transpose()?.unwrap_or_default());
+                let header = value.map(Header::decode).transpose()?;
+                self.header = Arc::new(header.unwrap_or_default());
                 Ok(())
             }
             RecordKind::Policy => self.set_as::<PolicyRecord>(name, value),

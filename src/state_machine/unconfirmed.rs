@@ -41,12 +41,11 @@ impl UnconfirmedState {
         let (_, changes) = self.later.apply(command);
         self.is_usable &= has_all_keys(&self.later);
 
-        self.withdrawn.extend(
-            changes
-                .iter()
-                .filter_map(|change| self.withdrawal(&change.id))
-                .collect::<Vec<_>>(),
-        );
+        let withdrawn = changes
+            .iter()
+            .filter_map(|change| self.withdrawal(&change.id))
+            .collect::<Vec<_>>();
+        self.withdrawn.extend(withdrawn);
     }
 
     /// Returns whether a node may use this state at all.

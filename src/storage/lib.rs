@@ -181,8 +181,8 @@ impl Storage {
         let clean = DiskCleanupTracker::read(db.tables(), path)
             .map_err(|error| OpenError::from_read_error(path, &error))?;
 
-        let disk = Disk::start(db, mirror, hooks, BlockingJobs(executor));
-        let disk = disk.map_err(|error| OpenError::io(path, &error))?;
+        let disk = Disk::start(db, mirror, hooks, BlockingJobs(executor))
+            .map_err(|error| OpenError::io(path, &error))?;
 
         let traced = TracedProposals::default();
         let state = StateStore::new(disk.clone(), Arc::clone(&images), loaded, traced.clone());

@@ -52,10 +52,9 @@ impl KeySource {
         };
 
         if keys.is_empty() {
-            Err(self.invalid(format!("no {} found", self.kind.name())))
-        } else {
-            Ok(keys)
+            return Err(self.invalid(format!("no {} found", self.kind.name())));
         }
+        Ok(keys)
     }
 
     /// Returns the path of the setting that defines this source, such as `cluster.root_key.file`.
@@ -118,10 +117,9 @@ fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
         .map_err(words)?;
 
     if content.len() > FILE_BYTES_MAX {
-        Err(format!("more than {FILE_BYTES_MAX} bytes"))
-    } else {
-        Ok(content)
+        return Err(format!("more than {FILE_BYTES_MAX} bytes"));
     }
+    Ok(content)
 }
 
 /// Parses one key per line. `#` starts a comment, which may be in any encoding.
@@ -129,8 +127,8 @@ fn parse_key_lines(content: &[u8]) -> Result<Vec<SecretString>, Utf8Error> {
     content
         .split(|byte| matches!(byte, b'\n' | b'\r'))
         .map(|line| {
-            std::str::from_utf8(line.split(|byte| *byte == b'#').next().unwrap_or_default())
-                .map(user_input::trim_input)
+            let before_comment = line.split(|byte| *byte == b'#').next().unwrap_or_default();
+            std::str::from_utf8(before_comment).map(user_input::trim_input)
         })
         .filter(|key| !matches!(key, Ok("")))
         .map(|key| key.map(secret))

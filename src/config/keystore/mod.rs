@@ -100,13 +100,12 @@ impl KeystoreConfig {
 
     fn require_feature(&self, feature: &'static str, is_there: bool) -> Result<(), ConfigError> {
         if is_there {
-            Ok(())
-        } else {
-            Err(ConfigError::KeystoreNotCompiledIn {
-                section: self.section(),
-                feature,
-            })
+            return Ok(());
         }
+        Err(ConfigError::KeystoreNotCompiledIn {
+            section: self.section(),
+            feature,
+        })
     }
 }
 

@@ -276,8 +276,8 @@ fn interval(
 
 /// Parses a sampling ratio between 0 and 1.
 pub(super) fn parse_ratio(text: &str) -> Result<f64, String> {
-    let ratio = text.parse().ok();
-    ratio
+    text.parse()
+        .ok()
         .filter(|ratio| (0.0..=1.0).contains(ratio))
         .ok_or_else(|| "must be a number between 0 and 1".to_owned())
 }
@@ -356,8 +356,7 @@ fn resource(
 
 /// Parses `k=v,k=v`. Values are percent-encoded as in W3C Baggage.
 fn parse_key_value_pairs(text: &str) -> Result<Vec<(String, String)>, String> {
-    let pairs = text
-        .split(',')
+    text.split(',')
         .map(str::trim)
         .filter(|pair| !pair.is_empty())
         .map(|pair| {
@@ -365,10 +364,9 @@ fn parse_key_value_pairs(text: &str) -> Result<Vec<(String, String)>, String> {
             let value = percent_decode_str(value.trim()).decode_utf8().ok()?;
             let key = key.trim();
             (!key.is_empty()).then(|| (key.to_owned(), value.into_owned()))
-        });
-
-    let pairs: Option<Vec<_>> = pairs.collect();
-    pairs.ok_or_else(|| "is not of the form k=v,k=v".to_owned())
+        })
+        .collect::<Option<Vec<_>>>()
+        .ok_or_else(|| "is not of the form k=v,k=v".to_owned())
 }
 
 fn invalid(key: &str, problem: &str) -> ConfigError {

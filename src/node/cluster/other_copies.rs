@@ -45,7 +45,7 @@ pub(super) async fn watch(
 fn left_by_repairs(data: &Path, name: &str) -> OtherCopies {
     let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
     let mut inside = match copies_kept_by_repairs(&data) {
-        Ok(names) => names.iter().map(|name| data.join(name)).collect::<Vec<_>>(),
+        Ok(names) => names.iter().map(|name| data.join(name)).collect(),
         // A directory that can't be listed may contain copies.
         Err(_) => vec![data.join("before-recovery*"), data.join("quarantine")],
     };

@@ -32,7 +32,7 @@ impl RunningCluster {
     ) -> Result<(Arc<dyn KeyStore>, ReloadedClusterSecrets), NodeError> {
         let given = &prepared.root_keys;
         let known = self.seals.keyring();
-        let next = given
+        let keyring = given
             .keyring(Some(&known), &[], &self.key_holders, UnwrapRetry::Once)
             .await
             .map_err(|error| match error {
@@ -40,8 +40,8 @@ impl RunningCluster {
                     "{problem}; enter them with 'kes cluster unseal', and reload this node again"
                 )),
                 error => error,
-            });
-        let next = RecordSealer::new(next?);
+            })?;
+        let next = RecordSealer::new(keyring);
 
         let raft = self.node.handle();
         let is_external = prepared.external.is_some();

@@ -22,10 +22,10 @@ pub(super) fn schedule(config: &SnapshotsConfig) -> Result<SnapshotSchedule, Nod
     let destination = match &config.place {
         SnapshotPlace::Directory(path) => SnapshotDestination::Directory(path.clone()),
         SnapshotPlace::Bucket(url, store) => {
-            let bucket = open::bucket(url, S3Config::clone(store));
-            SnapshotDestination::Bucket(bucket.map_err(|error| {
+            let bucket = open::bucket(url, S3Config::clone(store)).map_err(|error| {
                 NodeError::Cluster(error.message_for_section("cluster.snapshots.s3"))
-            })?)
+            })?;
+            SnapshotDestination::Bucket(bucket)
         }
     };
 

@@ -110,21 +110,19 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         warnings: parts.warnings,
         ..Findings::default()
     };
-    findings.warnings.extend(
-        parts
-            .tls
-            .validity_seconds()
-            .and_then(certificate_expiry::warning),
-    );
+    let expiry_warning = parts
+        .tls
+        .validity_seconds()
+        .and_then(certificate_expiry::warning);
+    findings.warnings.extend(expiry_warning);
 
     parts.logins.probe().await;
     findings.warnings.extend(parts.logins.issuer_problems());
-    findings.unchecked.extend(
-        parts
-            .policies
-            .missing_login_policies()
-            .map(|policy| format!("that the cluster has {policy}")),
-    );
+    for policy in parts.policies.missing_login_policies() {
+        findings
+            .unchecked
+            .push(format!("that the cluster has {policy}"));
+    }
 
     export::settings(config.telemetry, None)?;
     let data = match parts.cluster {
@@ -225,9 +223,11 @@ async fn check_snapshot_destination(destination: SnapshotDestination, findings: 
         }
     };
 
-    findings
-        .warnings
-        .extend(problem.map(|problem| format!("cluster.snapshots: {problem}")));
+    if let Some(problem) = problem {
+        findings
+            .warnings
+            .push(format!("cluster.snapshots: {problem}"));
+    }
 }
 
 /// Checks that a node could use the data directory at `path`. A running node may be using the
@@ -290,9 +290,9 @@ async fn check_keystore(
             return Ok(());
         }
 
-        findings.warnings.extend(
-            unreadable_keys_warning(&directory).map(|warning| format!("{section}: {warning}")),
-        );
+        if let Some(warning) = unreadable_keys_warning(&directory) {
+            findings.warnings.push(format!("{section}: {warning}"));
+        }
         if check_directory(&directory).is_err() {
             findings.warnings.push(format!(
                 "{section}: this user cannot write to directory '{shown}'; keys cannot be created \
@@ -305,9 +305,8 @@ async fn check_keystore(
     opened.push(Arc::clone(&store));
     check_keystore_access(section, &*store, findings).await?;
     if let Some(creator) = clients {
-        findings
-            .warnings
-            .extend(clients_key_warning(&*store, creator).await);
+        let warning = clients_key_warning(&*store, creator).await;
+        findings.warnings.extend(warning);
     }
 
     Ok(())

@@ -166,14 +166,12 @@ pub async fn recover(
         }
 
         if let RecoveryMode::Takeover { site, force, .. } = &recovery {
-            prepared = Some(
-                remains
-                    .prepare_takeover(site.clone(), *force, &access)
-                    .await
-                    .map_err(recovery_error)?
-                    .map_err(recovery_error)?,
-            )
-            .filter(|_| damage.is_empty());
+            let takeover = remains
+                .prepare_takeover(site.clone(), *force, &access)
+                .await
+                .map_err(recovery_error)?
+                .map_err(recovery_error)?;
+            prepared = damage.is_empty().then_some(takeover);
         }
 
         Ok((id, remains, state))

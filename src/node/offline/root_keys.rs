@@ -85,12 +85,11 @@ impl RootKeySettings {
         }
 
         if opened.is_empty() {
-            Err(NodeError::Cluster(
+            return Err(NodeError::Cluster(
                 "cluster.root_key: no root key specified".to_owned(),
-            ))
-        } else {
-            Ok(opened)
+            ));
         }
+        Ok(opened)
     }
 
     async fn unwrap(&self, wrapped: &WrappedRootKey) -> Result<OpenedRootKey, NodeError> {

@@ -142,8 +142,9 @@ pub(crate) async fn request_root_keys(
     holders: &KeyShareCollector,
     listener: TcpListener,
 ) -> Infallible {
-    let known = kept.root_keys.iter();
-    let relays: Vec<_> = known
+    let relays: Vec<_> = kept
+        .root_keys
+        .iter()
         .filter_map(|known| Some((known.id, known.relay.clone()?)))
         .collect();
     let relay = move |id| {
@@ -206,7 +207,8 @@ async fn poll_members_for_root_keys(
             let opened = others
                 .fetch_root_key(&request)
                 .filter_map(|(name, answer)| {
-                    ready(kept.key.open(node, id, &answer).map(|key| (name, key)))
+                    let key = kept.key.open(node, id, &answer);
+                    ready(key.map(|key| (name, key)))
                 });
             if let Some((name, key)) = pin!(opened).next().await {
                 tracing::info!("received root key {id} from member '{name}'");

@@ -155,8 +155,11 @@ impl RootKeyFile {
 /// Returns a warning if a file beside the root key file `path` has one of the protected `keys` in
 /// plain text, such as the backup of an editor. Blocks.
 pub(crate) fn plain_copy(path: &Path, keys: &[KeyProtection]) -> Option<String> {
-    let protected = keys.iter().filter(|key| key.wrapped().is_some());
-    let ids = protected.map(KeyProtection::id).collect::<Vec<_>>();
+    let ids = keys
+        .iter()
+        .filter(|key| key.wrapped().is_some())
+        .map(KeyProtection::id)
+        .collect::<Vec<_>>();
     if ids.is_empty() {
         return None;
     }

@@ -139,8 +139,9 @@ impl FileCheck {
             return Ok(());
         }
 
-        let tls = TlsSettings::of(&config).load();
-        tls.map_err(|_| "the file of 'tls.key', 'tls.cert' or 'tls.ca' is missing or invalid")?;
+        TlsSettings::of(&config)
+            .load()
+            .map_err(|_| "the file of 'tls.key', 'tls.cert' or 'tls.ca' is missing or invalid")?;
 
         if let KeystoreConfig::EncryptedFs(fs) = &config.keystore {
             EncryptedFsStore::check_master_key(&fs.master_key_path, &fs.master_key_cipher)
@@ -148,10 +149,9 @@ impl FileCheck {
         }
 
         if let Some(cluster) = &config.cluster {
-            self.root_keys = Some(
-                read_protections(&cluster.root_keys)
-                    .map_err(|_| "'cluster.root_key' is missing or invalid")?,
-            );
+            let root_keys = read_protections(&cluster.root_keys)
+                .map_err(|_| "'cluster.root_key' is missing or invalid")?;
+            self.root_keys = Some(root_keys);
             self.root_key_file = cluster.root_keys.file().map(Path::to_owned);
             self.services = cluster
                 .unseal
@@ -163,16 +163,13 @@ impl FileCheck {
                 .ids();
         }
 
-        logins::load(
-            &config,
-            &self
-                .root_keys
-                .iter()
-                .flatten()
-                .map(KeyProtection::id)
-                .collect::<Vec<_>>(),
-        )
-        .map_err(
+        let root_key_ids = self
+            .root_keys
+            .iter()
+            .flatten()
+            .map(KeyProtection::id)
+            .collect::<Vec<_>>();
+        logins::load(&config, &root_key_ids).map_err(
             |_| "a file of 'transit.login' or 'transit.token_secrets' is missing or invalid",
         )?;
         Ok(())
@@ -191,14 +188,12 @@ impl FileCheck {
             ));
         }
 
-        Some(
-            configured
-                .iter()
-                .filter(|key| used.contains(&key.id()))
-                .chain(configured.first())
-                .find(|key| !key.can_open_with(&self.services))?
-                .describe_for(&self.services),
-        )
+        let unusable = configured
+            .iter()
+            .filter(|key| used.contains(&key.id()))
+            .chain(configured.first())
+            .find(|key| !key.can_open_with(&self.services))?;
+        Some(unusable.describe_for(&self.services))
     }
 
     /// Returns the secrets in the files, or `None` if they were not read. The last of the `used`

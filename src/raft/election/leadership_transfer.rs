@@ -81,8 +81,8 @@ async fn choose_voter(
     let mut asked: FuturesUnordered<_> = voters
         .filter(|voter| voter.id != view.node_id)
         .map(|voter| async move {
-            let peers = &elections.dialer;
-            let answer = peers
+            let answer = elections
+                .dialer
                 .describe_member(voter.id, &voter.member, timeout)
                 .await
                 .ok()?;
@@ -155,8 +155,8 @@ async fn release_voters(elections: &Elections, transferee: &MemberView) -> bool 
         .voters()
         .filter(|member| member.id != view.node_id)
         .map(|voter| async {
-            let peers = &elections.dialer;
-            peers
+            elections
+                .dialer
                 .forget_leader(voter.id, &voter.member, TRANSFER_STEP_TIMEOUT)
                 .await
                 .is_ok()

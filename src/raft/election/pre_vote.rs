@@ -99,11 +99,14 @@ impl Electorate {
         let mut reached = granted.clone();
         let mut answering = granted.clone();
 
-        let asked = self.others.iter().map(|(id, member)| async move {
-            let answer = peers.pre_vote(*id, member, last_log_id, timeout).await;
-            (*id, answer)
-        });
-        let mut answers: FuturesUnordered<_> = asked.collect();
+        let mut answers: FuturesUnordered<_> = self
+            .others
+            .iter()
+            .map(|(id, member)| async move {
+                let answer = peers.pre_vote(*id, member, last_log_id, timeout).await;
+                (*id, answer)
+            })
+            .collect();
 
         loop {
             let is_reached = refusals >= REFUSALS_MAX || self.is_majority(&reached);
@@ -153,8 +156,10 @@ impl Electorate {
             return PreVoteOutcome::Refused;
         }
 
-        let silent = self.others.iter().filter(|(id, _)| !answering.contains(id));
-        let mut missing = silent
+        let mut missing = self
+            .others
+            .iter()
+            .filter(|(id, _)| !answering.contains(id))
             .map(|(_, member)| member.name.clone())
             .collect::<Vec<_>>();
         missing.sort();

@@ -66,11 +66,10 @@ async fn blocked_voters(elections: &Elections) -> Vec<MemberView> {
         .flatten()
         .partition(|(_, error)| error.is_none());
     if 2 * (connected.len() + 1) > view.voters().count() {
-        Vec::new()
-    } else {
-        blocked
-            .into_iter()
-            .map(|(voter, _)| voter.clone())
-            .collect()
+        return Vec::new();
     }
+    blocked
+        .into_iter()
+        .map(|(voter, _)| voter.clone())
+        .collect()
 }

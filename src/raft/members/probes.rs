@@ -68,8 +68,9 @@ struct Probe {
 impl RoundTrips {
     /// Returns the round-trip time in milliseconds of each member that has enough samples.
     pub(crate) fn shortest_ms(&self) -> BTreeMap<String, u64> {
-        let complete = self.0.iter().filter(|(_, times)| times.len() == SAMPLES);
-        complete
+        self.0
+            .iter()
+            .filter(|(_, times)| times.len() == SAMPLES)
             .filter_map(|(name, times)| {
                 Some((
                     name.clone(),
@@ -247,8 +248,8 @@ impl Members {
         wall_clock: fn() -> Timestamp,
     ) -> Option<Probe> {
         let began = Instant::now();
-        let peers = &self.dialer;
-        let report = peers
+        let report = self
+            .dialer
             .report(
                 member.id,
                 &member.member,

@@ -75,11 +75,10 @@ impl LocalNode {
         let state = self.state();
         let mut labels = state.sites().labels.clone();
         labels.retain(|node, _| view.members.iter().any(|member| member.id == *node));
-        labels.extend(
-            reported
-                .chain([(view.node_id, self.settings.site.as_str())])
-                .map(|(node, site)| (node, site.to_owned())),
-        );
+        let own = (view.node_id, self.settings.site.as_str());
+        for (node, site) in reported.chain([own]) {
+            labels.insert(node, site.to_owned());
+        }
         labels.retain(|_, site| is_valid_name(site));
 
         let change = (labels != state.sites().labels).then_some(SiteChange::SetLabels(labels))?;

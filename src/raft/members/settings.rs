@@ -206,11 +206,11 @@ pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberReco
         let has_all = view
             .other_members()
             .all(|member| members.last_reports.of(member.id).is_some());
-        tokio::time::sleep(if has_all && view.is_member() {
+        let pause = if has_all && view.is_member() {
             QUERY_INTERVAL
         } else {
             FIRST_QUERY_INTERVAL
-        })
-        .await;
+        };
+        tokio::time::sleep(pause).await;
     }
 }

@@ -24,17 +24,19 @@ impl Members {
 
         let own = self.local.applied_index();
         let missing = self.missing_entries.load();
-        let lags = self.site_progress().into_iter().map(|(site, applied)| {
-            let missing = missing
-                .get(&site)
-                .filter(|(index, _)| applied < Some(*index));
-            let lag = SiteLag {
-                entries: applied.map(|applied| own.saturating_sub(applied)),
-                seconds: missing.map_or(0, |(_, since)| since.elapsed().as_secs()),
-            };
-            (site, lag)
-        });
-        lags.collect()
+        self.site_progress()
+            .into_iter()
+            .map(|(site, applied)| {
+                let missing = missing
+                    .get(&site)
+                    .filter(|(index, _)| applied < Some(*index));
+                let lag = SiteLag {
+                    entries: applied.map(|applied| own.saturating_sub(applied)),
+                    seconds: missing.map_or(0, |(_, since)| since.elapsed().as_secs()),
+                };
+                (site, lag)
+            })
+            .collect()
     }
 
     /// Records which sites lack the entry `own`, which this node had applied before it last queried

@@ -133,8 +133,7 @@ mod tests {
             .await
             .expect("consensus");
         raft.trigger().elect().await.expect("an election");
-        let applied = raft.wait(Some(TEST_TIMEOUT));
-        applied
+        raft.wait(Some(TEST_TIMEOUT))
             .applied_index_at_least(Some(2), "it leads")
             .await
             .expect("a leader");

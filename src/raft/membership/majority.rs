@@ -134,13 +134,11 @@ impl Membership {
     /// Returns the comma-separated names of the other voters that don't respond. Empty if all
     /// respond.
     pub(crate) async fn unresponsive_voters(&self) -> String {
-        let silent = self
-            .members
+        self.members
             .query_members()
             .await
             .into_iter()
-            .filter(|(member, answer)| member.is_voter && answer.is_none());
-        silent
+            .filter(|(member, answer)| member.is_voter && answer.is_none())
             .map(|(MemberView { member, .. }, _)| member.name)
             .collect::<Vec<_>>()
             .join(", ")

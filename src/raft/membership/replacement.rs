@@ -65,13 +65,13 @@ impl Membership {
         let recorded = state
             .member_records()
             .map(|record| (&record.name, &record.address));
-        let mut known = recorded.chain(
-            self.local
-                .settings()
-                .founders
-                .iter()
-                .map(|(name, address)| (name, address)),
-        );
+        let founders = self
+            .local
+            .settings()
+            .founders
+            .iter()
+            .map(|(name, address)| (name, address));
+        let mut known = recorded.chain(founders);
 
         match known.find(|(other, _)| *other == name) {
             Some((_, address)) => Ok(address.clone()),

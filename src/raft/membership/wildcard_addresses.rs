@@ -36,13 +36,12 @@ pub(crate) fn is_wildcard(address: &str) -> bool {
 /// Checks that the address of the node `name` doesn't stand for all interfaces.
 pub(crate) fn check_address(name: &str, address: &str) -> Result<(), WildcardAddress> {
     if is_wildcard(address) {
-        Err(WildcardAddress {
+        return Err(WildcardAddress {
             name: name.to_owned(),
             address: address.to_owned(),
-        })
-    } else {
-        Ok(())
+        });
     }
+    Ok(())
 }
 
 impl Settings {

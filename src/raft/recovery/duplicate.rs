@@ -104,14 +104,13 @@ impl Recovery {
     /// [`ClusterError::Duplicated`] if one of the proposals creates a key, or a version of a key,
     /// and there is a second cluster with the same id.
     pub(crate) fn check_duplicate(&self, proposals: &[Proposal]) -> Result<(), ClusterError> {
-        if proposals
+        let creates_keys = proposals
             .iter()
-            .any(|proposal| proposal.op.creates_key_or_version())
-        {
-            self.duplicate_cluster_error().map_or(Ok(()), Err)
-        } else {
-            Ok(())
+            .any(|proposal| proposal.op.creates_key_or_version());
+        if !creates_keys {
+            return Ok(());
         }
+        self.duplicate_cluster_error().map_or(Ok(()), Err)
     }
 
     /// Probes the addresses of initial and excluded members for a second cluster with the same ID.

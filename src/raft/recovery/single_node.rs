@@ -224,10 +224,9 @@ impl StoredClusterInfo {
 
         let newer = survey
             .present()
-            .find(|(_, status)| status.applied > Some(self.last.index));
-        Ok(newer
-            .map(|(newer, _)| RecoveryObjection::NewerData(newer.member.name.clone()))
-            .or(rejecting.pop().map(RecoveryObjection::Rejecting)))
+            .find(|(_, status)| status.applied > Some(self.last.index))
+            .map(|(newer, _)| RecoveryObjection::NewerData(newer.member.name.clone()));
+        Ok(newer.or(rejecting.pop().map(RecoveryObjection::Rejecting)))
     }
 
     /// Queries each other member up to `attempts` times, at its stored and its configured address.
@@ -411,8 +410,7 @@ async fn lead_and_exclude_others(
     until: u64,
 ) -> Result<(), RecoveryError> {
     raft.trigger().elect().await.map_err(recovery_error)?;
-    let applied = raft.wait(Some(RECOVERY_TIMEOUT));
-    applied
+    raft.wait(Some(RECOVERY_TIMEOUT))
         .applied_index_at_least(Some(until + 1), "all log entries are applied")
         .await
         .map_err(recovery_error)?;
@@ -460,13 +458,13 @@ async fn lead_and_exclude_others(
             },
         });
 
-    for op in takeover
+    let ops: Vec<_> = takeover
         .into_iter()
         .chain(raise)
         .chain([Op::Exclude { nodes }])
         .chain(records)
-        .collect::<Vec<_>>()
-    {
+        .collect();
+    for op in ops {
         let request_id = request_id().map_err(recovery_error)?;
         let proposals = vec![Proposal { request_id, op }];
         let written = raft.client_write(Command { proposals }.into());

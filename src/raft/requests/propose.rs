@@ -221,12 +221,11 @@ impl Writes {
     /// Checks that this node's data directory still exists.
     fn check_directory(&self) -> Result<(), ClusterError> {
         if self.local.storage.is_directory_lost() {
-            Err(ClusterError::DirectoryLost(
+            return Err(ClusterError::DirectoryLost(
                 self.local.settings.name.clone(),
-            ))
-        } else {
-            Ok(())
+            ));
         }
+        Ok(())
     }
 
     /// Appends local or forwarded proposals to the log. Fails if this node is not the leader.

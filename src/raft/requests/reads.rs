@@ -77,12 +77,11 @@ impl Reads {
             return configured;
         }
 
-        configured.min(
-            self.local
-                .recorded_stale_reads(self.local.storage.node_id())
-                .unwrap_or_default()
-                .max(UNRECORDED_STALE_READS),
-        )
+        let recorded = self
+            .local
+            .recorded_stale_reads(self.local.storage.node_id())
+            .unwrap_or_default();
+        configured.min(recorded.max(UNRECORDED_STALE_READS))
     }
 
     /// Returns the time until this node stops serving keys. Returns `None` if it has a quorum or

@@ -84,8 +84,10 @@ impl LeaderRetryPolicy {
 
     fn failures(&self) -> MutexGuard<'_, LeaderOutageTracker> {
         // Ignore poisoning: no operation leaves the value half-updated.
-        let failures = self.0.failures.lock();
-        failures.unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .failures
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

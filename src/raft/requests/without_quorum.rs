@@ -80,16 +80,15 @@ impl ReadsWithoutQuorum {
             && !recovery.refuses_leader()
             && !recovery.has_rejected_leader();
 
-        if is_isolated {
-            local
-                .storage
-                .applied()
-                .load()
-                .last_applied
-                .zip(local.last_log_id())
-        } else {
-            None
+        if !is_isolated {
+            return None;
         }
+        local
+            .storage
+            .applied()
+            .load()
+            .last_applied
+            .zip(local.last_log_id())
     }
 
     /// Reads the log after the applied state. Returns `None` if the read fails, or the log has

@@ -158,28 +158,32 @@ impl SealedNodePeerClient {
         &'a self,
         request: &'a RootKeyRequest,
     ) -> impl Stream<Item = (&'a str, Vec<u8>)> {
-        let asked = self.members.iter().map(|(id, member)| async move {
-            let node = NodeRef::new(*id, member);
-            let answer = self.dialer.request_root_key(node, request, TIMEOUT).await;
-            Some((member.name.as_str(), answer?))
-        });
-        let answers: FuturesUnordered<_> = asked.collect();
-        answers.filter_map(ready)
+        self.members
+            .iter()
+            .map(|(id, member)| async move {
+                let node = NodeRef::new(*id, member);
+                let answer = self.dialer.request_root_key(node, request, TIMEOUT).await;
+                Some((member.name.as_str(), answer?))
+            })
+            .collect::<FuturesUnordered<_>>()
+            .filter_map(ready)
     }
 
     /// Asks all members concurrently for their shares of `root_key`. Yields the name and response
     /// of each member that has shares, in order of arrival.
     pub fn fetch_key_shares(&self, root_key: RootKeyId) -> impl Stream<Item = (&str, Vec<u8>)> {
-        let asked = self.members.iter().map(move |(id, member)| async move {
-            let node = NodeRef::new(*id, member);
-            let answer = self
-                .dialer
-                .request_key_shares(node, root_key, TIMEOUT)
-                .await;
-            Some((member.name.as_str(), answer?))
-        });
-        let answers: FuturesUnordered<_> = asked.collect();
-        answers.filter_map(ready)
+        self.members
+            .iter()
+            .map(move |(id, member)| async move {
+                let node = NodeRef::new(*id, member);
+                let answer = self
+                    .dialer
+                    .request_key_shares(node, root_key, TIMEOUT)
+                    .await;
+                Some((member.name.as_str(), answer?))
+            })
+            .collect::<FuturesUnordered<_>>()
+            .filter_map(ready)
     }
 
     /// Serves key share requests on `listener` until the future is dropped. All other calls are

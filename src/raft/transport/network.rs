@@ -277,15 +277,14 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             let applied = self.applied.load_full();
             let voters = applied.membership.membership().voter_ids().count();
             let others = voters.saturating_sub(1);
-            return if self
+            let counts = self
                 .first_vote
                 .may_count_vote(asked, others, unconfirmed, deadline)
-                .await
-            {
-                Ok(answer)
-            } else {
-                Err(RPCError::Unreachable(Unreachable::new(&VoteOverruledError)))
-            };
+                .await;
+            if !counts {
+                return Err(RPCError::Unreachable(Unreachable::new(&VoteOverruledError)));
+            }
+            return Ok(answer);
         }
 
         let has_led = answer.vote.committed && answer.vote.leader_id == asked.leader_id;
@@ -417,10 +416,9 @@ impl NodeClient {
         };
 
         if is_higher_vote_too_early(request, &answer) {
-            Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError)))
-        } else {
-            Ok(answer)
+            return Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError)));
         }
+        Ok(answer)
     }
 
     /// Returns a token that counts `request` as the call of a read barrier, or `None` if it is

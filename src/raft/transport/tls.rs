@@ -268,8 +268,10 @@ impl ClusterTls {
     }
 
     fn lock_authorities(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Authority>>> {
-        let lock = self.0.authorities.lock();
-        lock.unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .authorities
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now(&self) -> Result<UnixTime, TlsError> {

@@ -71,24 +71,26 @@ impl ReplicationSpans {
         peer: &str,
         address: &str,
     ) -> Self {
-        let proposals = proposals.into_iter().take(TRACED_PROPOSALS_PER_MESSAGE);
-        let spans = proposals.map(|(id, place)| {
-            let (host, port) = host_and_port(address);
-            let open = || {
-                entry_span!(
-                    "replicate",
-                    otel.name = "raft.replicate",
-                    otel.kind = "client",
-                    rpc.system = "grpc",
-                    rpc.service = "kes.cluster.v1.RaftService",
-                    rpc.method = "AppendEntries",
-                    server.address = host,
-                    server.port = port,
-                    kes.peer = peer,
-                )
-            };
-            (id, resume(Some(place), open))
-        });
+        let spans = proposals
+            .into_iter()
+            .take(TRACED_PROPOSALS_PER_MESSAGE)
+            .map(|(id, place)| {
+                let (host, port) = host_and_port(address);
+                let open = || {
+                    entry_span!(
+                        "replicate",
+                        otel.name = "raft.replicate",
+                        otel.kind = "client",
+                        rpc.system = "grpc",
+                        rpc.service = "kes.cluster.v1.RaftService",
+                        rpc.method = "AppendEntries",
+                        server.address = host,
+                        server.port = port,
+                        kes.peer = peer,
+                    )
+                };
+                (id, resume(Some(place), open))
+            });
 
         Self(spans.collect())
     }
@@ -110,8 +112,10 @@ impl ReplicationSpans {
 pub(super) fn received_proposal_spans<T>(
     request: &Request<T>,
 ) -> Vec<(RequestId, TraceContext, Span)> {
-    let values = request.metadata().get_all(PROPOSAL_HEADER).into_iter();
-    let proposals = values
+    request
+        .metadata()
+        .get_all(PROPOSAL_HEADER)
+        .into_iter()
         .take(TRACED_PROPOSALS_PER_MESSAGE)
         .filter_map(|value| {
             let (id, place) = value.to_str().ok()?.split_once(' ')?;
@@ -127,8 +131,8 @@ pub(super) fn received_proposal_spans<T>(
                 )
             });
             Some((id, context_of(&span)?, span))
-        });
-    proposals.collect()
+        })
+        .collect()
 }
 
 fn to_header_value(text: &str) -> Option<MetadataValue<tonic::metadata::Ascii>> {

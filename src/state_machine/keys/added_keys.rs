@@ -111,8 +111,10 @@ impl Batch<'_> {
         let disabled = self
             .state
             .removed_versions_of(name, key)
-            .filter(|(_, version)| version.stage == VersionStage::Disabled);
-        for number in disabled.map(|(number, _)| number).collect::<Vec<_>>() {
+            .filter(|(_, version)| version.stage == VersionStage::Disabled)
+            .map(|(number, _)| number)
+            .collect::<Vec<_>>();
+        for number in disabled {
             self.restore_added_version(name, key, number)?;
         }
 
@@ -169,8 +171,8 @@ impl Batch<'_> {
         key: RequestId,
         number: u32,
     ) -> Result<Outcome, Rejection> {
-        let deleted = self.state.removed_record(name, key);
-        deleted
+        self.state
+            .removed_record(name, key)
             .and_then(|deleted| deleted.stage.added_to())
             .ok_or(Rejection::NotFound)?;
 

@@ -45,11 +45,9 @@ impl MergedKey {
 
     /// Returns the encrypted secrets. The value of an erased version is empty.
     pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
-        self.key()
-            .versions
-            .iter()
-            .map(|version| &version.sealed)
-            .chain(self.versions.iter().map(|(_, version)| &version.sealed))
+        let first = self.key().versions.iter().map(|version| &version.sealed);
+        let later = self.versions.iter().map(|(_, version)| &version.sealed);
+        first.chain(later)
     }
 }
 

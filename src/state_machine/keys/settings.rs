@@ -52,8 +52,9 @@ impl State {
 
     /// Returns the keys with non-default settings, in bytewise order of their names.
     pub fn all_settings(&self) -> impl Iterator<Item = (&str, &KeySettings)> {
-        let settings = self.settings.iter();
-        settings.map(|(name, settings)| (name.as_str(), settings))
+        self.settings
+            .iter()
+            .map(|(name, settings)| (name.as_str(), settings))
     }
 
     /// Returns the cluster clock: the number of hours that the cluster has been running, as counted
@@ -127,14 +128,15 @@ impl Batch<'_> {
         };
 
         let now = self.state.hours();
-        let next =
-            if self.state.level() >= PUNCTUAL_ROTATIONS_LEVEL && settings.is_rotation_due(now) {
-                // A scheduled rotation happens at the beginning of an hour, so that hour counts in
-                // full.
-                now.saturating_add(every.into())
-            } else {
-                self.state.hour_after(every)
-            };
+        let is_scheduled =
+            self.state.level() >= PUNCTUAL_ROTATIONS_LEVEL && settings.is_rotation_due(now);
+        let next = if is_scheduled {
+            // A scheduled rotation happens at the beginning of an hour, so that hour counts in
+            // full.
+            now.saturating_add(every.into())
+        } else {
+            self.state.hour_after(every)
+        };
 
         let schedule = Some(Schedule { every, next });
         self.put_settings(

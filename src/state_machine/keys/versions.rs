@@ -71,12 +71,8 @@ impl VersionChanges {
     /// Returns the names of the keys whose versions changed after `revision`, or `None` if any key
     /// may have changed.
     pub fn keys_changed_since(&self, revision: u64) -> Option<BTreeSet<&str>> {
-        Some(
-            self.since(revision)?
-                .into_iter()
-                .filter_map(RecordId::key_name)
-                .collect(),
-        )
+        let changed = self.since(revision)?;
+        Some(changed.into_iter().filter_map(RecordId::key_name).collect())
     }
 }
 
@@ -167,11 +163,8 @@ impl State {
     /// Returns the highest version number of the key `name`, or `None` if there is no such key.
     pub fn latest_version(&self, name: &str) -> Option<u32> {
         let first = self.key(name)?.latest().map_or(1, |first| first.version);
-        Some(
-            self.versions_of(name)
-                .next_back()
-                .map_or(first, |(number, _)| number),
-        )
+        let later = self.versions_of(name).next_back();
+        Some(later.map_or(first, |(number, _)| number))
     }
 }
 

@@ -67,16 +67,11 @@ impl WholeKey {
     /// Looks up the record for a version. The first version only has a record if it is disabled,
     /// removed or erased.
     pub fn version(&self, number: u32) -> Option<&VersionRecord> {
-        Some(
-            &self
-                .versions
-                .get(
-                    self.versions
-                        .binary_search_by_key(&number, |(own, _)| *own)
-                        .ok()?,
-                )?
-                .1,
-        )
+        let index = self
+            .versions
+            .binary_search_by_key(&number, |(own, _)| *own)
+            .ok()?;
+        Some(&self.versions.get(index)?.1)
     }
 
     /// Iterates over the version numbers and their encrypted material, in ascending order. Skips
@@ -90,14 +85,15 @@ impl WholeKey {
             attributes: _,
         } = self;
 
-        let first = record.versions.iter_mut();
-        let first = first.map(|first| (first.version, &mut first.sealed));
-        first.chain(
-            versions
-                .iter_mut()
-                .map(|(number, version)| (*number, &mut version.sealed))
-                .filter(|(_, sealed)| !sealed.is_empty()),
-        )
+        let first = record
+            .versions
+            .iter_mut()
+            .map(|first| (first.version, &mut first.sealed));
+        let later = versions
+            .iter_mut()
+            .map(|(number, version)| (*number, &mut version.sealed))
+            .filter(|(_, sealed)| !sealed.is_empty());
+        first.chain(later)
     }
 
     /// Returns the version number that is currently used for encryption.

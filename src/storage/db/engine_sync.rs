@@ -160,14 +160,12 @@ mod tests {
     /// Registers a descriptor of the file at `path` on which every sync fails.
     fn register_failing(path: &Path) -> Arc<DataFile> {
         let flags = OFlags::PATH.bits().cast_signed();
-        DataFile::register(
-            File::options()
-                .read(true)
-                .custom_flags(flags)
-                .open(path)
-                .expect("a descriptor"),
-        )
-        .expect("registered")
+        let file = File::options()
+            .read(true)
+            .custom_flags(flags)
+            .open(path)
+            .expect("a descriptor");
+        DataFile::register(file).expect("registered")
     }
 
     #[test]

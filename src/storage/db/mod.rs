@@ -119,13 +119,12 @@ impl DurableDb {
         }
 
         if self.engine.syncs_before_overwriting() {
-            Ok(())
-        } else {
-            Err(DbError::Engine(Arc::new(io::Error::other(
-                "the database engine doesn't call this program's own 'sync_file_range', so a power \
-                 cut could destroy the database; use a released program for Linux",
-            ))))
+            return Ok(());
         }
+        Err(DbError::Engine(Arc::new(io::Error::other(
+            "the database engine doesn't call this program's own 'sync_file_range', so a power \
+             cut could destroy the database; use a released program for Linux",
+        ))))
     }
 
     pub(crate) fn engine(&self) -> Arc<dyn Engine> {

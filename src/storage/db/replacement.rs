@@ -23,20 +23,20 @@ pub(crate) struct ReplacementDb {
 impl ReplacementDb {
     /// Opens or creates a replacement database in the directory `path`. Blocks.
     pub(crate) fn open(engine: Arc<dyn Engine>, path: PathBuf) -> Result<Self, DbError> {
-        let failed = DbError::io("open a new database");
-        let opened = dir::create_directory(&path)
+        let db = dir::create_directory(&path)
             .map_err(io::Error::other)
-            .and_then(|()| wait_until_unlocked(&path));
-        let opened = opened.and_then(|()| {
-            engine.open(&path).map_err(|failure| match failure {
-                EngineOpenFailure::Io(error) => error,
-                EngineOpenFailure::OtherEngine(reason) | EngineOpenFailure::Damage(reason) => {
-                    io::Error::other(reason)
-                }
+            .and_then(|()| wait_until_unlocked(&path))
+            .and_then(|()| {
+                engine.open(&path).map_err(|failure| match failure {
+                    EngineOpenFailure::Io(error) => error,
+                    EngineOpenFailure::OtherEngine(reason) | EngineOpenFailure::Damage(reason) => {
+                        io::Error::other(reason)
+                    }
+                })
             })
-        });
+            .map_err(DbError::io("open a new database"))?;
 
-        let tables = Tables::open(opened.map_err(failed)?)?;
+        let tables = Tables::open(db)?;
         let file = File::open(path.join(DATA_FILE)).map_err(DbError::io("open a new database"))?;
         Ok(Self {
             engine,

@@ -59,10 +59,9 @@ pub(crate) fn read_copy<T>(
     };
 
     let result = opened.and_then(|db| {
-        read(
-            &catch_panic("open the tables", || Tables::open(db))
-                .map_err(|error| OpenError::from_read_error(dir.path(), &error))?,
-        )
+        let tables = catch_panic("open the tables", || Tables::open(db))
+            .map_err(|error| OpenError::from_read_error(dir.path(), &error))?;
+        read(&tables)
     });
 
     // Wait for sled's threads only if it has worked: after a panic, they may never release the

@@ -89,7 +89,11 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
     let mut gone = 0_u64;
     for (name, record) in own.keys_from("") {
         let is_kept = later.key(name).map(|later| later.request_id) == Some(record.request_id);
-        if is_kept { kept += 1 } else { gone += 1 }
+        if is_kept {
+            kept += 1;
+        } else {
+            gone += 1;
+        }
     }
     gone += count_keys_with_lost_versions(own, later);
 

@@ -296,14 +296,13 @@ fn decode_entry(value: &[u8]) -> Result<Entry, CodecError> {
 
 pub(crate) fn parse_entry(key: &[u8], value: &[u8]) -> Result<Entry, DbError> {
     let entry = decode_entry(value).map_err(DbError::codec("a log entry"))?;
-    if entry.log_id.index == parse_index(key)? {
-        Ok(entry)
-    } else {
-        Err(DbError::Damaged(format!(
+    if entry.log_id.index != parse_index(key)? {
+        return Err(DbError::Damaged(format!(
             "entry {} is stored under another index",
             entry.log_id
-        )))
+        )));
     }
+    Ok(entry)
 }
 
 pub(crate) fn encode<T: Serialize>(what: &'static str, value: &T) -> Result<Vec<u8>, DbError> {

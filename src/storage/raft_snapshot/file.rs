@@ -355,13 +355,12 @@ fn read_meta(reader: &mut impl Read) -> Result<(SnapshotMeta, usize), DbError> {
 }
 
 fn expect_meta(found: &SnapshotMeta, expected: &SnapshotMeta) -> Result<(), DbError> {
-    if found == expected {
-        Ok(())
-    } else {
-        Err(DbError::SnapshotRefused(format!(
+    if found != expected {
+        return Err(DbError::SnapshotRefused(format!(
             "found {found}, but {expected} was announced"
-        )))
+        )));
     }
+    Ok(())
 }
 
 fn rejection_error(what: &str) -> DbError {

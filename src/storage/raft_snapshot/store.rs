@@ -188,8 +188,8 @@ impl RaftSnapshotStore {
         file: &RaftSnapshotFile,
         meta: SnapshotMeta,
     ) -> Result<StoredSnapshot, DbError> {
-        let allowed = self.hooks.before_fsync(DiskFile::Snapshot);
-        allowed
+        self.hooks
+            .before_fsync(DiskFile::Snapshot)
             .and_then(|()| file.sync())
             .map_err(DbError::io("sync a snapshot"))?;
         self.hooks.reached(Step::SnapshotSynced);

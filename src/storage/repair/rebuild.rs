@@ -85,10 +85,8 @@ impl IntactData {
             self.base = state.applied;
         }
 
-        self.required.last = self
-            .required
-            .last
-            .max(readable(|| log::table::newest_entry(&tables.log)).flatten());
+        let newest = readable(|| log::table::newest_entry(&tables.log)).flatten();
+        self.required.last = self.required.last.max(newest);
 
         // Read each entry separately, because a scan ends at the first unreadable page.
         for index in next_index(self.base.last_applied).. {

@@ -143,16 +143,15 @@ impl StorageHandle {
         let jobs = self.blocking();
         let kind = JobKind::LongDatabaseAccess;
         let copied = jobs.run_as(kind, "copy the state", move || {
-            Ok(
-                StateCopy::create(&storage, generation, &applied).map(|copy| Renewal {
-                    begun_at: applied.last_applied,
-                    purges: erases.then(|| applied.state.purge_count()),
-                    storage,
-                    root,
-                    copy,
-                    changes,
-                }),
-            )
+            let copy = StateCopy::create(&storage, generation, &applied);
+            Ok(copy.map(|copy| Renewal {
+                begun_at: applied.last_applied,
+                purges: erases.then(|| applied.state.purge_count()),
+                storage,
+                root,
+                copy,
+                changes,
+            }))
         });
         copied.await?
     }

@@ -218,10 +218,9 @@ fn check_same_content(
     let newest = log::table::newest_entry(&tables.log)?;
     let has_last = heads.last == heads.purged || newest == heads.last;
     if has_last && vote == heads.vote && stored.is_position_of(tables)? {
-        Ok(())
-    } else {
-        Err(DbError::Damaged(
-            "the database differs from the copy that was just verified".to_owned(),
-        ))
+        return Ok(());
     }
+    Err(DbError::Damaged(
+        "the database differs from the copy that was just verified".to_owned(),
+    ))
 }

@@ -334,11 +334,8 @@ fn copy_directory(from: &Path, to: &Path) -> Result<(), DirError> {
         let entry = entry.map_err(to_dir_error("list", from))?;
         let source = entry.path();
         let target = to.join(entry.file_name());
-        if entry
-            .file_type()
-            .map_err(to_dir_error("read", &source))?
-            .is_dir()
-        {
+        let file_type = entry.file_type().map_err(to_dir_error("read", &source))?;
+        if file_type.is_dir() {
             copy_directory(&source, &target)?;
         } else {
             copy_file(&source, &target)?;
@@ -357,15 +354,17 @@ fn copy_file(from: &Path, to: &Path) -> Result<(), DirError> {
 
 /// Returns the latest modification time of the files below `path`.
 fn latest_modified_time(path: &Path) -> Option<SystemTime> {
-    let written = std::fs::read_dir(path).ok()?.filter_map(|entry| {
-        let entry = entry.ok()?;
-        if entry.file_type().ok()?.is_dir() {
-            latest_modified_time(&entry.path())
-        } else {
-            entry.metadata().ok()?.modified().ok()
-        }
-    });
-    written.max()
+    std::fs::read_dir(path)
+        .ok()?
+        .filter_map(|entry| {
+            let entry = entry.ok()?;
+            if entry.file_type().ok()?.is_dir() {
+                latest_modified_time(&entry.path())
+            } else {
+                entry.metadata().ok()?.modified().ok()
+            }
+        })
+        .max()
 }
 
 #[cfg(test)]

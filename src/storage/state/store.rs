@@ -311,12 +311,11 @@ impl RaftStateMachine<TypeConfig> for StateStore {
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<RaftSnapshotFile>, StorageError> {
         let images = Arc::clone(&self.images);
-        let file = self
-            .disk
+        self.disk
             .blocking()
             .run("receive a snapshot", move || images.receive())
-            .await;
-        file.map(Box::new)
+            .await
+            .map(Box::new)
             .map_err(RaftOperation::WriteSnapshot.error_mapper())
     }
 

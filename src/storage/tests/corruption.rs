@@ -29,8 +29,11 @@ async fn filled_storage(path: &Path) -> Storage {
     build_snapshot(&mut storage).await;
     storage.log.purge(log_id(1, 100)).await.expect("purge");
     storage.log.wait_for_purged_deletion().await;
-    let appended = storage.log.blocking_append(entries(1, 120..130)).await;
-    appended.expect("append");
+    storage
+        .log
+        .blocking_append(entries(1, 120..130))
+        .await
+        .expect("append");
     storage.log.save_vote(&Vote::new(2, 4)).await.expect("vote");
     storage
         .log
@@ -301,8 +304,11 @@ async fn an_outdated_or_corrupted_mirror_is_replaced() {
     let folder = tempfile::tempdir().expect("folder");
     let path = folder.path();
     let mut storage = filled_storage(path).await;
-    let appended = storage.log.blocking_append(entries(2, 200..205)).await;
-    appended.expect("append");
+    storage
+        .log
+        .blocking_append(entries(2, 200..205))
+        .await
+        .expect("append");
     let read = |file: PathBuf| (std::fs::read(&file).expect("a file"), file);
     let outdated: Vec<_> = mirror_files(path).into_iter().map(read).collect();
     storage

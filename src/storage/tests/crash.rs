@@ -445,8 +445,11 @@ async fn a_crash_while_a_snapshot_replaces_entries_that_never_were_committed() {
 /// Appends, commits and applies entries without forcing a write of the state.
 async fn commit_only(storage: &mut Storage, entries: Vec<Entry>) {
     let last = entries.last().map(|entry| entry.log_id);
-    let appended = storage.log.blocking_append(entries.clone()).await;
-    appended.expect("append");
+    storage
+        .log
+        .blocking_append(entries.clone())
+        .await
+        .expect("append");
     storage.log.save_committed(last).await.expect("committed");
     storage.state.apply(entries).await.expect("apply");
 }

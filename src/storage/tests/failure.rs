@@ -54,8 +54,11 @@ async fn nothing_is_acknowledged_after(breaks: impl FnOnce(&FailingDisk)) {
     storage.log.save_vote(&Vote::new(1, 1)).await.expect("vote");
     commit(&mut storage, entries(1, 0..8)).await;
     breaks(&broken);
-    let failed = storage.log.blocking_append([entry(1, 8)]).await;
-    failed.expect_err("append acknowledged");
+    storage
+        .log
+        .blocking_append([entry(1, 8)])
+        .await
+        .expect_err("append acknowledged");
     let reason = storage.handle.wait_for_failure().await;
     *broken.write.lock().expect("lock") = None;
     *broken.fsync.lock().expect("lock") = None;

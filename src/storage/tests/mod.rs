@@ -284,8 +284,12 @@ async fn a_log_with_a_gap_is_rejected() {
         .await
         .expect("append");
     for wrong in [entry(2, 4), entry(2, 2), entry(1, 3)] {
-        let refused = storage.log.blocking_append([wrong]).await;
-        let refused = refused.expect_err("a hole").to_string();
+        let refused = storage
+            .log
+            .blocking_append([wrong])
+            .await
+            .expect_err("a hole")
+            .to_string();
         assert!(refused.contains("does not follow"), "{refused}");
     }
     storage

@@ -142,8 +142,11 @@ async fn a_renewed_database_has_the_same_content_and_no_older_records() {
     let later = vec![create(11, "later", marked_key(2, 3))];
     commit(&mut storage, later).await;
     let uncommitted = create(12, "uncommitted", marked_key(2, 4));
-    let appended = storage.log.blocking_append([uncommitted]).await;
-    appended.expect("append");
+    storage
+        .log
+        .blocking_append([uncommitted])
+        .await
+        .expect("append");
     let before = content(&mut storage).await;
     assert!(renewal.finish().await.expect("renewed").is_none());
 
@@ -315,8 +318,11 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
     let renewal = storage.handle.begin_renewal().await.expect("a copy");
     remove_log(&mut storage).await;
     let late = create(9, "late", marked_key(2, 2));
-    let appended = storage.log.blocking_append([late.clone()]).await;
-    appended.expect("append");
+    storage
+        .log
+        .blocking_append([late.clone()])
+        .await
+        .expect("append");
     let (release, gate) = std::sync::mpsc::channel();
     *held.0.lock().expect("lock") = Some(gate);
     let Storage { log, state, .. } = &mut storage;

@@ -72,8 +72,10 @@ impl CampaignController {
     /// Returns the exit that this node has observed since it last heard from a leader.
     pub(super) fn leader_exit(&self) -> MutexGuard<'_, Option<LeaderExit>> {
         // Ignore poisoning: the value is always replaced as a whole.
-        let exit = self.0.leader_exit.lock();
-        exit.unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .leader_exit
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether this node has observed the exit of the leader that was elected with `vote`.

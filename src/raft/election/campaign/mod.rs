@@ -206,8 +206,10 @@ impl CampaignController {
 
     fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {
         // Ignore poisoning: the value is always replaced as a whole.
-        let paused_until = self.0.paused_until.lock();
-        paused_until.unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .paused_until
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Forbids or allows campaigning against a leader that this node rejects. The ban is lifted if
@@ -517,14 +519,15 @@ impl CampaignController {
             CommittedLeaderId::new(next_term, PLACEHOLDER_NODE_ID),
             u64::MAX / 2,
         );
+        let request = AppendEntriesRequest {
+            vote: Vote::new(next_term, PLACEHOLDER_NODE_ID),
+            prev_log_id: Some(nowhere),
+            entries: Vec::new(),
+            leader_commit: None,
+        };
         self.0
             .raft
-            .append_entries(AppendEntriesRequest {
-                vote: Vote::new(next_term, PLACEHOLDER_NODE_ID),
-                prev_log_id: Some(nowhere),
-                entries: Vec::new(),
-                leader_commit: None,
-            })
+            .append_entries(request)
             .await
             .map(drop)
             .map_err(ClusterError::raft_stopped)

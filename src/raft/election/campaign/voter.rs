@@ -115,8 +115,10 @@ impl CampaignController {
     fn give_way_to_candidate(&self) {
         let vote = self.0.raft.metrics().borrow().vote;
         // Ignore poisoning: the value is always replaced as a whole.
-        let gave_way_at = self.0.gave_way_at.lock();
-        let former = gave_way_at
+        let former = self
+            .0
+            .gave_way_at
+            .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .replace(vote);
 

@@ -233,12 +233,8 @@ async fn queued_proposals_are_forwarded_in_one_call() {
     // another call.
     let unreachable = [propose(4, own), propose(5, own)];
     let (_, _, answer) = within_test_timeout(calls.recv()).await.expect("a call");
-    answer
-        .send(Err(ClusterError::LeaderUnreachable(
-            "away".to_owned().into(),
-        )
-        .into()))
-        .expect("it is waited for");
+    let error = ClusterError::LeaderUnreachable("away".to_owned().into());
+    answer.send(Err(error.into())).expect("it is waited for");
     for failed in unreachable {
         let failed = within_test_timeout(failed).await.expect("an answer");
         let is_logged = matches!(

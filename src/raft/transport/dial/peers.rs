@@ -341,10 +341,10 @@ async fn describe_over(
     timeout: Duration,
 ) -> Result<proto::DescribeResponse, CallError> {
     let request = request_with_timeout(request, timeout);
-    let asked = call_over(connection.channel, deadline, timeout, |channel| async {
+    call_over(connection.channel, deadline, timeout, |channel| async {
         super::client(channel).describe(request).await
-    });
-    asked.await
+    })
+    .await
 }
 
 fn description(
@@ -373,59 +373,59 @@ fn description(
     let node = answer.node.ok_or_else(|| garbled("empty response"))?;
     let (id, member) = convert::member_from(node).map_err(|error| garbled(&error.to_string()))?;
 
-    if id == proven {
-        Ok(NodeDescription {
-            id,
-            member,
-            support: LevelSupport {
-                level: answer.level,
-                age: Duration::from_secs(answer.level_age_seconds),
-                delay: Duration::from_secs(answer.raise_level_after_seconds),
-            },
-            is_fresh,
-            has_empty_log: answer.has_empty_log,
-            unlisted_cluster_id,
-            root_keys,
-            used_root_keys,
-            is_disk_full,
-            takes_revocations: answer.takes_revocations,
-            can_migrate,
-            applied,
-            version,
-            phase,
-            clean_epoch,
-            renews_database,
-            duplicates,
-            expects_cluster: answer.expects_cluster,
-            rejects_leader: answer.rejects_leader,
-            other_copies: OtherCopies {
-                paths: answer.other_copies,
-                inside_count: answer.copies_in_data_directory,
-            },
-            memory_limit: answer.memory_limit,
-            has_left: answer.has_left,
-            has_quorum: answer.has_quorum,
-            process_id: answer.process_id,
-            site: answer.site,
-            last_log_id: answer.last_log_id.map(convert::log_id_from),
-            backups: answer.backups.map(|status| SnapshotStatus {
-                interval_seconds: status.interval_seconds,
-                latest: status.latest,
-                checked_at: status.checked_at,
-                is_candidate: status.is_candidate,
-                is_writing: status.is_writing,
-            }),
-            settings: answer.stale_reads_ms.map(|millis| MemberSettings {
-                stale_reads: Duration::from_millis(millis),
-                keep_deleted_hours: answer.keep_deleted_hours.unwrap_or_default(),
-                rotate_every_hours: answer.rotate_every_hours.unwrap_or_default(),
-            }),
-        })
-    } else {
-        Err(garbled(
+    if id != proven {
+        return Err(garbled(
             "the node that answered is not the one named in its certificate",
-        ))
+        ));
     }
+
+    Ok(NodeDescription {
+        id,
+        member,
+        support: LevelSupport {
+            level: answer.level,
+            age: Duration::from_secs(answer.level_age_seconds),
+            delay: Duration::from_secs(answer.raise_level_after_seconds),
+        },
+        is_fresh,
+        has_empty_log: answer.has_empty_log,
+        unlisted_cluster_id,
+        root_keys,
+        used_root_keys,
+        is_disk_full,
+        takes_revocations: answer.takes_revocations,
+        can_migrate,
+        applied,
+        version,
+        phase,
+        clean_epoch,
+        renews_database,
+        duplicates,
+        expects_cluster: answer.expects_cluster,
+        rejects_leader: answer.rejects_leader,
+        other_copies: OtherCopies {
+            paths: answer.other_copies,
+            inside_count: answer.copies_in_data_directory,
+        },
+        memory_limit: answer.memory_limit,
+        has_left: answer.has_left,
+        has_quorum: answer.has_quorum,
+        process_id: answer.process_id,
+        site: answer.site,
+        last_log_id: answer.last_log_id.map(convert::log_id_from),
+        backups: answer.backups.map(|status| SnapshotStatus {
+            interval_seconds: status.interval_seconds,
+            latest: status.latest,
+            checked_at: status.checked_at,
+            is_candidate: status.is_candidate,
+            is_writing: status.is_writing,
+        }),
+        settings: answer.stale_reads_ms.map(|millis| MemberSettings {
+            stale_reads: Duration::from_millis(millis),
+            keep_deleted_hours: answer.keep_deleted_hours.unwrap_or_default(),
+            rotate_every_hours: answer.rotate_every_hours.unwrap_or_default(),
+        }),
+    })
 }
 
 #[cfg(test)]

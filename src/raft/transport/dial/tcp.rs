@@ -82,12 +82,15 @@ async fn connect(
         is_open: watch::Sender::new(true),
     };
     let is_open = stream.is_open.subscribe();
-    let channel = Channel::new(
-        channel_over(stream)
-            .await?
-            .map_err(|error| Status::from_error(error.into())),
-    );
-    Ok(Connection::new(channel, peer, issued, is_open))
+    let channel = channel_over(stream)
+        .await?
+        .map_err(|error| Status::from_error(error.into()));
+    Ok(Connection::new(
+        Channel::new(channel),
+        peer,
+        issued,
+        is_open,
+    ))
 }
 
 /// Creates a gRPC channel over `stream` that never reconnects, so that only the dialer decides when
@@ -95,11 +98,10 @@ async fn connect(
 async fn channel_over(stream: DialedStream) -> Result<transport::Channel, transport::Error> {
     let mut stream = Some(TokioIo::new(stream));
     let once = tower::service_fn(move |_: http::Uri| {
-        std::future::ready(
-            stream
-                .take()
-                .ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)),
-        )
+        let unused = stream
+            .take()
+            .ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected));
+        std::future::ready(unused)
     });
 
     Endpoint::from_static(ORIGIN)

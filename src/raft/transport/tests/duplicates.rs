@@ -174,13 +174,12 @@ async fn cluster(bag: &CallRecorder) -> Vec<Arc<Node>> {
             _ => Arc::new(NoopDiskHooks),
         };
         let bag = bag.clone();
-        nodes.push(Arc::new(
-            Node::start_with(name, hooks, config(), |network| DuplicatingNetwork {
-                network,
-                bag,
-            })
-            .await,
-        ));
+        let node = Node::start_with(name, hooks, config(), |network| DuplicatingNetwork {
+            network,
+            bag,
+        })
+        .await;
+        nodes.push(Arc::new(node));
     }
     nodes[0].bootstrap_cluster().await;
     for other in &nodes[1..] {

@@ -127,11 +127,10 @@ async fn unknown_clients_do_not_block_nodes() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let mut strangers = Vec::new();
     for _ in 0..CLUSTER_HANDSHAKES_MAX + 8 {
-        strangers.push(
-            TcpStream::connect(&two.member.cluster_address)
-                .await
-                .expect("a connection"),
-        );
+        let stranger = TcpStream::connect(&two.member.cluster_address)
+            .await
+            .expect("a connection");
+        strangers.push(stranger);
     }
     let asked = one.dialer.describe(&two.member.cluster_address, LONG).await;
     assert_eq!(asked.expect("a description").id, two.id);

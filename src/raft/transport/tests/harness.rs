@@ -371,8 +371,8 @@ impl Node {
             .initialize(std::collections::BTreeMap::from(members))
             .await
             .expect("founded");
-        let leads = self.raft.wait(Some(TEST_TIMEOUT));
-        leads
+        self.raft
+            .wait(Some(TEST_TIMEOUT))
             .current_leader(self.id, "it leads")
             .await
             .expect("a leader");
@@ -395,14 +395,8 @@ impl Node {
         let command = Command {
             proposals: vec![proposal],
         };
-        Some(
-            self.raft
-                .client_write(command.into())
-                .await
-                .ok()?
-                .log_id
-                .index,
-        )
+        let written = self.raft.client_write(command.into()).await.ok()?;
+        Some(written.log_id.index)
     }
 }
 

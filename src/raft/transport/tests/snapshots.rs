@@ -218,8 +218,9 @@ async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
         last = old.write(2).await;
     }
     old.raft.trigger().snapshot().await.expect("asked");
-    let written = old.raft.wait(Some(LONG));
-    let vote = written
+    let vote = old
+        .raft
+        .wait(Some(LONG))
         .metrics(|metrics| metrics.snapshot.is_some(), "a snapshot")
         .await
         .expect("a snapshot")

@@ -148,11 +148,10 @@ impl Authority {
     ) -> Result<CertificateDer<'static>, TlsError> {
         let authority = authority_params(self.id);
         let issuer = Issuer::from_params(&authority, &self.signer);
-        Ok(params
+        let certificate = params
             .signed_by(&Ed25519Key(public_key), &issuer)
-            .map_err(TlsError::Certificate)?
-            .der()
-            .clone())
+            .map_err(TlsError::Certificate)?;
+        Ok(certificate.der().clone())
     }
 }
 

@@ -29,13 +29,12 @@ pub(super) struct ProofKeys(Vec<Key256>);
 
 impl ProofKeys {
     pub(super) fn of(keyring: &Keyring) -> Self {
-        Self(
-            keyring
-                .keys()
-                .iter()
-                .map(|key| key.derive(b"kes cluster tls", b"kes/root-key-proof/1"))
-                .collect(),
-        )
+        let keys = keyring
+            .keys()
+            .iter()
+            .map(|key| key.derive(b"kes cluster tls", b"kes/root-key-proof/1"))
+            .collect();
+        Self(keys)
     }
 
     /// Returns the proofs for a certificate with `public_key`.

@@ -56,12 +56,11 @@ impl MirrorContent {
         let mut end = FileEnd::Continued;
         let mut is_same_boot = false;
         for number in *first..=*last {
-            let file = Rc::new(
-                File::open(file_path(directory, number))
-                    .ok()
-                    .filter(|_| end == FileEnd::Continued)
-                    .ok_or(CORRUPTED)?,
-            );
+            let file = File::open(file_path(directory, number))
+                .ok()
+                .filter(|_| end == FileEnd::Continued)
+                .map(Rc::new)
+                .ok_or(CORRUPTED)?;
 
             let mut input = BufReader::new(&*file);
             let mut buffer = Vec::new();
