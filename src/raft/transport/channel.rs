@@ -76,7 +76,7 @@ pub enum DialError {
     #[error("failed to start HTTP/2: {0}")]
     Http2(#[from] tonic::transport::Error),
     #[error("connection attempt cancelled")]
-    CircuitOpen,
+    Cancelled,
 }
 
 impl DialError {

@@ -1,5 +1,11 @@
 //! The link to one node: its current connection, or a single connection attempt that all callers
 //! share.
+//!
+//! When this node's certificate is renewed, the open connection is replaced without failing a call:
+//!
+//! 1. The next call turns the open connection into the fallback, and starts a new attempt.
+//! 2. Calls wait briefly for that attempt. If it is slow or fails, they use the fallback.
+//! 3. The fallback is dropped when the new connection is open, or when it is no longer usable.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -44,20 +50,21 @@ type Attempt = Shared<BoxFuture<'static, Result<Connection, Arc<DialError>>>>;
 /// The current connection to a node, and the previous one while it is being replaced.
 #[derive(Default)]
 struct Connections {
-    /// The last connection attempt, which may be in progress, failed or successful.
-    last: Option<Attempt>,
-    /// The connection from before the last certificate renewal. Kept until its replacement is open.
-    former: Option<OldConnection>,
+    /// The latest connection attempt, which may be in progress, failed or successful. `None` if the
+    /// next call must start one.
+    attempt: Option<Attempt>,
+    fallback: Option<Fallback>,
 }
 
-/// An open connection that is to be replaced.
+/// An open connection from before the last certificate renewal. Calls use it until its replacement
+/// is open.
 #[derive(Clone)]
-struct OldConnection {
+struct Fallback {
     connection: Connection,
-    /// Time until which calls wait for the new connection.
-    successor_due_at: Instant,
-    /// Whether the failure to open the new connection has been logged.
-    is_reported: bool,
+    /// Time until which calls wait for the replacement.
+    replacement_due_at: Instant,
+    /// Whether a failure to open the replacement has been logged.
+    has_logged_failure: bool,
 }
 
 /// One connection to a node, opened on demand.
@@ -99,29 +106,7 @@ impl Link {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let deadline = Instant::now() + timeout;
-        let (attempt, former) = self.connections();
-        let wait_limit = former.as_ref().map_or(connect_timeout, |former| {
-            former
-                .successor_due_at
-                .saturating_duration_since(Instant::now())
-                .min(connect_timeout / 2)
-        });
-        let opened = tokio::time::timeout(wait_limit, attempt).await;
-
-        // Check again, because the trusted CAs may have changed during the wait.
-        let former = former.filter(|former| former.connection.is_usable(&self.route.tls));
-        let connection = match (opened, former) {
-            (Ok(Ok(connection)), _) => connection,
-            (_, Some(former)) => former.connection,
-            (Ok(Err(error)), None) => {
-                return Err(CallError::Unreachable(self.route.explain(&error)));
-            }
-            (Err(_elapsed), None) => {
-                return Err(CallError::Unreachable(
-                    self.route.explain_timeout(connect_timeout),
-                ));
-            }
-        };
+        let connection = self.connection(connect_timeout).await?;
 
         let answer = call_over(connection.channel, deadline, timeout, rpc).await;
         if answer.as_ref().is_err_and(is_exclusion) {
@@ -130,18 +115,40 @@ impl Link {
         answer
     }
 
+    /// Returns the connection for a call: the current one if it opens in time, and otherwise the
+    /// fallback.
+    async fn connection(&self, connect_timeout: Duration) -> Result<Connection, CallError> {
+        let (attempt, fallback) = self.attempt_and_fallback();
+        let wait_limit = match &fallback {
+            Some(fallback) => fallback.remaining_wait().min(connect_timeout / 2),
+            None => connect_timeout,
+        };
+        let opened = tokio::time::timeout(wait_limit, attempt).await;
+
+        // Check again, because the trusted CAs may have changed during the wait.
+        let fallback = fallback.filter(|fallback| fallback.is_usable(&self.route));
+        match (opened, fallback) {
+            (Ok(Ok(connection)), _) => Ok(connection),
+            (_, Some(fallback)) => Ok(fallback.connection),
+            (Ok(Err(error)), None) => Err(CallError::Unreachable(self.route.explain(&error))),
+            (Err(_elapsed), None) => Err(CallError::Unreachable(
+                self.route.explain_timeout(connect_timeout),
+            )),
+        }
+    }
+
     /// Returns whether this link has no connection, and has been failing to open one for a while.
     pub(super) fn is_down(&self) -> bool {
-        let former = lock(&self.connections).former.clone();
-        let has_former = former.is_some_and(|former| former.connection.is_usable(&self.route.tls));
-        !has_former && lock(&self.failures).is_outage(Instant::now())
+        let fallback = lock(&self.connections).fallback.clone();
+        let has_fallback = fallback.is_some_and(|fallback| fallback.is_usable(&self.route));
+        !has_fallback && lock(&self.failures).is_outage(Instant::now())
     }
 
     /// Keeps a connection open, and returns when it has closed and the node refuses the next one.
     pub(super) async fn until_refused_after_close(&self) {
         let mut was_open = false;
         loop {
-            let (attempt, _) = self.connections();
+            let (attempt, _) = self.attempt_and_fallback();
             // `DialBackoff` delays each attempt that follows a failed or short-lived one.
             match attempt.await {
                 Ok(connection) => {
@@ -154,46 +161,18 @@ impl Link {
         }
     }
 
-    /// Returns the current connection attempt, and the old connection that it replaces. Starts a
-    /// new attempt if the last one failed, or its connection is broken or outdated. All waiting
-    /// calls share the result.
-    fn connections(&self) -> (Attempt, Option<OldConnection>) {
-        let tls = &self.route.tls;
-        let known = self.connections.lock();
-        // Ignore poisoning: no operation leaves the value half-updated.
-        let mut known = known.unwrap_or_else(PoisonError::into_inner);
-        let known = &mut *known;
+    /// Returns the current connection attempt, which all waiting calls share, and the connection
+    /// that it replaces. Starts a new attempt if the last one failed, or if its connection is
+    /// broken or outdated.
+    fn attempt_and_fallback(&self) -> (Attempt, Option<Fallback>) {
+        let mut connections = lock(&self.connections);
+        connections.update(&self.route);
 
-        let is_usable = |former: &OldConnection| former.connection.is_usable(tls);
-        known.former = known.former.take().filter(is_usable);
-
-        match known.last.as_ref().and_then(Shared::peek).cloned() {
-            None => {}
-            Some(Ok(connection)) if connection.is_current(tls) => {
-                let replaced = known.former.take();
-                if replaced.is_some_and(|former| former.is_reported) {
-                    tracing::info!("replaced the connection to {}", self.route.address);
-                }
-            }
-            Some(Ok(connection)) => {
-                let former = OldConnection {
-                    connection,
-                    successor_due_at: Instant::now() + REPLACEMENT_CONNECTION_TIMEOUT,
-                    is_reported: false,
-                };
-                known.former = Some(former).filter(is_usable).or(known.former.take());
-                known.last = None;
-            }
-            Some(Err(error)) => {
-                if let Some(former) = &mut known.former {
-                    former.report(&self.route.address, &error);
-                }
-                known.last = None;
-            }
-        }
-
-        let attempt = known.last.get_or_insert_with(|| self.start_attempt());
-        (attempt.clone(), known.former.clone())
+        let attempt = connections
+            .attempt
+            .get_or_insert_with(|| self.start_attempt())
+            .clone();
+        (attempt, connections.fallback.clone())
     }
 
     /// Starts a connection attempt in its own task, so that it outlives the calls that wait for it.
@@ -226,16 +205,68 @@ impl Link {
             opened.map_err(Arc::new)
         });
 
-        task.map(|done| done.unwrap_or_else(|_| Err(Arc::new(DialError::CircuitOpen))))
+        task.map(|done| done.unwrap_or_else(|_| Err(Arc::new(DialError::Cancelled))))
             .boxed()
             .shared()
     }
 }
 
-impl OldConnection {
+impl Connections {
+    /// Acts on the result of the latest attempt, if it has one. Clears the attempt if a new one is
+    /// needed.
+    fn update(&mut self, route: &Route) {
+        self.fallback.take_if(|fallback| !fallback.is_usable(route));
+
+        let Some(result) = self.attempt.as_ref().and_then(Shared::peek).cloned() else {
+            return;
+        };
+        match result {
+            // The connection is up to date, so a replacement is complete.
+            Ok(connection) if connection.is_current(&route.tls) => {
+                let replaced = self.fallback.take();
+                if replaced.is_some_and(|fallback| fallback.has_logged_failure) {
+                    tracing::info!("replaced the connection to {}", route.address);
+                }
+            }
+            // The connection is broken, or has this node's former certificate.
+            Ok(connection) => {
+                if connection.is_usable(&route.tls) {
+                    self.fallback = Some(Fallback::new(connection));
+                }
+                self.attempt = None;
+            }
+            Err(error) => {
+                if let Some(fallback) = &mut self.fallback {
+                    fallback.log_failed_replacement(&route.address, &error);
+                }
+                self.attempt = None;
+            }
+        }
+    }
+}
+
+impl Fallback {
+    fn new(connection: Connection) -> Self {
+        Self {
+            connection,
+            replacement_due_at: Instant::now() + REPLACEMENT_CONNECTION_TIMEOUT,
+            has_logged_failure: false,
+        }
+    }
+
+    fn is_usable(&self, route: &Route) -> bool {
+        self.connection.is_usable(&route.tls)
+    }
+
+    /// Returns how much longer calls wait for the replacement before they use this connection.
+    fn remaining_wait(&self) -> Duration {
+        self.replacement_due_at
+            .saturating_duration_since(Instant::now())
+    }
+
     /// Logs once that the connection to `address` can't be replaced.
-    fn report(&mut self, address: &str, error: &DialError) {
-        if !std::mem::replace(&mut self.is_reported, true) {
+    fn log_failed_replacement(&mut self, address: &str, error: &DialError) {
+        if !std::mem::replace(&mut self.has_logged_failure, true) {
             tracing::warn!(
                 "the certificates between nodes were renewed, but no new connection to {address} \
                  can be opened: {error}. The open connection remains in use, for {} h at the most",
