@@ -1,5 +1,7 @@
 //! Applies commands to the state machine. Never fails or panics: an invalid operation is rejected
 //! and changes nothing, except that the rejection may be remembered.
+//!
+//! `Batch::perform` passes each operation to the file of its topic, such as `policies.rs`.
 
 mod remembered;
 
@@ -7,27 +9,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keswick_base::clock::Timestamp;
-use keswick_crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH};
+use keswick_crypto::at_rest::{ClusterId, FIRST_EPOCH};
 
 use crate::codec;
-use crate::command::{Command, Op, Proposal, RequestId, RestoreId};
-use crate::keys::attributes::KeyAttributes;
-use crate::keys::removed_keys::{RemovedKeyRecord, RemovedVersion};
+use crate::command::{Command, Op, Proposal, RequestId};
 use crate::keys::secrets::check_separation;
-use crate::keys::settings::{KeySettings, SettingChange};
-use crate::keys::uses::LastUse;
+use crate::keys::settings::SettingChange;
 use crate::level::{ERASURE_LEVEL, Level};
 use crate::limits::RECORD_BYTES_MAX;
 use crate::outcome::{Outcome, Rejection};
-use crate::record::{
-    AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,
-    RootKeyInfo, Sealed, SealedVersion, StoredRequestOutcome, VersionRecord,
-};
+use crate::record::{Header, KeyLocation, RecordId, RecordKind, RootKeyInfo, StoredRequestOutcome};
 use crate::record_map::Map;
 use crate::state::{self, Change, Record, State};
-
-/// Maximum number of root keys that a cluster uses at the same time.
-const CLUSTER_ROOTS_MAX: usize = 8;
 
 /// Maximum number of nodes that can be permanently excluded over the lifetime of a cluster.
 const CLUSTER_EXCLUDED_MAX: usize = 1024;
@@ -373,231 +366,6 @@ impl Batch<'_> {
         Ok(Outcome::Bootstrapped)
     }
 
-    fn create_key(
-        &mut self,
-        request_id: RequestId,
-        name: &str,
-        record: &KeyRecord,
-    ) -> Result<Outcome, Rejection> {
-        if let Some(known) = self.state.key(name) {
-            return if known.request_id == request_id {
-                Ok(Outcome::Created)
-            } else {
-                Err(Rejection::Exists)
-            };
-        }
-        self.check_versions(&record.versions)?;
-        self.check_secret_capacity(name, record.sealed_bytes())?;
-
-        let record = KeyRecord {
-            request_id,
-            ..record.clone()
-        };
-        self.put(name, record)?;
-        Ok(Outcome::Created)
-    }
-
-    pub(crate) fn delete_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
-        let creation_request = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
-        self.check_deletion_allowed(name)?;
-        self.drop_added_keys(name, creation_request)?;
-        self.drop_key(name)
-    }
-
-    /// Deletes the key `name` with its versions, settings and usage times. Removed (restorable)
-    /// keys with the same name are not affected.
-    pub(crate) fn drop_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
-        let creation_request = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
-
-        self.remove_uses(name)?;
-        self.put_settings(name, KeySettings::default())?;
-        self.remove::<KeyRecord>(name)?;
-        self.remove_versions(name)?;
-        self.drop_orphaned_attributes(name, creation_request);
-
-        self.remember_outcome(creation_request, Outcome::Created);
-        self.count_deletion();
-        Ok(Outcome::Deleted)
-    }
-
-    fn put_policy(&mut self, name: &str, policy: &PolicyRecord) -> Result<Outcome, Rejection> {
-        self.put(name, policy.clone())?;
-        Ok(Outcome::Done)
-    }
-
-    fn delete_policy(&mut self, name: &str) -> Result<Outcome, Rejection> {
-        self.remove::<PolicyRecord>(name)?;
-
-        let assignees = self.state.assignees(name).map(str::to_owned);
-        for identity in assignees.collect::<Vec<_>>() {
-            self.remove::<AssignmentRecord>(&identity)?;
-        }
-        Ok(Outcome::Deleted)
-    }
-
-    fn assign(
-        &mut self,
-        identity: &str,
-        assignment: &AssignmentRecord,
-    ) -> Result<Outcome, Rejection> {
-        if self.state.policy(&assignment.policy).is_none() {
-            return Err(Rejection::PolicyNotFound);
-        }
-        self.put(identity, assignment.clone())?;
-        Ok(Outcome::Done)
-    }
-
-    fn delete_identity(&mut self, identity: &str) -> Result<Outcome, Rejection> {
-        self.remove::<AssignmentRecord>(identity)?;
-        Ok(Outcome::Deleted)
-    }
-
-    fn begin_rotation(&mut self, root: &RootKeyInfo) -> Result<Outcome, Rejection> {
-        let mut header = Header::clone(&self.state.header);
-        let current = header.roots.last();
-        if current == Some(root) {
-            return Ok(Outcome::Done);
-        }
-        if current.and_then(|current| current.epoch.checked_add(1)) != Some(root.epoch) {
-            return Err(Rejection::WrongEpoch);
-        }
-        if header.roots.len() >= CLUSTER_ROOTS_MAX {
-            return Err(Rejection::TooMany);
-        }
-
-        header.roots.push(root.clone());
-        self.set_header(header);
-        Ok(Outcome::Done)
-    }
-
-    fn reseal(
-        &mut self,
-        name: &str,
-        version: u32,
-        expected: &Digest32,
-        sealed: &Sealed,
-    ) -> Result<Outcome, Rejection> {
-        let mut record = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
-        let in_key_record = record
-            .versions
-            .iter_mut()
-            .find(|known| known.version == version);
-        let Some(resealed) = in_key_record else {
-            return self.reseal_version(name, version, expected, sealed);
-        };
-
-        if self.check_resealed(&resealed.sealed, expected, sealed)? {
-            resealed.sealed = sealed.clone();
-            self.put(name, record)?;
-        }
-        Ok(Outcome::Done)
-    }
-
-    /// Validates a record's re-encryption. Returns true if the new ciphertext `sealed` must replace
-    /// `old`, and false if it already has.
-    pub(crate) fn check_resealed(
-        &self,
-        old: &Sealed,
-        expected: &Digest32,
-        sealed: &Sealed,
-    ) -> Result<bool, Rejection> {
-        if old == sealed {
-            return Ok(false);
-        }
-        if old.digest() != *expected {
-            return Err(Rejection::Changed);
-        }
-
-        if sealed.epoch() == self.current_epoch() {
-            Ok(true)
-        } else {
-            Err(Rejection::WrongEpoch)
-        }
-    }
-
-    fn end_rotation(&mut self, epoch: Epoch) -> Result<Outcome, Rejection> {
-        let mut header = Header::clone(&self.state.header);
-        if self.current_epoch() != Some(epoch) {
-            return Err(Rejection::WrongEpoch);
-        }
-        if header.roots.len() > 1
-            && self
-                .state
-                .sealed()
-                .any(|sealed| sealed.epoch() != Some(epoch))
-        {
-            return Err(Rejection::RecordsOfOlderEpoch);
-        }
-
-        header.roots.retain(|root| root.epoch == epoch);
-        self.set_header(header);
-        Ok(Outcome::Done)
-    }
-
-    fn begin_restore(
-        &mut self,
-        restore_id: RestoreId,
-        cluster_id: ClusterId,
-        roots: &[RootKeyInfo],
-    ) -> Result<Outcome, Rejection> {
-        let mut header = Header::clone(&self.state.header);
-        if header.restoring == Some(restore_id) || header.restored == Some(restore_id) {
-            return Ok(Outcome::Done);
-        }
-
-        let is_migrating = matches!(header.place, KeyLocation::Migrating(_));
-        let is_empty = self.state.counts() == Default::default() && !is_migrating;
-        if header.restoring.is_none() && !is_empty {
-            return Err(Rejection::NotEmpty);
-        }
-        check_roots(roots)?;
-
-        header.cluster_id = Some(cluster_id);
-        header.roots = roots.to_vec();
-        header.delete_epoch = header.delete_epoch.saturating_add(1);
-        header.restoring = Some(restore_id);
-        self.set_header(header);
-
-        self.clear::<PolicyRecord>();
-        self.clear::<AssignmentRecord>();
-        self.clear::<KeyRecord>();
-        self.clear::<VersionRecord>();
-        self.clear::<KeySettings>();
-        self.clear::<LastUse>();
-        self.clear::<RemovedKeyRecord>();
-        self.clear::<RemovedVersion>();
-        self.clear::<KeyAttributes>();
-        Ok(Outcome::Done)
-    }
-
-    fn load_key(&mut self, name: &str, record: &KeyRecord) -> Result<Outcome, Rejection> {
-        self.check_versions(&record.versions)?;
-        self.put(name, record.clone())?;
-        Ok(Outcome::Done)
-    }
-
-    fn end_restore(
-        &mut self,
-        restore_id: RestoreId,
-        digest: &Digest32,
-    ) -> Result<Outcome, Rejection> {
-        let mut header = Header::clone(&self.state.header);
-        match header.restoring {
-            None if header.restored == Some(restore_id) => return Ok(Outcome::Done),
-            Some(in_progress) if in_progress == restore_id => {}
-            _ => return Err(Rejection::NotRestoring),
-        }
-        if self.state.content_digest() != *digest {
-            return Err(Rejection::DigestMismatch);
-        }
-
-        header.delete_epoch = header.delete_epoch.saturating_add(1);
-        header.restoring = None;
-        header.restored = Some(restore_id);
-        self.set_header(header);
-        Ok(Outcome::Done)
-    }
-
     fn raise_level(&mut self, level: Level) -> Outcome {
         let header = Header::clone(&self.state.header);
         // Lower levels don't record whether keys were deleted, or versions have expired.
@@ -627,34 +395,6 @@ impl Batch<'_> {
 
         self.set_header(header);
         Ok(Outcome::Done)
-    }
-
-    pub(crate) fn current_epoch(&self) -> Option<Epoch> {
-        self.state.current_root().map(|root| root.epoch)
-    }
-
-    /// Checks that `sealed` is encrypted with a root key that is still in use. Otherwise the record
-    /// could never be decrypted.
-    pub(crate) fn check_sealed(&self, sealed: &Sealed) -> Result<(), Rejection> {
-        let epoch = sealed.epoch().ok_or(Rejection::InvalidRecord)?;
-        if self.state.roots().iter().any(|root| root.epoch == epoch) {
-            Ok(())
-        } else {
-            Err(Rejection::WrongEpoch)
-        }
-    }
-
-    pub(crate) fn check_versions(&self, versions: &[SealedVersion]) -> Result<(), Rejection> {
-        let first_is_one = versions.first().is_some_and(|first| first.version > 0);
-        let mut pairs = versions.windows(2);
-        if !first_is_one || !pairs.all(|pair| pair[0].version < pair[1].version) {
-            return Err(Rejection::InvalidRecord);
-        }
-
-        for version in versions {
-            self.check_sealed(&version.sealed)?;
-        }
-        Ok(())
     }
 
     pub(crate) fn put<T: Record>(&mut self, name: &str, record: T) -> Result<(), Rejection> {
@@ -707,21 +447,6 @@ impl Batch<'_> {
         self.changes
             .insert(id, Some(state::expect_encoded(header.encode())));
         self.state.header = Arc::new(header);
-    }
-}
-
-/// Checks that the root keys have consecutive epochs, and that there aren't too many of them.
-fn check_roots(roots: &[RootKeyInfo]) -> Result<(), Rejection> {
-    if roots.len() > CLUSTER_ROOTS_MAX {
-        return Err(Rejection::TooMany);
-    }
-
-    let first_is_valid = roots.first().is_some_and(|root| root.epoch >= FIRST_EPOCH);
-    let mut pairs = roots.windows(2);
-    if first_is_valid && pairs.all(|pair| pair[0].epoch.checked_add(1) == Some(pair[1].epoch)) {
-        Ok(())
-    } else {
-        Err(Rejection::WrongEpoch)
     }
 }
 

@@ -1,39 +1,35 @@
 //! The replicated state. Its maps share structure between clones, so cloning is cheap and a reader
 //! can keep an unchanging copy while commands are applied.
 
+mod encoding;
+mod record_types;
+mod snapshot_content;
+
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::{CLUSTER_KEYS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX};
 use keswick_crypto::at_rest::ClusterId;
 use rpds::RedBlackTreeSetSync;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use sha2::{Digest, Sha256};
 
+pub(crate) use self::encoding::expect_encoded;
+pub(crate) use self::record_types::Record;
 use crate::admins::AdminRecord;
-use crate::codec::{self, CodecError};
 use crate::command::{RequestId, RestoreId};
-use crate::image;
 use crate::keys::attributes::KeyAttributes;
 use crate::keys::essential::EssentialMark;
 use crate::keys::removed_keys::{RemovedKeyRecord, RemovedVersion};
-use crate::keys::secrets::{SecretUsage, update_usage};
+use crate::keys::secrets::SecretUsage;
 use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
 use crate::level::{KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name};
-use crate::limits::{
-    CLUSTER_CLAIMS_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_REMOVED_MAX,
-    RECORD_BYTES_MAX,
-};
 use crate::members::MemberRecord;
 use crate::record::{
-    AssignmentRecord, ClaimRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord,
-    RecordId, RecordKind, RootKeyInfo, Sealed, StoredRequestOutcome, VersionRecord,
+    AssignmentRecord, ClaimRecord, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId,
+    RootKeyInfo, Sealed, StoredRequestOutcome, VersionRecord,
 };
-use crate::record_map::{HeapSize, Map};
+use crate::record_map::Map;
 use crate::sites::Sites;
 
 /// The replicated state of a cluster. Cheap to clone.
@@ -319,135 +315,6 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// Returns the SHA-256 digest of all records, which is equal on all nodes that have applied the
-    /// same commands. Reads the whole state.
-    ///
-    /// Each record is hashed in the encoding of a snapshot image, see [`crate::image`].
-    pub fn digest(&self) -> Digest32 {
-        let mut hash = Sha256::new();
-        for (id, value) in self.records() {
-            hash.update(image::prefix(&id, &value));
-            hash.update(&value);
-        }
-        hash.finalize().into()
-    }
-
-    /// Returns the SHA-256 digest of the data that is restored from a snapshot file: cluster ID,
-    /// root keys, policies, identities, and keys with their versions.
-    ///
-    /// Claims (locks on key names) and remembered request outcomes are not included. Reads the
-    /// whole state.
-    pub fn content_digest(&self) -> Digest32 {
-        let header = Header {
-            cluster_id: self.header.cluster_id,
-            roots: self.header.roots.clone(),
-            ..Header::default()
-        };
-        self.content(header).digest()
-    }
-
-    /// Returns a copy of the state with the given header, keeping only the records that are
-    /// restored from a snapshot file.
-    fn content(&self, header: Header) -> Self {
-        Self {
-            header: Arc::new(header),
-            policies: self.policies.clone(),
-            identities: self.identities.clone(),
-            assignees: self.assignees.clone(),
-            keys: self.keys.clone(),
-            versions: self.versions.clone(),
-            settings: self.settings.clone(),
-            deleted: self.deleted.clone(),
-            removed_versions: self.removed_versions.clone(),
-            attributes: self.attributes.clone(),
-            aliases: self.aliases.clone(),
-            attribute_bytes: self.attribute_bytes,
-            secret_usage: self.secret_usage.clone(),
-            claims: Map::default(),
-            answers: Map::default(),
-            uses: Map::default(),
-            members: Map::default(),
-            essential: Map::default(),
-            sites: Map::default(),
-            admins: Map::default(),
-        }
-    }
-
-    /// Returns the state to save in a snapshot file. Keys are omitted during a migration into the
-    /// cluster, because they are only a copy of the external keystore and may be incomplete.
-    pub fn for_snapshot(&self) -> Self {
-        let keys = match self.key_location() {
-            KeyLocation::Migrating(migration) if migration.into_cluster => Map::default(),
-            _ => self.keys.clone(),
-        };
-
-        // Reset the header fields that older releases don't know, so that they can read the
-        // snapshot file.
-        let header = Header {
-            level: 0,
-            excluded: Vec::new(),
-            hours: if self.needs_versions() {
-                self.hours()
-            } else {
-                0
-            },
-            purges: 0,
-            hours_until_erasure: 0,
-            #[cfg(debug_assertions)]
-            note: String::new(),
-            ..Header::clone(&self.header)
-        };
-
-        // Leave out remembered rejections, because the first release can't decode all of them.
-        let mut answers = self.answers.clone();
-        for (name, _) in self
-            .answers
-            .iter()
-            .filter(|(_, answer)| answer.is_rejection())
-        {
-            answers.remove_mut(name);
-        }
-
-        Self {
-            keys,
-            claims: self.claims.clone(),
-            answers,
-            ..self.content(header)
-        }
-    }
-
-    /// Iterates over all records in their stored encoding, in ascending order of ID.
-    pub fn records(&self) -> impl Iterator<Item = (RecordId, Vec<u8>)> {
-        let header = self.has_header().then(|| {
-            let id = RecordId::new(RecordKind::Header, "");
-            (id, expect_encoded(self.header.encode()))
-        });
-
-        header
-            .into_iter()
-            .chain(records_of(&self.policies))
-            .chain(records_of(&self.identities))
-            .chain(records_of(&self.keys))
-            .chain(records_of(&self.claims))
-            .chain(records_of(&self.answers))
-            .chain(records_of(&self.versions))
-            .chain(records_of(&self.settings))
-            .chain(records_of(&self.uses))
-            .chain(records_of(&self.deleted))
-            .chain(records_of(&self.removed_versions))
-            .chain(records_of(&self.attributes))
-            .chain(records_of(&self.members))
-            .chain(records_of(&self.essential))
-            .chain(records_of(&self.sites))
-            .chain(records_of(&self.admins))
-    }
-
-    /// Returns whether the header is stored as a record. The default header is not, so an empty
-    /// state has no records.
-    pub(crate) fn has_header(&self) -> bool {
-        *self.header != Header::default()
-    }
-
     /// Iterates over all values that are encrypted with a root key.
     pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         let deleted = self.deleted.values().map(|deleted| &deleted.key);
@@ -472,77 +339,6 @@ impl State {
             .chain(claimed)
             .chain(later)
     }
-
-    /// Rebuilds a state from the encoded IDs and values of its records, in any order.
-    ///
-    /// # Errors
-    ///
-    /// If [`Self::load`] rejects a record.
-    #[cfg(test)]
-    pub(crate) fn from_records<I: AsRef<[u8]>, V: AsRef<[u8]>>(
-        records: impl IntoIterator<Item = (I, V)>,
-    ) -> Result<Self, CodecError> {
-        let mut state = Self::default();
-        for (id, value) in records {
-            state.load(id.as_ref(), value.as_ref())?;
-        }
-        Ok(state)
-    }
-
-    /// Loads one stored record, replacing any record with the same ID, and returns the parsed ID.
-    ///
-    /// # Errors
-    ///
-    /// [`CodecError::UnknownRecord`] if `id` is not a [`RecordId`], or another error if `value` is
-    /// too large or can't be decoded. The state is unchanged after an error.
-    pub fn load(&mut self, id: &[u8], value: &[u8]) -> Result<RecordId, CodecError> {
-        let id = RecordId::parse(id).ok_or(CodecError::UnknownRecord(id.len()))?;
-        codec::check_length(value.len(), RECORD_BYTES_MAX)?;
-
-        self.set_record(&id, Some(value))?;
-        Ok(id)
-    }
-
-    /// Sets the record `id` to the encoded `value`, or removes it if `value` is `None`.
-    pub(crate) fn set_record(
-        &mut self,
-        id: &RecordId,
-        value: Option<&[u8]>,
-    ) -> Result<(), CodecError> {
-        let name = id.name.as_str();
-        match id.kind {
-            RecordKind::Header => {
-                let header = value.map(Header::decode).transpose()?;
-                self.header = Arc::new(header.unwrap_or_default());
-                Ok(())
-            }
-            RecordKind::Policy => self.set_as::<PolicyRecord>(name, value),
-            RecordKind::Identity => self.set_as::<AssignmentRecord>(name, value),
-            RecordKind::Key => self.set_as::<KeyRecord>(name, value),
-            RecordKind::ClaimRecord => self.set_as::<ClaimRecord>(name, value),
-            RecordKind::Answer => self.set_as::<StoredRequestOutcome>(name, value),
-            RecordKind::Version => self.set_as::<VersionRecord>(name, value),
-            RecordKind::Settings => self.set_as::<KeySettings>(name, value),
-            RecordKind::Use => self.set_as::<LastUse>(name, value),
-            RecordKind::Deleted => self.set_as::<RemovedKeyRecord>(name, value),
-            RecordKind::Member => self.set_as::<MemberRecord>(name, value),
-            RecordKind::Essential => self.set_as::<EssentialMark>(name, value),
-            RecordKind::Admin => self.set_as::<AdminRecord>(name, value),
-            RecordKind::Sites => self.set_as::<Sites>(name, value),
-            RecordKind::Attributes => self.set_as::<KeyAttributes>(name, value),
-            RecordKind::RemovedVersion => self.set_as::<RemovedVersion>(name, value),
-        }
-    }
-
-    fn set_as<T: Record>(&mut self, name: &str, value: Option<&[u8]>) -> Result<(), CodecError> {
-        let record = value.map(codec::decode).transpose()?;
-        T::index(self, name, record.as_ref());
-        match record {
-            Some(record) => T::map(self).insert_mut(name.to_owned(), record),
-            None => _ = T::map(self).remove_mut(name),
-        }
-        Ok(())
-    }
 }
 
 impl fmt::Debug for State {
@@ -554,156 +350,8 @@ impl fmt::Debug for State {
     }
 }
 
-/// A record type that the state stores in a map by name.
-pub(crate) trait Record: Serialize + DeserializeOwned + Clone + HeapSize {
-    const KIND: RecordKind;
-
-    /// Maximum number of records of this type.
-    const COUNT_MAX: usize;
-
-    fn map(state: &mut State) -> &mut Map<Self>;
-
-    /// Updates secondary indexes. Called before the record `name` is set to `new`, or removed if
-    /// `new` is `None`.
-    fn index(_state: &mut State, _name: &str, _new: Option<&Self>) {}
-}
-
-impl Record for PolicyRecord {
-    const KIND: RecordKind = RecordKind::Policy;
-    const COUNT_MAX: usize = CLUSTER_POLICIES_MAX;
-
-    fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.policies
-    }
-}
-
-impl Record for AssignmentRecord {
-    const KIND: RecordKind = RecordKind::Identity;
-    const COUNT_MAX: usize = CLUSTER_IDENTITIES_MAX;
-
-    fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.identities
-    }
-
-    fn index(state: &mut State, identity: &str, new: Option<&Self>) {
-        if let Some(old) = state.identities.get(identity) {
-            let assigned = (old.policy.clone(), identity.to_owned());
-            state.assignees.remove_mut(&assigned);
-        }
-
-        if let Some(new) = new {
-            let assigned = (new.policy.clone(), identity.to_owned());
-            state.assignees.insert_mut(assigned);
-        }
-    }
-}
-
-impl Record for KeyRecord {
-    const KIND: RecordKind = RecordKind::Key;
-    const COUNT_MAX: usize = CLUSTER_KEYS_MAX;
-
-    fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.keys
-    }
-
-    fn index(state: &mut State, id: &str, new: Option<&Self>) {
-        update_usage(state, id, new, Self::sealed_bytes);
-    }
-}
-
-impl Record for ClaimRecord {
-    const KIND: RecordKind = RecordKind::ClaimRecord;
-    const COUNT_MAX: usize = CLUSTER_CLAIMS_MAX;
-
-    fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.claims
-    }
-}
-
-impl Record for StoredRequestOutcome {
-    const KIND: RecordKind = RecordKind::Answer;
-    const COUNT_MAX: usize = CLUSTER_RESPONSES_MAX;
-
-    fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.answers
-    }
-}
-
-impl Record for VersionRecord {
-    const KIND: RecordKind = RecordKind::Version;
-    const COUNT_MAX: usize = CLUSTER_VERSIONS_MAX;
-
-    fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.versions
-    }
-
-    fn index(state: &mut State, id: &str, new: Option<&Self>) {
-        update_usage(state, id, new, |version| version.sealed.len());
-    }
-}
-
-impl Record for KeySettings {
-    const KIND: RecordKind = RecordKind::Settings;
-    const COUNT_MAX: usize = CLUSTER_KEYS_MAX;
-
-    fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.settings
-    }
-}
-
-impl Record for LastUse {
-    const KIND: RecordKind = RecordKind::Use;
-    const COUNT_MAX: usize = 2 * CLUSTER_KEYS_MAX + CLUSTER_VERSIONS_MAX;
-
-    fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.uses
-    }
-}
-
-impl Record for RemovedKeyRecord {
-    const KIND: RecordKind = RecordKind::Deleted;
-    const COUNT_MAX: usize = CLUSTER_REMOVED_MAX;
-
-    fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.deleted
-    }
-
-    fn index(state: &mut State, id: &str, new: Option<&Self>) {
-        update_usage(state, id, new, |removed| removed.key.sealed_bytes());
-    }
-}
-
-impl Record for RemovedVersion {
-    const KIND: RecordKind = RecordKind::RemovedVersion;
-    const COUNT_MAX: usize = CLUSTER_VERSIONS_MAX;
-
-    fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.removed_versions
-    }
-
-    fn index(state: &mut State, id: &str, new: Option<&Self>) {
-        update_usage(state, id, new, |version| version.0.sealed.len());
-    }
-}
-
 fn iter_by_name<T>(map: &Map<T>) -> impl Iterator<Item = (&str, &T)> {
     map.iter().map(|(name, record)| (name.as_str(), record))
-}
-
-fn records_of<T: Record>(map: &Map<T>) -> impl Iterator<Item = (RecordId, Vec<u8>)> {
-    iter_by_name(map).map(|(name, record)| {
-        (
-            RecordId::new(T::KIND, name),
-            expect_encoded(codec::encode(record)),
-        )
-    })
-}
-
-/// Unwraps an encoded record. Encoding can't fail here: the record is either already stored in a
-/// state, or is a small header or request outcome.
-#[expect(clippy::expect_used, reason = "cannot fail, see below")]
-pub(crate) fn expect_encoded(record: Result<Vec<u8>, CodecError>) -> Vec<u8> {
-    record.expect("only what was encoded or decoded before, or is bounded, comes here")
 }
 
 #[cfg(test)]

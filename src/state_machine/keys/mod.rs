@@ -3,6 +3,7 @@
 pub(crate) mod added_keys;
 pub(crate) mod aliases;
 pub(crate) mod attributes;
+mod current_keys;
 pub(crate) mod essential;
 pub(crate) mod id_stem;
 pub(crate) mod merge;

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::Op;
+use crate::codec::CodecError;
+use crate::limits::RECORD_BYTES_MAX;
 use crate::test_samples::{bootstrap_proposal, bootstrap_proposal_with, command, key, proposal};
 
 fn with_keys(names: &[&str]) -> State {

@@ -6,9 +6,9 @@ use keswick_base::limits::CLUSTER_RESPONSES_MAX;
 use keswick_crypto::at_rest::ClusterId;
 
 use super::apply_one;
-use crate::apply::CLUSTER_ROOTS_MAX;
 use crate::level::FINAL_REJECTIONS_LEVEL;
 use crate::limits::{CLUSTER_POLICIES_MAX, RECORD_BYTES_MAX};
+use crate::root_keys::CLUSTER_ROOTS_MAX;
 use crate::test_samples::{
     CLUSTER, assignment, bootstrap_proposal, bootstrap_proposal_with, claim, claim_record, command,
     key, policy, proposal, put_claim, root, sealed,

@@ -1,0 +1,69 @@
+//! Creates keys, and deletes them permanently. `removed_keys` has the deletions that can be undone.
+
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::keys::settings::KeySettings;
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{KeyRecord, SealedVersion};
+
+impl Batch<'_> {
+    pub(crate) fn create_key(
+        &mut self,
+        request_id: RequestId,
+        name: &str,
+        record: &KeyRecord,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(known) = self.state.key(name) {
+            return if known.request_id == request_id {
+                Ok(Outcome::Created)
+            } else {
+                Err(Rejection::Exists)
+            };
+        }
+        self.check_versions(&record.versions)?;
+        self.check_secret_capacity(name, record.sealed_bytes())?;
+
+        let record = KeyRecord {
+            request_id,
+            ..record.clone()
+        };
+        self.put(name, record)?;
+        Ok(Outcome::Created)
+    }
+
+    pub(crate) fn delete_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
+        let creation_request = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
+        self.check_deletion_allowed(name)?;
+        self.drop_added_keys(name, creation_request)?;
+        self.drop_key(name)
+    }
+
+    /// Deletes the key `name` with its versions, settings and usage times. Removed (restorable)
+    /// keys with the same name are not affected.
+    pub(crate) fn drop_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
+        let creation_request = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
+
+        self.remove_uses(name)?;
+        self.put_settings(name, KeySettings::default())?;
+        self.remove::<KeyRecord>(name)?;
+        self.remove_versions(name)?;
+        self.drop_orphaned_attributes(name, creation_request);
+
+        self.remember_outcome(creation_request, Outcome::Created);
+        self.count_deletion();
+        Ok(Outcome::Deleted)
+    }
+
+    pub(crate) fn check_versions(&self, versions: &[SealedVersion]) -> Result<(), Rejection> {
+        let first_is_one = versions.first().is_some_and(|first| first.version > 0);
+        let mut pairs = versions.windows(2);
+        if !first_is_one || !pairs.all(|pair| pair[0].version < pair[1].version) {
+            return Err(Rejection::InvalidRecord);
+        }
+
+        for version in versions {
+            self.check_sealed(&version.sealed)?;
+        }
+        Ok(())
+    }
+}

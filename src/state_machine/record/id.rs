@@ -1,0 +1,234 @@
+//! The ID of a record, and the bytes under which the record is stored.
+
+use keswick_base::name::{is_valid_key_name, is_valid_name};
+use keswick_base::secret_path::is_valid_secret_name;
+
+use crate::keys::id_stem::split_id;
+use crate::keys::removed_keys::{parse_removed_id, parse_removed_version_id};
+use crate::keys::versions::parse_version_id;
+
+/// Kind of a record.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum RecordKind {
+    /// The cluster-wide metadata. Its record name is empty.
+    Header,
+    /// A [`PolicyRecord`](crate::PolicyRecord), stored by policy name.
+    Policy,
+    /// An [`AssignmentRecord`](crate::AssignmentRecord), stored by identity.
+    Identity,
+    /// A [`KeyRecord`](crate::KeyRecord), stored by key name.
+    Key,
+    /// A [`ClaimRecord`](crate::ClaimRecord), stored by key name.
+    ClaimRecord,
+    /// The outcome of a past request, stored by hex-encoded request ID.
+    Answer,
+    /// A [`VersionRecord`](crate::VersionRecord), stored by [`version_id`](crate::version_id).
+    Version,
+    /// [`KeySettings`](crate::KeySettings), stored by key name.
+    Settings,
+    /// The [`LastUse`](crate::LastUse) of a key version, stored by
+    /// [`version_id`](crate::version_id).
+    Use,
+    /// A [`RemovedKeyRecord`](crate::RemovedKeyRecord), stored by
+    /// [`removed_id`](crate::removed_id).
+    Deleted,
+    /// A version of a removed key, stored by `removed_id` and version number.
+    RemovedVersion,
+    /// [`KeyAttributes`](crate::KeyAttributes) of a current or removed key, stored by `removed_id`.
+    Attributes,
+    /// A [`MemberRecord`](crate::MemberRecord), stored by hex-encoded node ID.
+    Member,
+    /// An [`EssentialMark`](crate::EssentialMark), stored by key name.
+    Essential,
+    /// The only [`Sites`](crate::Sites) record.
+    Sites,
+    /// An [`AdminRecord`](crate::AdminRecord), stored by identity.
+    Admin,
+}
+
+impl RecordKind {
+    /// All kinds, in sort order.
+    pub const ALL: [Self; 16] = [
+        Self::Header,
+        Self::Policy,
+        Self::Identity,
+        Self::Key,
+        Self::ClaimRecord,
+        Self::Answer,
+        Self::Version,
+        Self::Settings,
+        Self::Use,
+        Self::Deleted,
+        Self::RemovedVersion,
+        Self::Attributes,
+        Self::Member,
+        Self::Essential,
+        Self::Sites,
+        Self::Admin,
+    ];
+
+    /// Returns whether `name` is valid for a record of this kind.
+    pub(crate) fn is_name(self, name: &str) -> bool {
+        match self {
+            Self::Header => name.is_empty(),
+            Self::Policy
+            | Self::Identity
+            | Self::Member
+            | Self::Answer
+            | Self::Sites
+            | Self::Admin => is_valid_name(name),
+            Self::Key => is_valid_key_name(name) || is_valid_secret_name(name),
+            Self::ClaimRecord | Self::Settings | Self::Essential => is_valid_key_name(name),
+            Self::Version | Self::Use => parse_version_id(name).is_some(),
+            Self::Deleted | Self::Attributes => parse_removed_id(name).is_some(),
+            Self::RemovedVersion => parse_removed_version_id(name).is_some(),
+        }
+    }
+
+    /// Returns the first byte of the encoded ID for records of this kind.
+    fn tag(self) -> u8 {
+        match self {
+            Self::Header => 1,
+            Self::Policy => 2,
+            Self::Identity => 3,
+            Self::Key => 4,
+            Self::ClaimRecord => 5,
+            Self::Answer => 6,
+            Self::Version => 7,
+            Self::Settings => 8,
+            Self::Use => 9,
+            Self::Deleted => 10,
+            Self::RemovedVersion => 11,
+            Self::Attributes => 12,
+            Self::Member => 13,
+            Self::Essential => 14,
+            Self::Sites => 15,
+            Self::Admin => 16,
+        }
+    }
+}
+
+/// ID of a record: its kind and name.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct RecordId {
+    /// Kind of the record.
+    pub kind: RecordKind,
+    /// Name of the record, unique within its kind.
+    pub name: String,
+}
+
+impl RecordId {
+    /// Creates the ID of the record with this `kind` and `name`.
+    pub fn new(kind: RecordKind, name: &str) -> Self {
+        Self {
+            kind,
+            name: name.to_owned(),
+        }
+    }
+
+    /// Returns the name of the key that the record belongs to, or `None` if it belongs to no key.
+    pub(crate) fn key_name(&self) -> Option<&str> {
+        match self.kind {
+            RecordKind::Header
+            | RecordKind::Policy
+            | RecordKind::Identity
+            | RecordKind::Answer
+            | RecordKind::Sites
+            | RecordKind::Admin
+            | RecordKind::Member => None,
+            RecordKind::Key
+            | RecordKind::ClaimRecord
+            | RecordKind::Settings
+            | RecordKind::Essential => Some(&self.name),
+            RecordKind::Version
+            | RecordKind::Use
+            | RecordKind::Deleted
+            | RecordKind::RemovedVersion
+            | RecordKind::Attributes => Some(split_id(&self.name)?.0),
+        }
+    }
+
+    /// Encodes the ID as one byte for the kind (1 to 16), followed by the name. The encoding
+    /// preserves the sort order. The storage layer may use other first bytes for its own data.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(1 + self.name.len());
+        bytes.push(self.kind.tag());
+        bytes.extend_from_slice(self.name.as_bytes());
+        bytes
+    }
+
+    /// Parses the output of [`Self::to_bytes`]. Returns `None` if `bytes` is not a valid ID.
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
+        let (tag, name) = bytes.split_first()?;
+        let kind = RecordKind::ALL
+            .into_iter()
+            .find(|kind| kind.tag() == *tag)?;
+        let name = str::from_utf8(name).ok()?;
+        kind.is_name(name).then(|| Self::new(kind, name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::keys::removed_keys::{removed_id, removed_version_id};
+    use crate::keys::versions::version_id;
+
+    #[test]
+    fn ids_are_a_kind_and_a_name() {
+        let id = RecordId::new(RecordKind::Key, "my-key");
+        assert_eq!(id.to_bytes(), b"\x04my-key");
+        assert_eq!(RecordId::new(RecordKind::Header, "").to_bytes(), [1]);
+        for bytes in [
+            b"".as_slice(),
+            b"\x00a",
+            b"\x0ca",
+            b"\x07a",
+            b"\x07a.00000000",
+            b"\x0aa.00000001",
+            b"\x0ba.00000000000000000000000000000001",
+            b"\x07a.0000000A",
+            b"\x07.00000002",
+            b"\x01a",
+            b"\x04",
+            b"\x04-",
+            b"\x04a b",
+            b"\x04\xff",
+        ] {
+            assert_eq!(RecordId::parse(bytes), None, "{bytes:?}");
+        }
+        assert_eq!(RecordId::parse(&[4; 300]), None);
+        let version = RecordId::parse(b"\x07my-key.0000000a");
+        assert_eq!(
+            version,
+            Some(RecordId::new(RecordKind::Version, "my-key.0000000a"))
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn ids_sort_as_their_bytes(
+            a in (0..12_usize, "[a-b]{1,3}", 1..4_u32),
+            b in (0..12_usize, "[a-b]{1,3}", 1..4_u32),
+        ) {
+            let id = |(kind, name, number): (usize, String, u32)| match RecordKind::ALL[kind] {
+                RecordKind::Header => RecordId::new(RecordKind::Header, ""),
+                kind @ (RecordKind::Version | RecordKind::Use) => {
+                    RecordId::new(kind, &version_id(&name, number))
+                }
+                kind @ (RecordKind::Deleted | RecordKind::Attributes) => {
+                    RecordId::new(kind, &removed_id(&name, number.into()))
+                }
+                kind @ RecordKind::RemovedVersion => {
+                    RecordId::new(kind, &removed_version_id(&name, number.into(), number))
+                }
+                kind => RecordId::new(kind, &name),
+            };
+            let (a, b) = (id(a), id(b));
+            prop_assert_eq!(a.cmp(&b), a.to_bytes().cmp(&b.to_bytes()));
+            prop_assert_eq!(RecordId::parse(&a.to_bytes()), Some(a));
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! The part of the state that a snapshot file saves, and the digests that compare states.
+
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+
+use super::State;
+use crate::image;
+use crate::record::{Digest32, Header, KeyLocation};
+use crate::record_map::Map;
+
+impl State {
+    /// Returns the SHA-256 digest of all records, which is equal on all nodes that have applied the
+    /// same commands. Reads the whole state.
+    ///
+    /// Each record is hashed in the encoding of a snapshot image, see [`crate::image`].
+    pub fn digest(&self) -> Digest32 {
+        let mut hash = Sha256::new();
+        for (id, value) in self.records() {
+            hash.update(image::prefix(&id, &value));
+            hash.update(&value);
+        }
+        hash.finalize().into()
+    }
+
+    /// Returns the SHA-256 digest of the data that is restored from a snapshot file: cluster ID,
+    /// root keys, policies, identities, and keys with their versions.
+    ///
+    /// Claims (locks on key names) and remembered request outcomes are not included. Reads the
+    /// whole state.
+    pub fn content_digest(&self) -> Digest32 {
+        let header = Header {
+            cluster_id: self.header.cluster_id,
+            roots: self.header.roots.clone(),
+            ..Header::default()
+        };
+        self.content(header).digest()
+    }
+
+    /// Returns a copy of the state with the given header, keeping only the records that are
+    /// restored from a snapshot file.
+    fn content(&self, header: Header) -> Self {
+        Self {
+            header: Arc::new(header),
+            policies: self.policies.clone(),
+            identities: self.identities.clone(),
+            assignees: self.assignees.clone(),
+            keys: self.keys.clone(),
+            versions: self.versions.clone(),
+            settings: self.settings.clone(),
+            deleted: self.deleted.clone(),
+            removed_versions: self.removed_versions.clone(),
+            attributes: self.attributes.clone(),
+            aliases: self.aliases.clone(),
+            attribute_bytes: self.attribute_bytes,
+            secret_usage: self.secret_usage.clone(),
+            claims: Map::default(),
+            answers: Map::default(),
+            uses: Map::default(),
+            members: Map::default(),
+            essential: Map::default(),
+            sites: Map::default(),
+            admins: Map::default(),
+        }
+    }
+
+    /// Returns the state to save in a snapshot file. Keys are omitted during a migration into the
+    /// cluster, because they are only a copy of the external keystore and may be incomplete.
+    pub fn for_snapshot(&self) -> Self {
+        let keys = match self.key_location() {
+            KeyLocation::Migrating(migration) if migration.into_cluster => Map::default(),
+            _ => self.keys.clone(),
+        };
+
+        // Reset the header fields that older releases don't know, so that they can read the
+        // snapshot file.
+        let header = Header {
+            level: 0,
+            excluded: Vec::new(),
+            hours: if self.needs_versions() {
+                self.hours()
+            } else {
+                0
+            },
+            purges: 0,
+            hours_until_erasure: 0,
+            #[cfg(debug_assertions)]
+            note: String::new(),
+            ..Header::clone(&self.header)
+        };
+
+        // Leave out remembered rejections, because the first release can't decode all of them.
+        let mut answers = self.answers.clone();
+        for (name, _) in self
+            .answers
+            .iter()
+            .filter(|(_, answer)| answer.is_rejection())
+        {
+            answers.remove_mut(name);
+        }
+
+        Self {
+            keys,
+            claims: self.claims.clone(),
+            answers,
+            ..self.content(header)
+        }
+    }
+}
