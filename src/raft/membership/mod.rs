@@ -1,12 +1,15 @@
 //! Founds a cluster and changes its members.
 
+mod admission;
 pub(crate) mod bootstrap;
 pub(crate) mod bootstrapper;
 pub(crate) mod changes;
 pub(crate) mod joint_consensus;
 mod leader_removal;
 pub(crate) mod majority;
+mod removal;
 mod replacement;
+mod requests;
 mod roles;
 pub(crate) mod wildcard_addresses;
 mod writes;

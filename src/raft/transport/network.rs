@@ -5,8 +5,10 @@
 //! makes openraft back off. A node that rejects a request or sends an invalid response would do the
 //! same on an immediate retry.
 
+mod append;
 mod committed_entries;
 mod full_member;
+mod lost_entries;
 mod responses;
 mod silence;
 
@@ -14,7 +16,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::limits::{APPEND_BYTES_MAX, RAFT_CALL_TIMEOUT};
+use keswick_base::limits::RAFT_CALL_TIMEOUT;
 use keswick_base::tasks::backoff::next_pause;
 use keswick_base::tasks::published::Published;
 use keswick_storage::{
@@ -41,29 +43,19 @@ use super::recovery_header;
 use super::refusal::{divergence_reason, is_refusal};
 use super::snapshot;
 use super::startup_vote::VoteResponseTracker;
-use super::traced::ReplicationSpans;
 use crate::election::log_loss::LogLossTracker;
 use crate::limits::{
     CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
-    CLUSTER_REDIAL_PAUSE_MIN, LEADER_QUORUM_TIMEOUT, SNAPSHOT_SEND_TIMEOUT,
+    CLUSTER_REDIAL_PAUSE_MIN, SNAPSHOT_SEND_TIMEOUT,
 };
 use crate::view::QuorumContactTracker;
 use committed_entries::{SearchInterrupter, without_committed_entries};
 use full_member::StallInterrupter;
-use responses::{is_higher_vote_too_early, validate_append_response};
-use silence::{SilenceEvent, SilenceTracker};
-
-/// How long a leader waits without a majority before it forces a new election. The new term lets
-/// members that lost log entries catch up.
-const LOG_LOSS_ELECTION_DELAY: Duration = Duration::from_secs(2);
+use silence::SilenceTracker;
 
 /// How long a candidate waits for objections from other voters if it, or the node that voted for
 /// it, has just started. A running node with a more recent log responds within this time.
 const FIRST_VOTE_TIMEOUT: Duration = Duration::from_millis(150);
-
-/// Maximum number of read barriers that wait for one member. A barrier ends when a majority has
-/// responded, so the calls to a slower member would pile up.
-const BARRIER_CALLS_MAX: usize = 32;
 
 /// Lowest speed at which a Raft snapshot is sent within its timeout, in bytes per second.
 const SNAPSHOT_SPEED_MIN: u64 = 256 << 10;
@@ -154,21 +146,6 @@ impl PeerReplicationStatus {
             .map(|(_, log_id)| log_id)
     }
 }
-
-/// Error returned when a member has lost log entries that it had acknowledged.
-#[derive(Debug, thiserror::Error)]
-#[error("member {0} is missing log entries that it had acknowledged")]
-struct LostEntriesError(String);
-
-/// Error returned instead of a higher vote that openraft must not see yet.
-#[derive(Debug, thiserror::Error)]
-#[error("the member has a higher vote")]
-struct HigherVoteError;
-
-/// Error returned when too many read barriers wait for a member.
-#[derive(Debug, thiserror::Error)]
-#[error("the member has not responded to the last {BARRIER_CALLS_MAX} read barriers")]
-struct TooManyBarriersError;
 
 /// Error returned when a granted vote is ignored, because another node has committed entries that
 /// the candidate lacks.
@@ -361,104 +338,6 @@ impl NodeClient {
         request
     }
 
-    /// Sends as many entries as fit into one message. If the follower accepts them and more remain,
-    /// reports a partial success, so that openraft sends the rest next.
-    async fn send_entries(
-        &self,
-        request: &AppendEntriesRequest<TypeConfig>,
-        option: &RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
-        // Count the member as silent until it responds, because openraft may cancel this future
-        // first.
-        self.record_silence(request.vote, true);
-        let known = self.peer_state().last_acknowledged(&request.vote);
-
-        let before = request.prev_log_id;
-        let marks = before.map_or_else(Vec::new, |before| self.history.fingerprints_up_to(before));
-        let mut message = convert::append_request_to(request, marks, APPEND_BYTES_MAX)
-            .map_err(invalid_response_error)?;
-        message.quorum_age_ms = self.overdue_quorum_age_ms(request.vote);
-        let sent = message.entries.len();
-        let mut message = self.request(message, call_timeout(option));
-
-        let entries = request.entries.get(..sent).unwrap_or_default();
-        let traced = self.traced.contexts_of(entries);
-        let spans = ReplicationSpans::begin(traced, &self.name, self.links.address());
-        spans.inject_trace_contexts(message.metadata_mut());
-
-        let call = self.call(RPCTypes::AppendEntries, option, |mut client| async move {
-            client.append_entries(message).await
-        });
-        let started = Instant::now();
-        let called = call.await;
-        drop(spans);
-
-        if called.is_ok() {
-            self.record_silence(request.vote, false);
-            if sent > 0 {
-                self.write_delay.record(started.elapsed());
-            }
-        }
-
-        let answer =
-            validate_append_response(request, sent, called?).map_err(invalid_response_error)?;
-        let answer = self.replace_own_vote_in_response(answer);
-        let answer = match self.record_acknowledgement(request, &answer, known) {
-            Ok(()) => answer,
-            Err(_) if self.needs_members_with_log_loss() => {
-                // Force a new term, in which the leader has no record of this member's log and
-                // brings it up to date.
-                let later = request.vote.leader_id.term + 1;
-                let later = Vote::new(later, self.links.node);
-                AppendEntriesResponse::HigherVote(later)
-            }
-            Err(forgotten) => return Err(RPCError::Unreachable(Unreachable::new(&forgotten))),
-        };
-
-        if is_higher_vote_too_early(request, &answer) {
-            return Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError)));
-        }
-        Ok(answer)
-    }
-
-    /// Returns a token that counts `request` as the call of a read barrier, or `None` if it is
-    /// another call. Fails if too many read barriers wait for this member.
-    fn count_barrier_call(
-        &mut self,
-        request: &AppendEntriesRequest<TypeConfig>,
-    ) -> Result<Option<Arc<()>>, Unreachable> {
-        if std::mem::replace(&mut self.is_used, true) || !request.entries.is_empty() {
-            return Ok(None);
-        }
-
-        let token = &self.peer_state().barrier_token;
-        if Arc::strong_count(token) > BARRIER_CALLS_MAX {
-            Err(Unreachable::new(&TooManyBarriersError))
-        } else {
-            Ok(Some(Arc::clone(token)))
-        }
-    }
-
-    /// Returns how long this leader has had no response from a majority, or 0 if that time is
-    /// within [`LEADER_QUORUM_TIMEOUT`]. With slow disks, a leader keeps its role for longer, but
-    /// its followers must not count as up to date for longer.
-    fn overdue_quorum_age_ms(&self, vote: Vote) -> u32 {
-        let first_call = &mut self.peer_state().first_call;
-        first_call.take_if(|(known, _)| *known != vote);
-        let (_, since) = first_call.get_or_insert_with(|| (vote, Instant::now()));
-
-        let age = self
-            .contact
-            .age()
-            .unwrap_or(Duration::MAX)
-            .min(since.elapsed());
-        if age > LEADER_QUORUM_TIMEOUT {
-            u32::try_from(age.as_millis()).unwrap_or(u32::MAX)
-        } else {
-            0
-        }
-    }
-
     /// Redirects a vote for this node to the peer, keeping the term. Returns other votes unchanged.
     ///
     /// A higher vote for this node means that its disk has lost the record of an election. openraft
@@ -468,78 +347,6 @@ impl NodeClient {
             Vote::new(vote.leader_id.term, self.links.node)
         } else {
             vote
-        }
-    }
-
-    fn replace_own_vote_in_response(
-        &self,
-        answer: AppendEntriesResponse<NodeId>,
-    ) -> AppendEntriesResponse<NodeId> {
-        match answer {
-            AppendEntriesResponse::HigherVote(vote) => {
-                AppendEntriesResponse::HigherVote(self.replace_own_vote(vote))
-            }
-            answer => answer,
-        }
-    }
-
-    /// Records the last log entry that the member has acknowledged. `known` is the value from
-    /// before this request.
-    ///
-    /// Fails if the member has lost acknowledged entries. This means that its disk was replaced,
-    /// which may have broken Raft's guarantees. openraft considers this impossible and must not see
-    /// the response.
-    fn record_acknowledgement(
-        &self,
-        request: &AppendEntriesRequest<TypeConfig>,
-        answer: &AppendEntriesResponse<NodeId>,
-        known: Option<LogId>,
-    ) -> Result<(), LostEntriesError> {
-        let before = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id);
-        let matching = match answer {
-            AppendEntriesResponse::Success => last.or(before),
-            AppendEntriesResponse::PartialSuccess(matching) => *matching,
-            AppendEntriesResponse::Conflict if before.is_some() && before <= known => {
-                self.report_log_loss(request.vote.leader_id.term);
-                return Err(LostEntriesError(self.name.clone()));
-            }
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
-        };
-
-        let mut memory = self.peer_state();
-        if let Some(known) = matching.max(memory.last_acknowledged(&request.vote)) {
-            memory.acknowledged = Some((request.vote, known));
-        }
-        Ok(())
-    }
-
-    /// Returns whether this leader has been without a majority for too long, and must bring back
-    /// the members that lost log entries. Without a majority, it can't even remove them.
-    fn needs_members_with_log_loss(&self) -> bool {
-        let is_alone = self
-            .contact
-            .age()
-            .is_none_or(|age| age > LOG_LOSS_ELECTION_DELAY);
-        if is_alone {
-            tracing::warn!(
-                "no majority without member {}, which is missing log entries that it had \
-                 acknowledged: starting another election, so that a leader with all entries can \
-                 replicate them",
-                self.name
-            );
-        }
-        is_alone
-    }
-
-    fn report_log_loss(&self, term: u64) {
-        if self.log_loss.record(self.links.node, term) {
-            tracing::error!(
-                "member {0} is missing log entries that it had acknowledged (data directory rolled \
-                 back?). The next leader replicates them again. If this happens repeatedly, \
-                 replace the disk of {0}",
-                self.name
-            );
         }
     }
 
@@ -577,32 +384,6 @@ impl NodeClient {
                 RPCError::Unreachable(Unreachable::new(&error))
             }
         })
-    }
-
-    /// Records whether the member has responded to this leader. Logs when the member has been
-    /// unresponsive for a long time, and when it is back.
-    fn record_silence(&self, vote: Vote, is_silent: bool) {
-        let news = self
-            .peer_state()
-            .silence
-            .record(vote, is_silent, Instant::now());
-
-        let name = &self.name;
-        match news {
-            Some(SilenceEvent::Silent(time)) => {
-                tracing::warn!(
-                    "member {name} has not responded to this leader for {} s",
-                    time.as_secs()
-                );
-            }
-            Some(SilenceEvent::Back(time)) => {
-                tracing::info!(
-                    "member {name} is responding again after {} s",
-                    time.as_secs()
-                );
-            }
-            None => {}
-        }
     }
 
     fn log_refusal(&self, reason: String) {

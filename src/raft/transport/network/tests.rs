@@ -3,6 +3,7 @@
 use keswick_base::secret::Key256;
 use openraft::{CommittedLeaderId, Entry, EntryPayload};
 
+use super::responses::{is_higher_vote_too_early, validate_append_response};
 use super::*;
 use crate::transport::dial::DialAddressOverrides;
 use crate::transport::tls::{Authority, ClusterTls};

@@ -1,0 +1,273 @@
+//! The leader's part of adding a member: checks the node, adds it as a learner, and makes it a
+//! voter.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keswick_base::limits::MEMBERSHIP_TIMEOUT;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_state_machine::{KeyLocation, MinimumRelease};
+use keswick_storage::{LogId, Member, NodeId};
+use openraft::ChangeMembers;
+
+use crate::election::leadership_loss::until_leadership_lost;
+use crate::error::ClusterError;
+use crate::limits::DESCRIBE_TIMEOUT;
+use crate::membership::Membership;
+use crate::membership::changes::{
+    FormerVoters, MembershipError, log_if_two_voters, membership_error,
+};
+use crate::membership::majority::VoterChange;
+use crate::membership::wildcard_addresses::check_address;
+use crate::membership::writes::{after_joining, as_write};
+use crate::peers::{NodeDescription, PeerClient};
+
+impl Membership {
+    /// Adds the node at `address` as a learner and, with `as_voter`, makes it a voter once it has
+    /// caught up. This node must be the leader.
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError`] if the node is unreachable or unsuitable, or the change fails.
+    pub(crate) async fn admit_as_leader(
+        &self,
+        name: &str,
+        address: &str,
+        as_voter: bool,
+    ) -> Result<LogId, MembershipError> {
+        let described = self.describe_joining_node(name, address).await?;
+        let can_join = described.can_join(self.local.with_state(|state| state.cluster_id()));
+        let member = Member {
+            cluster_address: address.to_owned(),
+            ..described.member
+        };
+        let id = described.id;
+        let view = self.local.view();
+
+        // A new member must also be able to dial the current members.
+        let others = view.members.iter().filter(|_| view.member(name).is_none());
+        for member in others.map(|known| &known.member).chain([&member]) {
+            check_address(&member.name, &member.cluster_address)
+                .map_err(|error| MembershipError::Conflict(error.to_string()))?;
+        }
+
+        match view.member(name) {
+            // The node is already a member: it has moved, or an interrupted admission is being
+            // resumed.
+            Some(known) if known.id == id && known.member != member => {
+                self.readdress(id, member.clone()).await?;
+            }
+            Some(known) if known.id == id && known.is_voter && !as_voter => {
+                return Err(MembershipError::Conflict(format!(
+                    "'{name}' is a voter, and stays one; 'kes cluster demote' makes it a learner"
+                )));
+            }
+            Some(known) if known.id == id => {}
+            Some(_) => {
+                return Err(MembershipError::Conflict(format!(
+                    "member '{name}' already exists; remove it first, or, if it has lost its disk, \
+                     run 'kes cluster replace {name}'"
+                )));
+            }
+            None if !can_join => {
+                return Err(MembershipError::Conflict(format!(
+                    "the node at {address} already belongs to a cluster: only nodes with an empty \
+                     data directory can join"
+                )));
+            }
+            None if as_voter => self.check_root_keys(name, &described.root_keys)?,
+            None => {}
+        }
+
+        let mut log_id = as_write(self.add_learner(id, member.clone())).await?;
+        self.records
+            .record_new_member(id, &member, described.settings, &described.site)
+            .await;
+        if as_voter {
+            log_id = self.make_voter(id, false).await.map_err(after_joining)?;
+        }
+
+        Ok(log_id)
+    }
+
+    /// Queries the node at `address`, and checks its name, its release and its keystore.
+    pub(super) async fn describe_joining_node(
+        &self,
+        name: &str,
+        address: &str,
+    ) -> Result<NodeDescription, MembershipError> {
+        let described = self
+            .dialer
+            .describe(address, DESCRIBE_TIMEOUT)
+            .await
+            .map_err(|error| unreachable_at(address, error))?;
+        if described.member.name != name {
+            let found = described.member.name;
+            return Err(MembershipError::Conflict(format!(
+                "the node at {address} is named '{found}', expected '{name}'"
+            )));
+        }
+
+        self.check_level(&described)?;
+        let is_migrating = self
+            .local
+            .with_state(|state| matches!(state.key_location(), KeyLocation::Migrating(_)));
+        if is_migrating && !described.can_migrate {
+            return Err(MembershipError::Conflict(format!(
+                "keys are being migrated, and '{name}' is not configured for that; add the \
+                 `keystore` there, set `cluster.migrate: true`, reload it, and try again"
+            )));
+        }
+
+        Ok(described)
+    }
+
+    /// Checks that the learner `id` has all of the cluster's root keys (see
+    /// [`Self::check_root_keys`]). Succeeds if the learner doesn't respond, because the majority
+    /// check handles that case.
+    async fn ensure_root_keys(&self, id: NodeId) -> Result<(), MembershipError> {
+        let view = self.local.view();
+        let Some(learner) = view.members.iter().find(|member| member.id == id) else {
+            return Ok(());
+        };
+
+        let Member {
+            name,
+            cluster_address,
+            ..
+        } = &learner.member;
+        let described = self.dialer.describe(cluster_address, DESCRIBE_TIMEOUT);
+        match described.await {
+            Ok(described) => self.check_root_keys(name, &described.root_keys),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Checks that a node has all of the cluster's root keys. A voter that lacks one would count
+    /// towards the majority, but couldn't decrypt records. An empty `known` list is accepted,
+    /// because older releases don't report their keys.
+    pub(super) fn check_root_keys(
+        &self,
+        name: &str,
+        known: &[RootKeyId],
+    ) -> Result<(), MembershipError> {
+        let is_missing = |id: &RootKeyId| !known.is_empty() && !known.contains(id);
+        let missing = self.local.with_state(|state| {
+            state
+                .roots()
+                .iter()
+                .map(|root| RootKeyId(root.key_id))
+                .rfind(is_missing)
+        });
+
+        match missing {
+            None => Ok(()),
+            Some(id) => Err(MembershipError::Conflict(format!(
+                "'{name}' lacks root key {id} of the cluster; add the key to `cluster.root_key` of \
+                 that node"
+            ))),
+        }
+    }
+
+    /// Checks that a node supports the cluster's feature level. Otherwise it could neither serve
+    /// keys nor contribute to a majority.
+    fn check_level(&self, described: &NodeDescription) -> Result<(), MembershipError> {
+        let level = self.local.with_state(|state| state.level());
+        if described.support.level >= level {
+            return Ok(());
+        }
+
+        let required =
+            MinimumRelease::of(level).map_or_else(String::new, |needed| needed.to_string());
+        let version = match described.version.as_str() {
+            "" => "an older release",
+            version => version,
+        };
+        Err(MembershipError::Conflict(format!(
+            "'{}' runs {version}, but the cluster has feature level {level}; update the node to \
+             {required} first",
+            described.member.name
+        )))
+    }
+
+    /// Changes a member's address. Another node at that address can't impersonate the member,
+    /// because nodes prove their ID on every connection.
+    async fn readdress(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
+        tracing::info!(
+            "changing the address of member '{}' to {}",
+            member.name,
+            member.cluster_address
+        );
+
+        let turn = self.lock_membership().await?;
+        let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, member)]));
+        self.change(turn, moved, FormerVoters::BecomeLearners).await
+    }
+
+    async fn add_learner(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
+        self.check_own_membership()?;
+
+        // The last argument makes openraft wait until the learner has caught up.
+        let added = self.local.raft.add_learner(id, member, true);
+        let added = tokio::select! {
+            biased;
+            added = tokio::time::timeout(MEMBERSHIP_TIMEOUT, added) => added,
+            () = until_leadership_lost(self.local.raft.metrics()) => {
+                return Err(self.no_majority_error(ClusterError::NotLeader).await);
+            }
+        };
+
+        match added {
+            Ok(Ok(response)) => Ok(response.log_id),
+            Ok(Err(error)) => Err(membership_error(error)),
+            Err(_elapsed) => Err(ClusterError::TimedOut.into()),
+        }
+    }
+
+    async fn make_voter(&self, id: NodeId, force: bool) -> Result<LogId, MembershipError> {
+        let turn = self.lock_membership().await?;
+        let mut voters = self.voters();
+        let is_news = voters.insert(id);
+        if is_news && !force {
+            self.ensure_root_keys(id).await?;
+            let wanted = VoterChange::Voter(id);
+            self.check_majority(&voters, wanted).await?;
+        }
+
+        let added = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
+        let log_id = self
+            .change(turn, added, FormerVoters::BecomeLearners)
+            .await?;
+        if is_news {
+            log_if_two_voters(&voters);
+        }
+        Ok(log_id)
+    }
+
+    /// Promotes the learner named `name` to a voter. This node must be the leader.
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError`] if the learner is unknown or unavailable, or the change fails.
+    pub(crate) async fn promote_as_leader(
+        &self,
+        name: &str,
+        force: bool,
+    ) -> Result<LogId, MembershipError> {
+        let id = self.member(name)?.id;
+        self.make_voter(id, force).await
+    }
+}
+
+/// Converts an error from calling the joining node, so that the message blames that node instead of
+/// the leader.
+fn unreachable_at(address: &str, error: ClusterError) -> MembershipError {
+    match error {
+        ClusterError::LeaderUnreachable(reason) => MembershipError::Unreachable(format!(
+            "the node at {address} cannot be reached from the leader of the cluster: {reason}"
+        )),
+        ClusterError::TimedOut => MembershipError::Unreachable(format!(
+            "the node at {address} is not responding to the leader of the cluster"
+        )),
+        other => other.into(),
+    }
+}

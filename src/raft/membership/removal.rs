@@ -1,0 +1,91 @@
+//! The leader's part of removing a member.
+
+use std::collections::BTreeSet;
+
+use keswick_base::limits::MEMBERSHIP_TIMEOUT;
+use keswick_storage::LogId;
+use openraft::ChangeMembers;
+
+use crate::error::ClusterError;
+use crate::membership::Membership;
+use crate::membership::changes::{
+    FormerVoters, MembershipError, RemovalRequest, last_voter_error, log_if_two_voters,
+};
+use crate::membership::majority::VoterChange;
+use crate::membership::writes::as_write;
+use crate::peers::NodeRef;
+use crate::view::MemberView;
+
+impl Membership {
+    /// Removes a member, whether or not it is running. This node must be the leader.
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError`] if the member is unknown, too few voters would remain, or the change
+    /// fails.
+    pub(crate) async fn remove_as_leader(
+        &self,
+        removal: &RemovalRequest,
+    ) -> Result<LogId, MembershipError> {
+        let turn = self.lock_membership().await?;
+        let name = &removal.name;
+        let member = self.member(name)?;
+        if removal.id.is_some_and(|id| id != member.id) {
+            return Err(MembershipError::NoSuchMember(format!(
+                "this node is no longer a member: member '{name}' is another node"
+            )));
+        }
+
+        if !removal.force {
+            self.recovery.check_objections().await?;
+        }
+
+        self.announce_removal(member.id).await?;
+        let ids = BTreeSet::from([member.id]);
+        let mut voters = self.voters();
+        if !voters.remove(&member.id) {
+            let removed = ChangeMembers::RemoveNodes(ids);
+            let log_id = self.change(turn, removed, FormerVoters::Leave).await?;
+            self.dismiss(&member).await;
+            return Ok(log_id);
+        }
+
+        if voters.is_empty() {
+            return Err(last_voter_error());
+        }
+        if !removal.force {
+            self.check_majority(&voters, VoterChange::Without(name))
+                .await?;
+        }
+
+        if member.id == self.local.storage.node_id() {
+            match self.transfer_to_one_of(&voters).await? {
+                Some((id, leader)) => {
+                    let removal = RemovalRequest {
+                        id: Some(member.id),
+                        ..removal.clone()
+                    };
+                    let leader = NodeRef::new(id, &leader);
+                    return as_write(self.dialer.remove(leader, &removal, MEMBERSHIP_TIMEOUT))
+                        .await;
+                }
+                None if removal.force => {}
+                None => return Err(self.no_majority_error(ClusterError::NoQuorum).await),
+            }
+        }
+
+        let removed = ChangeMembers::RemoveVoters(ids);
+        let log_id = self.change(turn, removed, FormerVoters::Leave).await?;
+        self.dismiss(&member).await;
+        log_if_two_voters(&voters);
+        Ok(log_id)
+    }
+
+    /// Makes a member that was just removed stop serving, and records it if the member confirms
+    /// that.
+    async fn dismiss(&self, member: &MemberView) {
+        if self.recovery.notify_of_removal(member).await {
+            self.records.confirm_if_stopped(member.id).await;
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Takes requests to admit, promote and remove members on any node, and passes them to the leader.
+
+use keswick_base::limits::{FORWARD_RETRY_PAUSE, MEMBERSHIP_TIMEOUT};
+use keswick_storage::{LogId, Member, NodeId};
+use tokio::time::Instant;
+
+use crate::error::ClusterError;
+use crate::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT};
+use crate::membership::Membership;
+use crate::membership::changes::{MembershipError, RemovalRequest};
+use crate::membership::writes::as_write;
+use crate::peers::NodeRef;
+use crate::requests::barrier::until_applied;
+use crate::requests::retry;
+
+impl Membership {
+    /// Asks the leader to add the node at `address` to the cluster. Its data directory must be
+    /// empty, or have only what an uncommitted attempt to join has left. It joins as a learner. If
+    /// `as_voter` is set, it becomes a voter once it has caught up.
+    ///
+    /// If the node is already a member, updates its address.
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError`] if the node is unreachable or unsuitable, or the cluster is unavailable.
+    pub async fn admit(
+        &self,
+        name: &str,
+        address: &str,
+        as_voter: bool,
+    ) -> Result<(), MembershipError> {
+        let log_id = match self.leader_for_changes().await? {
+            None => self.admit_as_leader(name, address, as_voter).await?,
+            Some((id, mut member)) => {
+                if member.name == name {
+                    // The leader's own address has changed. It can reach the other nodes, but they
+                    // can't reach its old address.
+                    address.clone_into(&mut member.cluster_address);
+                }
+
+                let dialer = &self.dialer;
+                let leader = NodeRef::new(id, &member);
+                let limit = MEMBERSHIP_TIMEOUT;
+                as_write(dialer.admit(leader, name, address, as_voter, limit)).await?
+            }
+        };
+
+        self.until_applied_locally(log_id).await;
+        Ok(())
+    }
+
+    /// Promotes the learner named `name` to a voter. If `force` is set, the learner doesn't have to
+    /// be available.
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError`] if the learner is unknown or unavailable, or the cluster is unavailable.
+    pub async fn promote(&self, name: &str, force: bool) -> Result<(), MembershipError> {
+        let log_id = match self.leader_for_changes().await? {
+            None => self.promote_as_leader(name, force).await?,
+            Some((id, member)) => {
+                let leader = NodeRef::new(id, &member);
+                as_write(self.dialer.promote(leader, name, force, MEMBERSHIP_TIMEOUT)).await?
+            }
+        };
+
+        self.until_applied_locally(log_id).await;
+        Ok(())
+    }
+
+    /// Removes the member named `name`, whether or not it is running. `force` skips the checks that
+    /// a majority of the remaining voters is available, and that no member has a
+    /// [`MemberObjection`](crate::members::survey::MemberObjection).
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError`] if the member is unknown, too few voters would remain, or the cluster is
+    /// unavailable.
+    pub async fn remove(&self, name: &str, force: bool) -> Result<(), MembershipError> {
+        self.request_removal(&RemovalRequest {
+            name: name.to_owned(),
+            id: None,
+            force,
+        })
+        .await
+    }
+
+    /// Removes this node from the cluster. Never removes another node that now has the same name.
+    /// `force` skips the same checks as in [`Self::remove`].
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError`] if this node is not a member, too few voters would remain, or the
+    /// cluster is unavailable.
+    pub async fn leave(&self, force: bool) -> Result<(), MembershipError> {
+        self.request_removal(&RemovalRequest {
+            name: self.local.settings().name.clone(),
+            id: Some(self.local.storage.node_id()),
+            force,
+        })
+        .await
+    }
+
+    pub(super) async fn request_removal(
+        &self,
+        removal: &RemovalRequest,
+    ) -> Result<(), MembershipError> {
+        let log_id = match self.leader_for_changes().await? {
+            None => self.remove_as_leader(removal).await?,
+            Some((id, member)) => {
+                let leader = NodeRef::new(id, &member);
+                as_write(self.dialer.remove(leader, removal, MEMBERSHIP_TIMEOUT)).await?
+            }
+        };
+
+        // A removed node receives no more log entries, so it can't wait for its own removal.
+        if removal.name != self.local.settings().name {
+            self.until_applied_locally(log_id).await;
+        }
+        Ok(())
+    }
+
+    /// Waits briefly until this node has applied the membership change, so that the client sees it
+    /// in this node's status.
+    pub(super) async fn until_applied_locally(&self, log_id: LogId) {
+        let deadline = Instant::now() + DESCRIBE_TIMEOUT;
+        // Ignore a timeout: the change is committed even if this node lags.
+        let _ = until_applied(&self.local.storage, log_id.index, deadline).await;
+    }
+
+    /// Returns the leader, or `None` if this node is the leader. Waits for an election in progress.
+    pub(super) async fn leader_for_changes(
+        &self,
+    ) -> Result<Option<(NodeId, Member)>, MembershipError> {
+        self.local.check_disk()?;
+
+        let began = Instant::now();
+        loop {
+            let view = self.local.view();
+            match &view.leader {
+                Some((id, _)) if *id == view.node_id => return Ok(None),
+                Some(leader) => return Ok(Some(leader.clone())),
+                None if !view.is_member() => return Err(ClusterError::NotMember.into()),
+                None if began.elapsed() > PROPOSE_TIMEOUT || self.has_lost_quorum(began).await => {
+                    return Err(self.no_majority_error(ClusterError::NoLeader).await);
+                }
+                None => retry::until_view_changes(&self.local.view, FORWARD_RETRY_PAUSE).await,
+            }
+        }
+    }
+}

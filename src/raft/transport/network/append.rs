@@ -1,0 +1,170 @@
+//! Sends log entries, heartbeats and the calls of read barriers to one member.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::limits::APPEND_BYTES_MAX;
+use keswick_storage::{NodeId, TypeConfig, Vote};
+use openraft::error::{RPCError, Unreachable};
+use openraft::network::{RPCOption, RPCTypes};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use tokio::time::Instant;
+
+use super::responses::{is_higher_vote_too_early, validate_append_response};
+use super::silence::SilenceEvent;
+use super::{Failure, NodeClient, call_timeout, invalid_response_error};
+use crate::limits::LEADER_QUORUM_TIMEOUT;
+use crate::transport::convert;
+use crate::transport::traced::ReplicationSpans;
+
+/// Maximum number of read barriers that wait for one member. A barrier ends when a majority has
+/// responded, so the calls to a slower member would pile up.
+const BARRIER_CALLS_MAX: usize = 32;
+
+/// Error returned instead of a higher vote that openraft must not see yet.
+#[derive(Debug, thiserror::Error)]
+#[error("the member has a higher vote")]
+struct HigherVoteError;
+
+/// Error returned when too many read barriers wait for a member.
+#[derive(Debug, thiserror::Error)]
+#[error("the member has not responded to the last {BARRIER_CALLS_MAX} read barriers")]
+struct TooManyBarriersError;
+
+impl NodeClient {
+    /// Sends as many entries as fit into one message. If the follower accepts them and more remain,
+    /// reports a partial success, so that openraft sends the rest next.
+    pub(super) async fn send_entries(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        option: &RPCOption,
+    ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
+        // Count the member as silent until it responds, because openraft may cancel this future
+        // first.
+        self.record_silence(request.vote, true);
+        let known = self.peer_state().last_acknowledged(&request.vote);
+
+        let before = request.prev_log_id;
+        let marks = before.map_or_else(Vec::new, |before| self.history.fingerprints_up_to(before));
+        let mut message = convert::append_request_to(request, marks, APPEND_BYTES_MAX)
+            .map_err(invalid_response_error)?;
+        message.quorum_age_ms = self.overdue_quorum_age_ms(request.vote);
+        let sent = message.entries.len();
+        let mut message = self.request(message, call_timeout(option));
+
+        let entries = request.entries.get(..sent).unwrap_or_default();
+        let traced = self.traced.contexts_of(entries);
+        let spans = ReplicationSpans::begin(traced, &self.name, self.links.address());
+        spans.inject_trace_contexts(message.metadata_mut());
+
+        let call = self.call(RPCTypes::AppendEntries, option, |mut client| async move {
+            client.append_entries(message).await
+        });
+        let started = Instant::now();
+        let called = call.await;
+        drop(spans);
+
+        if called.is_ok() {
+            self.record_silence(request.vote, false);
+            if sent > 0 {
+                self.write_delay.record(started.elapsed());
+            }
+        }
+
+        let answer =
+            validate_append_response(request, sent, called?).map_err(invalid_response_error)?;
+        let answer = self.replace_own_vote_in_response(answer);
+        let answer = match self.record_acknowledgement(request, &answer, known) {
+            Ok(()) => answer,
+            Err(_) if self.needs_members_with_log_loss() => {
+                // Force a new term, in which the leader has no record of this member's log and
+                // brings it up to date.
+                let later = request.vote.leader_id.term + 1;
+                let later = Vote::new(later, self.links.node);
+                AppendEntriesResponse::HigherVote(later)
+            }
+            Err(forgotten) => return Err(RPCError::Unreachable(Unreachable::new(&forgotten))),
+        };
+
+        if is_higher_vote_too_early(request, &answer) {
+            return Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError)));
+        }
+        Ok(answer)
+    }
+
+    /// Returns a token that counts `request` as the call of a read barrier, or `None` if it is
+    /// another call. Fails if too many read barriers wait for this member.
+    pub(super) fn count_barrier_call(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<Option<Arc<()>>, Unreachable> {
+        if std::mem::replace(&mut self.is_used, true) || !request.entries.is_empty() {
+            return Ok(None);
+        }
+
+        let token = &self.peer_state().barrier_token;
+        if Arc::strong_count(token) > BARRIER_CALLS_MAX {
+            Err(Unreachable::new(&TooManyBarriersError))
+        } else {
+            Ok(Some(Arc::clone(token)))
+        }
+    }
+
+    /// Returns how long this leader has had no response from a majority, or 0 if that time is
+    /// within [`LEADER_QUORUM_TIMEOUT`]. With slow disks, a leader keeps its role for longer, but
+    /// its followers must not count as up to date for longer.
+    fn overdue_quorum_age_ms(&self, vote: Vote) -> u32 {
+        let first_call = &mut self.peer_state().first_call;
+        first_call.take_if(|(known, _)| *known != vote);
+        let (_, since) = first_call.get_or_insert_with(|| (vote, Instant::now()));
+
+        let age = self
+            .contact
+            .age()
+            .unwrap_or(Duration::MAX)
+            .min(since.elapsed());
+        if age > LEADER_QUORUM_TIMEOUT {
+            u32::try_from(age.as_millis()).unwrap_or(u32::MAX)
+        } else {
+            0
+        }
+    }
+
+    fn replace_own_vote_in_response(
+        &self,
+        answer: AppendEntriesResponse<NodeId>,
+    ) -> AppendEntriesResponse<NodeId> {
+        match answer {
+            AppendEntriesResponse::HigherVote(vote) => {
+                AppendEntriesResponse::HigherVote(self.replace_own_vote(vote))
+            }
+            answer => answer,
+        }
+    }
+
+    /// Records whether the member has responded to this leader. Logs when the member has been
+    /// unresponsive for a long time, and when it is back.
+    fn record_silence(&self, vote: Vote, is_silent: bool) {
+        let news = self
+            .peer_state()
+            .silence
+            .record(vote, is_silent, Instant::now());
+
+        let name = &self.name;
+        match news {
+            Some(SilenceEvent::Silent(time)) => {
+                tracing::warn!(
+                    "member {name} has not responded to this leader for {} s",
+                    time.as_secs()
+                );
+            }
+            Some(SilenceEvent::Back(time)) => {
+                tracing::info!(
+                    "member {name} is responding again after {} s",
+                    time.as_secs()
+                );
+            }
+            None => {}
+        }
+    }
+}
