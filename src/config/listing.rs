@@ -11,8 +11,8 @@ use keswick_base::text::redaction::redact_keys;
 /// Sections in which no setting is secret.
 const PUBLIC_SECTIONS: [&str; 5] = ["admin.", "keys.", "log.", "policy.", "transit."];
 
-/// Settings that are not secret, by the end of their path.
-const PUBLIC_SETTINGS: [&str; 29] = [
+/// Texts that are not secret, by the end of their path. Durations and booleans need no entry.
+const PUBLIC_SETTINGS: [&str; 27] = [
     "address",
     "advertise",
     "aws_kms.account",
@@ -21,9 +21,7 @@ const PUBLIC_SETTINGS: [&str; 29] = [
     "aws_kms.region",
     "cluster.api",
     "cluster.id",
-    "cluster.keep_deleted",
     "cluster.name",
-    "cluster.rotate_keys",
     "cluster.snapshots.directory",
     "cluster.snapshots.keep",
     "cluster.snapshots.s3.url",

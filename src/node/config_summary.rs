@@ -1,4 +1,12 @@
 //! Extracts the parts of a configuration that a diagnosis reports and compares between members.
+//!
+//! This file names every field of the configuration's structs, so that a new setting doesn't
+//! compile until it is classified here. Don't add `..` to these patterns, but decide:
+//!
+//! * If members with different values would treat the same client or key differently, add the
+//!   setting to the returned list, and to `settings_differ` in `docs/repair/diagnosis.md`. The
+//!   diagnosis shows the value, so use a digest or an ID for a secret or a long value.
+//! * If members may differ, as in their addresses and paths, ignore the field with `_`.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +14,7 @@ use keswick_api::ConfigSummary;
 use keswick_api::resources::Folder;
 use keswick_base::os::host_name::host_name;
 use keswick_base::text::redaction::redact_keys;
-use keswick_config::{ClusterConfig, Config, PolicyConfig};
+use keswick_config::{AwsKmsConfig, ClusterConfig, Config, PolicyConfig, TlsConfig, TransitConfig};
 use keswick_login::Logins;
 use keswick_wire::diagnosis::FolderFacts;
 use sha2::{Digest as _, Sha256};
@@ -66,26 +74,90 @@ pub(crate) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> 
 
 /// Returns the settings that decide whether a client is served and recorded.
 pub(crate) fn access_settings(config: &Config) -> Settings {
-    let switch = |is_on| String::from(if is_on { "on" } else { "off" });
-    let transit = config.transit.as_ref();
+    // The comment at the top of this file explains how to classify a new field.
+    let Config {
+        admin,
+        policies,
+        tls,
+        audit,
+        transit,
+        aws_kms,
+        // `startup_settings` covers this section.
+        cluster: _,
+        // Not compared.
+        address: _,
+        cache: _,
+        api: _,
+        log: _,
+        keys: _,
+        keystore: _,
+        keystore_fingerprint: _,
+        allow_missing_keys: _,
+        migrate: _,
+        telemetry: _,
+        warnings: _,
+        listing: _,
+        certificate_files: _,
+    } = config;
+    let TlsConfig {
+        verify_clients,
+        key: _,
+        cert: _,
+        password: _,
+        ca: _,
+        proxy_identities: _,
+        proxy_cert_header: _,
+        ignores_forwarded_for: _,
+    } = tls;
+    let AwsKmsConfig {
+        is_enabled: serves_aws_kms,
+        clients_key,
+        address: _,
+        requires_certificate: _,
+        hosts: _,
+        region: _,
+        account: _,
+    } = aws_kms;
+    let (mounts, kv_mounts) = transit_mounts(transit.as_ref());
+
     vec![
-        ("admin.identity", config.admin.to_string()),
-        ("policy", policy_digest(&config.policies)),
-        ("tls.auth", switch(config.tls.verify_clients)),
-        ("audit", switch(config.audit.is_some())),
-        (
-            "transit.mount",
-            transit.map_or_else(|| switch(false), |transit| transit.mounts.join(",")),
-        ),
-        (
-            "transit.kv_mount",
-            transit
-                .filter(|transit| !transit.kv_mounts.is_empty())
-                .map_or_else(|| switch(false), |transit| transit.kv_mounts.join(",")),
-        ),
-        ("aws_kms", switch(config.aws_kms.is_enabled)),
-        ("aws_kms.clients_key", config.aws_kms.clients_key.clone()),
+        ("admin.identity", admin.to_string()),
+        ("policy", policy_digest(policies)),
+        ("tls.auth", on_or_off(*verify_clients)),
+        ("audit", on_or_off(audit.is_some())),
+        ("transit.mount", mounts),
+        ("transit.kv_mount", kv_mounts),
+        ("aws_kms", on_or_off(*serves_aws_kms)),
+        ("aws_kms.clients_key", clients_key.clone()),
     ]
+}
+
+/// Returns the values of `transit.mount` and `transit.kv_mount`.
+fn transit_mounts(transit: Option<&TransitConfig>) -> (String, String) {
+    let Some(TransitConfig {
+        mounts,
+        kv_mounts,
+        // `login_settings` covers these two.
+        login: _,
+        token_secrets: _,
+        // Not compared.
+        address: _,
+        requires_certificate: _,
+    }) = transit
+    else {
+        return (on_or_off(false), on_or_off(false));
+    };
+
+    let kv_mounts = if kv_mounts.is_empty() {
+        on_or_off(false)
+    } else {
+        kv_mounts.join(",")
+    };
+    (mounts.join(","), kv_mounts)
+}
+
+fn on_or_off(is_on: bool) -> String {
+    String::from(if is_on { "on" } else { "off" })
 }
 
 /// Returns the settings that decide whether a node accepts the login tokens of another node.
@@ -106,22 +178,43 @@ pub(crate) fn login_settings(logins: &Logins) -> Settings {
     ]
 }
 
+/// Returns the settings of the `cluster` section that should be equal on all members.
+/// [`after_reload`] assumes that each of them needs a restart.
 pub(crate) fn startup_settings(cluster: &ClusterConfig) -> Settings {
+    // The comment at the top of this file explains how to classify a new field.
+    let ClusterConfig {
+        stale_reads,
+        heartbeat,
+        election,
+        keep_deleted_hours,
+        rotate_every_hours,
+        // Other findings of the diagnosis compare these.
+        id: _,
+        root_keys: _,
+        join_secrets: _,
+        // Not compared.
+        name: _,
+        address: _,
+        advertise: _,
+        api: _,
+        path: _,
+        unseal: _,
+        members: _,
+        routes: _,
+        decrypts_without_quorum: _,
+        enforces_memory_limit: _,
+        site: _,
+        migrate: _,
+        raise_level_after: _,
+        snapshots: _,
+    } = cluster;
+
     vec![
-        ("cluster.stale_reads", format!("{:?}", cluster.stale_reads)),
-        (
-            "cluster.timing.heartbeat",
-            format!("{:?}", cluster.heartbeat),
-        ),
-        ("cluster.timing.election", format!("{:?}", cluster.election)),
-        (
-            "cluster.keep_deleted",
-            format!("{}h", cluster.keep_deleted_hours),
-        ),
-        (
-            "cluster.rotate_keys",
-            format!("{}h", cluster.rotate_every_hours),
-        ),
+        ("cluster.stale_reads", format!("{stale_reads:?}")),
+        ("cluster.timing.heartbeat", format!("{heartbeat:?}")),
+        ("cluster.timing.election", format!("{election:?}")),
+        ("cluster.keep_deleted", format!("{keep_deleted_hours}h")),
+        ("cluster.rotate_keys", format!("{rotate_every_hours}h")),
     ]
 }
 

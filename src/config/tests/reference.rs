@@ -97,6 +97,29 @@ fn every_setting_is_in_the_manual() {
     assert!(unknown.is_empty(), "no settings: {unknown:?}");
 }
 
+/// Support bundles hide a text that `listing.rs` doesn't know. If this test fails for a new setting
+/// that is not secret, add the setting to `PUBLIC_SETTINGS` in that file.
+#[test]
+fn only_known_cluster_settings_are_hidden_from_the_listing() {
+    let is_hidden = |name: &&str| {
+        let yaml = format!("cluster: {{{name}: text}}");
+        crate::file::File::parse(&yaml, &|_| None)
+            .is_ok_and(|file| file.listing.contains("(hidden)"))
+    };
+
+    let settings = settings();
+    let hidden: Vec<_> = settings
+        .iter()
+        .filter_map(|path| path.strip_prefix("cluster."))
+        .filter(|name| !name.contains('.'))
+        .filter(is_hidden)
+        .collect();
+    assert_eq!(
+        hidden,
+        ["low_memory", "raise_level_after", "site", "without_quorum"]
+    );
+}
+
 #[test]
 fn old_names_are_in_the_manual() {
     for path in legacy_paths() {

@@ -191,25 +191,57 @@ impl PreparedCluster {
     }
 }
 
+/// Returns the Raft settings.
+///
+/// The pattern names every field, so that a new setting doesn't compile until it is classified. A
+/// setting that needs a restart must be part of [`ClusterStartupSettings`], as all Raft settings
+/// are. Otherwise a reload ignores its change without a warning.
 fn settings(cluster: &ClusterConfig) -> Settings {
+    let ClusterConfig {
+        name,
+        advertise,
+        api,
+        id,
+        members,
+        routes,
+        heartbeat,
+        election,
+        stale_reads,
+        decrypts_without_quorum,
+        enforces_memory_limit,
+        site,
+        keep_deleted_hours,
+        rotate_every_hours,
+        raise_level_after,
+        // These have their own fields in `ClusterStartupSettings`.
+        address: _,
+        path: _,
+        // `super::reload` applies these without a restart.
+        root_keys: _,
+        join_secrets: _,
+        unseal: _,
+        migrate: _,
+        snapshots: _,
+    } = cluster;
+
     Settings {
-        name: cluster.name.clone(),
-        cluster_address: cluster.advertise.clone(),
-        api_address: cluster.api.clone().unwrap_or_default(),
-        cluster_id: cluster.id,
-        founders: cluster.members.clone(),
-        routes: cluster.routes.clone(),
-        heartbeat: cluster.heartbeat,
-        election_timeout: cluster.election,
+        name: name.clone(),
+        cluster_address: advertise.clone(),
+        api_address: api.clone().unwrap_or_default(),
+        cluster_id: *id,
+        founders: members.clone(),
+        routes: routes.clone(),
+        heartbeat: *heartbeat,
+        election_timeout: *election,
         former_directory: None,
-        stale_reads_max: cluster.stale_reads,
-        decrypts_without_quorum: cluster.decrypts_without_quorum,
-        enforces_memory_limit: cluster.enforces_memory_limit,
-        site: cluster.site.clone(),
-        keep_deleted_hours: cluster.keep_deleted_hours,
-        rotate_every_hours: cluster.rotate_every_hours,
+        stale_reads_max: *stale_reads,
+        decrypts_without_quorum: *decrypts_without_quorum,
+        enforces_memory_limit: *enforces_memory_limit,
+        site: site.clone(),
+        keep_deleted_hours: *keep_deleted_hours,
+        rotate_every_hours: *rotate_every_hours,
         // The real value is read when the data directory is opened.
         level_age: Duration::ZERO,
-        raise_level_after: cluster.raise_level_after,
+        raise_level_after: *raise_level_after,
     }
 }
